@@ -3,6 +3,7 @@
 import ipaddress
 from collections.abc import Mapping, Sequence
 from enum import Enum, IntEnum
+from functools import lru_cache
 from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -56,6 +57,7 @@ class Member(Struct, frozen=True):
         return f"[{ip}]:{self.port}" if ":" in ip else f"{ip}:{self.port}"
 
 
+@lru_cache(maxsize=256)
 def ip_text(addr: bytes) -> str:
     """Return the usual notation of 4 or 16 address bytes; for other lengths, `?` and the hex."""
     addr = unmap_ipv4(addr)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
 from io import RawIOBase, TextIOWrapper
 
 TYPE_CHECKING = False
@@ -58,6 +57,8 @@ def open_closed() -> None:
 
 def pass_on_no_others() -> None:
     """Close all other files that this process inherited in its child processes."""
+    from contextlib import suppress  # It would take a fifth of the time of a serfctl command.
+
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2:
             with suppress(OSError):  # the directory itself is closed by now

@@ -257,6 +257,7 @@ def _import_service(*, lean: bool) -> type[Service]:
         _import_twisted(lean=lean)
         from serfd.daemon.service import Service
     finally:
+        gc.freeze()  # Nor need later collections look at the modules.
         gc.enable()
     return Service
 

@@ -8,6 +8,7 @@ packet.
 import math
 from bisect import bisect_left, insort
 from collections.abc import Hashable
+from functools import lru_cache
 from typing import NamedTuple, TypeAlias
 
 from serfd.effects import Address
@@ -63,6 +64,7 @@ class Broadcast:
         return target.address not in self.sent_to
 
 
+@lru_cache(maxsize=16)
 def retransmit_limit(multiplier: int, members: int) -> int:
     """How often a node sends each message: multiplier · (1 + ceil(log10(members + 1))).
 
@@ -161,14 +163,14 @@ class BroadcastQueue:
         taken: list[Broadcast] = []
         known: list[Broadcast] = []
         passed = 0
-        for bucket in self._buckets:
+        for bucket in filter(None, self._buckets):
             at = 0
-            while len(taken) < count and passed < PASSED_MAX:
-                # The first message that still fits: it is not longer than the space that is left.
-                at = bisect_left(bucket, (overhead - limit,), at)
-                if at == len(bucket):
-                    break
+            while at < len(bucket) and len(taken) < count and passed < PASSED_MAX:
                 broadcast = self._broadcasts[bucket[at]]
+                if overhead + len(broadcast.message) > limit:
+                    # Skip to the first message that is not longer than the space that is left.
+                    at = bisect_left(bucket, (overhead - limit,), at)
+                    continue
                 if target is not None:
                     if not broadcast.is_for(target):
                         at += 1

@@ -22,6 +22,8 @@ class Due(Enum):
     MERGE = auto()
     """Merge the next slice of a peer's state."""
 
+    __hash__ = object.__hash__  # Enum's own is written in Python
+
 
 class AckOverdue(Struct, frozen=True):
     """The direct ping of this probe was not answered in time."""

@@ -246,6 +246,8 @@ class Memberlist:
             match timer:
                 case Due.PROBE:
                     self._prober.probe_next()
+                case Due.GOSSIP:
+                    self._gossip()
                 case AckOverdue(seq):
                     self._prober.ask_others(seq)
                 case ProbeOverdue(seq):
@@ -256,8 +258,6 @@ class Memberlist:
                     self._rumours.suspicion_due(name)
                 case ClaimDue(name):
                     self._rumours.claims.due(name)
-                case Due.GOSSIP:
-                    self._gossip()
                 case Due.PUSH_PULL:
                     self._exchanges.push_pull_due()
                 case StreamOverdue(stream):
@@ -386,7 +386,9 @@ class Memberlist:
     # Steps.
 
     def _handle(self, message: Message, source: Address) -> None:
-        match message:
+        match message:  # The most frequent first.
+            case User():
+                self._delegate.message_received(message.payload, source)
             case Ping():
                 self._prober.answer_ping(message, source)
             case Ack():
@@ -397,8 +399,6 @@ class Memberlist:
                 self._rumours.suspect(message, source)
             case Dead():
                 self._rumours.dead(message, source)
-            case User(payload):
-                self._delegate.message_received(payload, source)
             case IndirectPing():
                 self._prober.relay_ping(message, source)
             case Nack(seq):

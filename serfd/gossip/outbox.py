@@ -51,6 +51,8 @@ class Topic(Enum):
     QUERY = "Query"
     EVENT = "Event"
 
+    __hash__ = object.__hash__  # Enum's own is written in Python
+
 
 class OutboxOwner(Protocol):
     """Who is notified about messages that were sent."""
@@ -144,14 +146,19 @@ class Outbox:
     def pass_on(self, topic: Topic, message: bytes, source: Address) -> None:
         """Gossip a message of the Serf layer that came from `source`."""
         self.add(topic, message)
-        self.is_copy(message, source)
+        self.topics[topic].is_copy(message, source)
 
     def is_copy(self, message: bytes, source: Address) -> bool:
         """Return whether this message, which came from `source`, is already being gossiped.
 
         The member at `source` will not get it from here.
         """
-        return any([queue.is_copy(message, source) for queue in self._turns])
+        intents, queries, events = self.topics.values()
+        return (
+            events.is_copy(message, source)
+            or intents.is_copy(message, source)
+            or queries.is_copy(message, source)
+        )
 
     @property
     def reaches_all(self) -> bool:
@@ -177,6 +184,9 @@ class Outbox:
         A new message is sent `URGENT_ROUNDS` times immediately, paced so that a flood is packed
         into few packets, and then again every gossip interval. An idle node has no gossip timer.
         """
+        held = self._timers.deadline(Due.GOSSIP)
+        if held is not None and held <= self._gossiped_at + BURST_GAP:
+            return  # It cannot be any sooner.
         rumours, messages = len(self.rumours), self._waiting_messages
         if not rumours + messages:
             return
@@ -188,7 +198,6 @@ class Outbox:
             or any(queue.has_news(urgent) for queue in self._turns)
         )
         due = self._gossiped_at + (BURST_GAP if hurry else self._interval)
-        held = self._timers.deadline(Due.GOSSIP)
         if held is None or due < held:
             self._timers.set(Due.GOSSIP, max(due, self._time.now))
 

@@ -11,6 +11,9 @@ from serfd.wire.envelope import compressed
 from serfd.wire.stream import STREAM_COMPRESS_MAX
 from serfd.wire.swim_messages import encode_node_state, join_push_pull
 
+COMPRESS_MIN = 14_000
+"""Bytes of a state from which it is compressed. TCP sends a shorter one without waiting for the
+peer (RFC 6928), so it would not arrive any sooner."""
 COMPRESS_RATE = 512 * 1024
 """Bytes of state compressed in a second, in the long run: a tenth of a core."""
 COMPRESS_BURST = 2 << 20
@@ -40,8 +43,8 @@ class OwnState:
         return join_push_pull(self._count, self._entries, user_state, join=join)
 
     def compress(self, body: bytes, now: float, *, join: bool) -> bytes:
-        """Return `body` compressed, or unchanged if that would take too long."""
-        if len(body) > STREAM_COMPRESS_MAX:
+        """Return `body` compressed, or unchanged if that is of no use or would take too long."""
+        if not COMPRESS_MIN <= len(body) <= STREAM_COMPRESS_MAX:
             return body
         last = self._compressed.get(join)
         if last is not None and last[0] == body:

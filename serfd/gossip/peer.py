@@ -6,6 +6,7 @@ from ipaddress import IPv6Address
 
 from serfd.address import unmap_ipv4
 from serfd.effects import Address
+from serfd.wire.swim_messages import Alive
 
 PROTOCOL_MIN, PROTOCOL_MAX, PROTOCOL = 1, 5, 2
 """The versions of memberlist's protocol that this node understands, and the one it speaks
@@ -68,6 +69,17 @@ class Peer:
     def is_present(self) -> bool:
         """Whether it is believed to run: alive or suspect."""
         return self.state <= State.SUSPECT
+
+    def is_alive_as(self, said: Alive) -> bool:
+        """Whether it is alive exactly as a rumour says, so that the rumour changes nothing."""
+        return (
+            self.incarnation == said.incarnation
+            and self.state is State.ALIVE
+            and self.addr == said.addr
+            and self.port == said.port
+            and self.meta == said.meta
+            and self.versions == said.vsn
+        )
 
 
 @lru_cache(maxsize=8192)

@@ -144,9 +144,12 @@ class Rumours:
 
     def alive(self, rumour: Alive, source: Address, *, is_news: bool = True) -> None:
         """A member is said to be alive; `is_news`: others may not know it yet."""
+        peer = self._table.get(rumour.node)
+        if peer is not None and peer.is_alive_as(rumour):
+            return  # Most rumours are copies.
         if not self._is_let_in(rumour, source):
             return
-        if is_news or self._table.get(rumour.node) is not None:
+        if is_news or peer is not None:
             self._alive(rumour, source)
         else:
             self._alive_known_to_all(rumour, source)

@@ -70,9 +70,10 @@ class Sender:
 
     def send_gossip(self, peer: Peer) -> None:
         """Send a member one packet of a gossip round, if any message is for it."""
-        parts = self._outbox.fill_round(peer.address)
+        to = peer.address
+        parts = self._outbox.fill_round(to)
         if parts:
-            self.send(tuple(parts), peer.address, crc=takes_crc(peer))
+            self.send(tuple(parts), to, crc=takes_crc(peer))
 
     def send_user(self, payload: bytes, to: Address) -> None:
         """Send a single message of the Serf layer directly to an address."""

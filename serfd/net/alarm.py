@@ -35,19 +35,20 @@ class Alarm:
 
     def set(self, due: float) -> None:
         """Ring at this time, and no longer at the time set before."""
-        if self._is_late:
+        if self._is_late or (due == self._due and self._call is not None):
             return
         self._due = due
         delay = max(0.0, due - self._clock.seconds())
-        if self._call is not None and self._call.active():
+        if self._call is not None:
             self._call.reset(delay)
         else:
             self._call = self._clock.callLater(delay, self._reached)
 
     def cancel(self) -> None:
         """Do not ring."""
-        if self._call is not None and self._call.active():
+        if self._call is not None:
             self._call.cancel()
+            self._call = None
 
     def _reached(self) -> None:
         if self._clock.seconds() - self._due < STALL:

@@ -5,7 +5,8 @@ between the member and the network. Each round trip pulls this node's coordinate
 the other member's, or pushes it away. Vivaldi, SIGCOMM 2004; spec/serf 14.
 """
 
-from math import inf, sqrt
+from math import dist, fsum, hypot, inf
+from operator import add, sub
 from random import Random
 from typing import Any, NamedTuple
 
@@ -180,40 +181,37 @@ class CoordinateClient:
         wrong = abs(expected - rtt) / rtt
         weight = own.error / max(own.error + other.error, ZERO_THRESHOLD)
         error = min(CE * weight * wrong + own.error * (1 - CE * weight), ERROR_MAX)
-        self.own = own._replace(error=error)
-        self._push(CC * weight * (rtt - expected), other)
+        vec, height = self._pushed(CC * weight * (rtt - expected), other)
+        self.own = Coordinate(vec, error, own.adjustment, height)
 
     def _adjust(self, other: Coordinate, rtt: float) -> None:
-        self._samples[self._next_sample] = rtt - _raw_distance(self.own, other)
+        own = self.own
+        self._samples[self._next_sample] = rtt - _raw_distance(own, other)
         self._next_sample = (self._next_sample + 1) % ADJUSTMENT_WINDOW
-        # Not sum(): newer Pythons round it differently, and the result shall equal Serf's exactly.
-        total = 0.0
-        for sample in self._samples:
-            total += sample
-        self.own = self.own._replace(adjustment=total / (2 * ADJUSTMENT_WINDOW))
+        adjustment = fsum(self._samples) / (2 * ADJUSTMENT_WINDOW)
+        self.own = Coordinate(own.vec, own.error, adjustment, own.height)
 
     def _apply_gravity(self) -> None:
         """Pull towards the origin; otherwise all coordinates of a cluster would drift away."""
-        self._push(-((distance(ORIGIN, self.own) / GRAVITY_RHO) ** 2), ORIGIN)
-
-    def _push(self, force: float, other: Coordinate) -> None:
-        """Move by `force` seconds away from `other`, and change the height accordingly."""
         own = self.own
-        difference = [mine - theirs for mine, theirs in zip(own.vec, other.vec, strict=True)]
-        far = _length(difference)
-        height = own.height
-        if far > ZERO_THRESHOLD:
-            unit = [component / far for component in difference]
-            height = max((own.height + other.height) * force / far + own.height, HEIGHT_MIN)
-        else:
-            unit = self._random_direction()
-        vec = tuple([mine + part * force for mine, part in zip(own.vec, unit, strict=True)])
+        vec, height = self._pushed(-((distance(ORIGIN, own) / GRAVITY_RHO) ** 2), ORIGIN)
         self.own = Coordinate(vec, own.error, own.adjustment, height)
+
+    def _pushed(self, force: float, other: Coordinate) -> tuple[tuple[float, ...], float]:
+        """Return this node's vector and height after a move of `force` seconds from `other`."""
+        vec, _, _, height = self.own
+        far = dist(vec, other.vec)
+        if far > ZERO_THRESHOLD:
+            step = [part / far * force for part in map(sub, vec, other.vec)]
+            height = max((height + other.height) * force / far + height, HEIGHT_MIN)
+        else:
+            step = [part * force for part in self._random_direction()]
+        return tuple(map(add, vec, step)), height
 
     def _random_direction(self) -> list[float]:
         """Return a unit vector: the direction in which to leave a member at the same place."""
         vec = [self._rng.random() - 0.5 for _ in range(DIMENSIONS)]
-        length = _length(vec)
+        length = hypot(*vec)
         if length > ZERO_THRESHOLD:
             return [component / length for component in vec]
         return [1.0] + [0.0] * (DIMENSIONS - 1)
@@ -240,23 +238,11 @@ def _is_plausible(coordinate: Coordinate) -> bool:
     coordinate far out of the space.
     """
     vec, error, adjustment, height = coordinate
-    return (
-        _length(vec) + height + abs(adjustment) <= RADIUS_MAX and 0 <= error < inf and height >= 0
-    )
+    return hypot(*vec) + height + abs(adjustment) <= RADIUS_MAX and 0 <= error < inf and height >= 0
 
 
 def _raw_distance(a: Coordinate, b: Coordinate) -> float:
-    total = 0.0
-    for x, y in zip(a.vec, b.vec, strict=True):
-        total += (x - y) * (x - y)
-    return sqrt(total) + a.height + b.height
-
-
-def _length(vec: "tuple[float, ...] | list[float]") -> float:
-    total = 0.0
-    for component in vec:
-        total += component * component
-    return sqrt(total)
+    return dist(a.vec, b.vec) + a.height + b.height
 
 
 def _number(value: Any, key: str) -> float:

@@ -111,7 +111,8 @@ class PushPullMerger:
         for count, (name, ltime) in enumerate(remote.status_ltimes.items(), 1):
             if not count % STEP_MEMBERS:
                 yield
-            if name not in left:
+            record = self._members.get(name)
+            if name not in left and (record is None or record.status_ltime < ltime):
                 take(self._membership.join_intent, JoinIntent(ltime, name))
         past = 0
         if join and self._joins.ignores_past_events:

@@ -38,7 +38,7 @@ class Network:
 
     def passes(self, source: str, target: str, *, by_stream: bool = False) -> bool:
         """Whether no cut separates `target` from what `source` sends, in packets or by stream."""
-        return not any(
+        return not self._cuts or not any(
             source in froms and target in tos and not (by_stream and packets_only)
             for froms, tos, packets_only in self._cuts
         )

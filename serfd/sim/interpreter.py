@@ -192,9 +192,9 @@ class Interpreter:
         """
         record = self._record
         match effect:
-            case SendPacket(data, to):
-                record.effect(process, b"p", data)
-                self._send(process, data, to)
+            case SendPacket():
+                record.effect(process, b"p", effect.data)
+                self._send(process, effect.data, effect.to)
             case Emit(event):
                 record.effect(process, b"e", repr(event).encode())
                 self._emit(process, event)

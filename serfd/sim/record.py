@@ -2,7 +2,7 @@
 
 import struct
 from collections import deque
-from hashlib import blake2b
+from hashlib import sha256
 
 from serfd.sim.agenda import Agenda
 from serfd.sim.process import Happening, Process
@@ -27,7 +27,7 @@ class Record:
         self.changed_at = 0.0
         """When a fault or a change last started or ended."""
         self._agenda = agenda
-        self._hash = blake2b(digest_size=8)
+        self._hash = sha256()
 
     def note(self, who: str, what: str, about: str = "") -> None:
         """Add an entry to the history."""
@@ -44,7 +44,7 @@ class Record:
     @property
     def trace(self) -> str:
         """The hash of every effect so far."""
-        return self._hash.hexdigest()
+        return self._hash.hexdigest()[:16]
 
     def failure(self, fault: str) -> CheckFailed:
         """Make an error that says what is wrong, when, and how to repeat the run."""

@@ -6,6 +6,7 @@ A real agent sorts the fields by name, and leaves out some empty ones or writes 
 
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
@@ -15,6 +16,11 @@ MessageT = TypeVar("MessageT", bound=tuple[Any, ...])
 
 Reader: TypeAlias = Callable[[Fields, str, bytes], object]
 """Takes the fields, the message's name for errors, and a key. Raises WireError."""
+
+CACHED_MAX = 256
+"""Decoded messages that are kept of each type that repeats."""
+CACHED_SIZE_MAX = 1024
+"""Bytes of a message up to which it is kept."""
 
 
 class IfEmpty(Enum):
@@ -41,10 +47,18 @@ class Form(Generic[MessageT]):
 
     __slots__ = ("decode", "encode", "kind", "number")
 
-    def __init__(self, number: int | None, what: str, kind: type[MessageT], *fields: Field) -> None:
+    def __init__(
+        self,
+        number: int | None,
+        what: str,
+        kind: type[MessageT],
+        *fields: Field,
+        repeats: bool = False,
+    ) -> None:
         """`number`: the type byte, if there is one; `what`: the message's name in errors.
 
-        `fields`: in the order of the named tuple.
+        `fields`: in the order of the named tuple. `repeats`: the same message arrives many times,
+        so the latest ones are decoded only once.
         """
         self.number = number
         self.kind = kind
@@ -52,6 +66,8 @@ class Form(Generic[MessageT]):
         """Returns the bytes of a message, type byte included."""
         self.decode: Callable[[bytes], MessageT] = _decoder(what, kind, fields)
         """Reads a message without its type byte; ignores bytes after it. Raises WireError."""
+        if repeats:
+            self.decode = _cached(self.decode)
 
 
 # A busy node encodes and decodes thousands of messages a second. Closures are faster than methods.
@@ -79,6 +95,11 @@ def _encoder(number: int | None, fields: tuple[Field, ...]) -> Callable[[Message
         return head + pack_pairs(pairs)
 
     return encode
+
+
+def _cached(decode: Callable[[bytes], MessageT]) -> Callable[[bytes], MessageT]:
+    cached = lru_cache(maxsize=CACHED_MAX)(decode)
+    return lambda body: cached(body) if len(body) <= CACHED_SIZE_MAX else decode(body)
 
 
 def _decoder(

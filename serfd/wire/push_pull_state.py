@@ -130,7 +130,12 @@ def _events_in_steps(
     what = "push/pull event"
     events: list[tuple[int, list[tuple[str, bytes]]]] = []
     read = 0
+    # Until the ring has been full, it ends with hundreds of empty slots.
+    unread = len(data.rstrip(NIL))
     for slot in elements(data, "push/pull state", limit=_EVENTS_MAX):
+        if unread <= 0:
+            break
+        unread -= len(slot)
         if slot == NIL:
             continue
         parts = split(slot, what)

@@ -318,6 +318,7 @@ _SUSPECT = Form(
     Field("Incarnation", u32),
     Field("Node", _name),
     Field("From", _name),
+    repeats=True,
 )
 _ALIVE = Form(
     ALIVE,
@@ -329,6 +330,7 @@ _ALIVE = Form(
     Field("Port", u16),
     Field("Meta", _shared, IfEmpty.NIL),
     Field("Vsn", _shared),
+    repeats=True,
 )
 _DEAD = Form(
     DEAD,
@@ -337,6 +339,7 @@ _DEAD = Form(
     Field("Incarnation", u32),
     Field("Node", _name),
     Field("From", _name),
+    repeats=True,
 )
 _STREAM_ERROR = Form(ERR, "err", StreamError, Field("Error", string))
 _PUSH_PULL = Form(
@@ -358,6 +361,7 @@ _NODE_STATE = Form(
     Field("Incarnation", u32),
     Field("State", signed),
     Field("Vsn", _shared),
+    repeats=True,
 )
 
 # These read the body of one kind of message, without its type byte. They raise WireError.

@@ -4,7 +4,7 @@ from random import Random
 
 from serfd.effects import Write
 from serfd.gossip.member_table import MemberTable
-from serfd.gossip.own_state import COMPRESS_BURST, COMPRESS_RATE, OwnState
+from serfd.gossip.own_state import COMPRESS_BURST, COMPRESS_MIN, COMPRESS_RATE, OwnState
 from serfd.gossip.peer import Peer
 from serfd.wire.envelope import Envelope, compressed
 from serfd.wire.stream import STREAM_COMPRESS_MAX, seal_stream
@@ -60,6 +60,12 @@ def test_an_unchanged_state_is_compressed_once_and_others_at_a_limited_rate() ->
     assert state.compress(bodies[-1], later, join=False) == compressed(bodies[-1])
 
 
+def test_a_short_state_is_not_compressed() -> None:
+    shortest, shorter = bytes(COMPRESS_MIN), bytes(COMPRESS_MIN - 1)
+    assert OwnState(table()).compress(shortest, 0.0, join=False) == compressed(shortest)
+    assert OwnState(table()).compress(shorter, 0.0, join=False) is shorter
+
+
 def test_a_long_state_is_not_compressed() -> None:
     longest = bytes(STREAM_COMPRESS_MAX)
     longer = bytes(STREAM_COMPRESS_MAX + 1)
@@ -69,7 +75,7 @@ def test_a_long_state_is_not_compressed() -> None:
 
 def test_all_strangers_that_ask_get_the_same_compressed_state() -> None:
     one = OneNode("n2", compress=True)
-    for number in range(100):
+    for number in range(250):
         one.hear(Alive(1, f"x{number}", bytes((10, 9, 0, number)), 7946, b"", VSN))
     request = seal_stream(
         encode_push_pull([], b"", join=False), Envelope(), calling=True, nonce=lambda: bytes(12)
