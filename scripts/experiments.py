@@ -9,6 +9,7 @@ The results go to docs/experiments.md, with plots. `--quick` makes smaller ones,
 """
 
 import argparse
+import gc
 import logging
 import os
 import resource
@@ -18,10 +19,12 @@ from multiprocessing import Pool
 from multiprocessing.pool import Pool as Workers
 from pathlib import Path
 from random import Random
+from statistics import median
 from typing import NamedTuple
 
 import msgspec
 
+from scripts.large_cluster import LargeCluster
 from scripts.line_plot import Curve, plot
 from serfd.config.settings import Config
 from serfd.events import Event, MemberEvent, MemberEventKind, UserEvent
@@ -40,10 +43,14 @@ LIFEGUARD = {
 """The parts of Lifeguard that serfd's settings can turn off."""
 BLOCKED = (1, 4, 8, 16, 32)
 """How many of the 128 nodes are blocked at the same time."""
-BLOCKS = 4
-"""How often they are blocked."""
-BLOCK, PAUSE = 16.0, 4.0
-"""Seconds that they are blocked, and that they run in between."""
+BLOCKS = (8.0, 16.0, 32.0)
+"""For how many seconds they are blocked, one after the other."""
+PAUSE = 1.0
+"""Seconds that they run in between."""
+CRASHES = 5
+"""Runs in which the time to detect a crash is measured."""
+MODEL = {100: "1,400 ms", 1000: "1,600 ms", 10_000: "2,000 ms"}
+"""When 99 % of this many nodes have an event, according to Serf's convergence simulator."""
 
 
 class Accused(NamedTuple):
@@ -52,6 +59,8 @@ class Accused(NamedTuple):
     blocked: int
     """Of those that were blocked or cut off."""
     healthy: int
+    among_healthy: int
+    """Of healthy members, by healthy members."""
     packets: int
 
 
@@ -63,39 +72,57 @@ def config(**gossip: int) -> Config:
     )
 
 
+def started(nodes: int, seed: int, settings: Config) -> Cluster:
+    """Return a cluster in which anything may happen to any member."""
+    cluster = LargeCluster(nodes, seed, settings, changing={f"n{i}" for i in range(nodes)})
+    cluster.pass_time(2)
+    return cluster
+
+
 def lifeguard(settings: str, blocked: int, seed: int, *, nodes: int = 128) -> Accused:
     """Block the network of some nodes again and again, while their timers run."""
-    cluster = Cluster(nodes, seed, config=config(**LIFEGUARD[settings]))
-    cluster.run(5)
+    cluster = started(nodes, seed, config(**LIFEGUARD[settings]))
     victims = Random(f"{seed} blocked").sample(sorted(cluster.processes), blocked)
-    before = cluster.packets
-    for _ in range(BLOCKS):
+    for seconds in BLOCKS:
         for victim in victims:
-            cluster.network.block(victim, until=cluster.now + BLOCK)
-        cluster.pass_time(BLOCK + PAUSE)
-    cluster.pass_time(30)
-    return _accused(cluster, victims, before)
+            cluster.network.block(victim, until=cluster.now + seconds)
+        cluster.pass_time(seconds + PAUSE)
+    cluster.pass_time(15)
+    return _accused(cluster, victims)
+
+
+def detection(settings: str, seed: int, *, nodes: int = 128) -> tuple[float, float]:
+    """Return the seconds from a crash until the first node reports it, and the last."""
+    cluster = started(nodes, seed, config(**LIFEGUARD[settings]))
+    begin = cluster.now
+    cluster.kill("n1")
+    cluster.run_until(lambda: len(cluster.happened(FAILED)) == nodes - 1, limit=120, every=1)
+    first, *_, last = cluster.happened(FAILED)
+    return first.time - begin, last.time - begin
 
 
 def rapid(share: float, nodes: int, seed: int) -> Accused:
-    """Let a share of the nodes hear nobody for 20 s, hear everybody for 20 s, and so on."""
-    cluster = Cluster(nodes, seed, config=config())
-    cluster.run(5)
+    """Let a share of the nodes hear nobody for 20 s, and everybody for 20 s, twice."""
+    cluster = started(nodes, seed, config())
     victims = Random(f"{seed} deaf").sample(sorted(cluster.processes), round(share * nodes))
-    others = [key for key in cluster.processes if key not in victims]
-    before = cluster.packets
-    for _ in range(3):
-        with cluster.cut(others, victims):
+    for _ in range(2):
+        with cluster.cut(cluster.processes, victims):
             cluster.pass_time(20)
         cluster.pass_time(20)
-    cluster.pass_time(30)
-    return _accused(cluster, victims, before)
+    return _accused(cluster, victims)
 
 
-def _accused(cluster: Cluster, victims: Sequence[str], packets_before: int) -> Accused:
-    about = [report.about for report in cluster.happened(FAILED)]
-    blocked = sum(name in victims for name in about)
-    return Accused(blocked, len(about) - blocked, cluster.packets - packets_before)
+def _accused(cluster: Cluster, victims: Sequence[str]) -> Accused:
+    # The history would be too short for this.
+    reports = [
+        (process.key in victims, member.name in victims)
+        for process in cluster.running
+        for _, event in process.events
+        if isinstance(event, MemberEvent) and event.kind is MemberEventKind.FAILED
+        for member in event.members
+    ]
+    blocked = sum(about for _, about in reports)
+    return Accused(blocked, len(reports) - blocked, reports.count((False, False)), cluster.packets)
 
 
 class Spread(NamedTuple):
@@ -107,6 +134,12 @@ class Spread(NamedTuple):
     """Packets per node, beyond those of an idle cluster."""
     size: float
     """Bytes per node, likewise."""
+    cpu: float
+    """Seconds of CPU for the simulation."""
+
+    def until(self, percent: int) -> float:
+        """Return the milliseconds until this share of the nodes knew it."""
+        return 1000 * self.times[percent * (len(self.times) - 1) // 100]
 
 
 class Convergence(NamedTuple):
@@ -125,25 +158,34 @@ class Convergence(NamedTuple):
 
 def convergence(nodes: int, seed: int) -> Convergence:
     """Send an event, let a node join, and kill one."""
-    cluster = Cluster(nodes, seed, config=config())
-    cluster.run(10)
+    # Without regular state exchanges: all must learn it from gossip.
+    cluster = LargeCluster(nodes, seed, config(push_pull_interval=0), changing={"n2"})
+    cluster.pass_time(2)
     packets, size, cpu = cluster.packets, cluster.packet_bytes, time.process_time()
-    cluster.run(10)
-    idle = (cluster.packets - packets) / 10, (cluster.packet_bytes - size) / 10
-    cpu = time.process_time() - cpu
+    cluster.pass_time(2)
+    idle = (cluster.packets - packets) / 2, (cluster.packet_bytes - size) / 2
+    cpu = (time.process_time() - cpu) / 2
 
-    def spread(act: Callable[[], object], seconds: float, is_it: Callable[[Event], bool]) -> Spread:
+    def spread(act: Callable[[], object], is_it: Callable[[Event], bool]) -> Spread:
         begin, packets, size = cluster.now, cluster.packets, cluster.packet_bytes
+        cpu = time.process_time()
         act()
-        cluster.pass_time(seconds)
-        times = [
-            next(at - begin for at, event in process.events if at >= begin and is_it(event))
-            for process in cluster.running
-        ]
+        times: list[float] = []
+        while len(times) < nodes or any(len(one.machine.outbox) for one in cluster.running):
+            assert cluster.now < begin + 120, f"only {len(times)} of {nodes} nodes know it"
+            cluster.pass_time(1)
+            times = [
+                at - begin
+                for process in cluster.running
+                for at, event in process.events
+                if at >= begin and is_it(event)
+            ]
+        seconds = cluster.now - begin
         return Spread(
             sorted(times),
             (cluster.packets - packets - seconds * idle[0]) / nodes,
             (cluster.packet_bytes - size - seconds * idle[1]) / nodes,
+            time.process_time() - cpu,
         )
 
     def about(name: str, kind: MemberEventKind) -> Callable[[Event], bool]:
@@ -153,12 +195,12 @@ def convergence(nodes: int, seed: int) -> Convergence:
             and any(member.name == name for member in event.members)
         )
 
-    event = spread(lambda: cluster.user_event("n1", "news"), 5, lambda it: type(it) is UserEvent)
+    event = spread(lambda: cluster.user_event("n1", "news"), lambda it: type(it) is UserEvent)
     newcomer = cluster.start(f"n{nodes}").key
-    join = spread(lambda: cluster.join(newcomer, "n1"), 5, about(newcomer, MemberEventKind.JOIN))
-    death = spread(lambda: cluster.kill("n2"), 60, about("n2", MemberEventKind.FAILED))
+    join = spread(lambda: cluster.join(newcomer, "n1"), about(newcomer, MemberEventKind.JOIN))
+    death = spread(lambda: cluster.kill("n2"), about("n2", MemberEventKind.FAILED))
     memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
-    return Convergence(event, join, death, idle[0] / nodes, 100 * cpu / nodes, memory)
+    return Convergence(event, join, death, idle[0] / nodes, 1000 * cpu / nodes, memory)
 
 
 # The page.
@@ -189,17 +231,22 @@ def lifeguard_part(pool: Workers, *, quick: bool) -> str:
                      for count in counts])
         for name in LIFEGUARD
     ]  # fmt: skip
-    PAGE.with_name("lifeguard.svg").write_text(
-        plot(curves, x="nodes blocked at the same time", y="failures reported of healthy members")
-    )
-    return table(
-        ["128 nodes", "failures reported of members that ran", "of healthy ones", "packets"],
-        [
-            [name, of_base(sum(total[:2]), sum(base[:2])), of_base(total.healthy, base.healthy),
-             of_base(total.packets, base.packets)]
-            for name, total in totals.items()
-        ],
-    )  # fmt: skip
+    if not quick:
+        PAGE.with_name("lifeguard.svg").write_text(
+            plot(curves, x="nodes blocked at the same time", y="false positives")
+        )
+    rows = []
+    for name, total in totals.items():
+        times = pool.starmap(detection, [(name, seed) for seed in range(CRASHES)])
+        rows.append(
+            [name, of_base(total.healthy, base.healthy),
+             of_base(total.among_healthy, base.among_healthy), of_base(total.packets, base.packets),
+             *(f"{median(column):.2f} s" for column in zip(*times, strict=True))]
+        )  # fmt: skip
+    heads = ["128 nodes", "false positives", "at healthy members", "packets",
+             "first detection", "full detection"]  # fmt: skip
+    paper = ["Lifeguard in the paper", "1.53 %", "1.89 %", "", "", ""]
+    return table(heads, [*rows, paper]) + "![false positives](lifeguard.svg)\n\n"
 
 
 def rapid_part(pool: Workers, *, quick: bool) -> str:
@@ -208,7 +255,7 @@ def rapid_part(pool: Workers, *, quick: bool) -> str:
             for share in (0.01, 0.05)]  # fmt: skip
     found = pool.starmap(rapid, runs, chunksize=1)
     return table(
-        ["nodes", "of them deaf", "failures reported, per node", "of healthy members"],
+        ["nodes", "of them deaf", "failures reported, per node", "of healthy members, in all"],
         [
             [f"{nodes:,}", round(share * nodes), f"{sum(one[:2]) / nodes:.1f}", one.healthy]
             for (share, nodes, _), one in zip(runs, found, strict=True)
@@ -217,38 +264,47 @@ def rapid_part(pool: Workers, *, quick: bool) -> str:
 
 
 def convergence_part(pool: Workers, *, quick: bool) -> str:
-    """Measure how fast news spread; return two tables."""
-    sizes = (100, 300) if quick else (100, 1000, 3000)
+    """Measure how fast news spreads; return two tables."""
+    sizes = (100, 300) if quick else (100, 1000, 3000, 10_000)
     found = pool.starmap(convergence, [(size, 1) for size in sizes], chunksize=1)
-    rows, costs = [], []
+    rows, costs, curves = [], [], []
     for size, one in zip(sizes, found, strict=True):
         for what in ("event", "join", "death"):
             spread: Spread = getattr(one, what)
-            at = [spread.times[int(share * (len(spread.times) - 1))] for share in (0.5, 0.99, 1)]
             rows.append(
-                [f"{what}, {size:,} nodes", *(f"{1000 * t:,.0f} ms" for t in at),
+                [f"{what}, {size:,} nodes", *(f"{spread.until(p):,.0f} ms" for p in (50, 99, 100)),
+                 MODEL.get(size, "") if what == "event" else "",
                  f"{spread.packets:.0f}", f"{spread.size / 1000:.1f} kB"]
             )  # fmt: skip
         costs.append(
-            [f"{size:,}", f"{one.idle:.2f}", f"{one.cpu:.2f} ms", f"{one.memory / size:.2f} MB"]
+            [f"{size:,}", f"{one.idle:.2f}", f"{one.cpu:.2f} ms", f"{one.death.cpu:.1f} s",
+             f"{one.memory:,.0f} MB"]
+        )  # fmt: skip
+        curves.append(Curve(f"{size:,} nodes", [(one.event.until(p), p) for p in range(100)]))
+    if not quick:
+        PAGE.with_name("convergence.svg").write_text(
+            plot(curves, x="milliseconds", y="% of the nodes that have an event")
         )
-    heads = ["what, among how many", "half know it", "99 %", "all", "packets per node", "bytes"]
-    idle = ["idle nodes", "packets a second, per node", "CPU a second, per node", "memory per node"]
-    return table(heads, rows) + table(idle, costs)
+    heads = ["what", "half know it", "99 %", "all", "99 % in Serf's model", "packets", "bytes"]
+    idle = ["nodes", "packets per idle node and second", "CPU per idle node and second",
+            "CPU to simulate the death", "memory of the simulation"]  # fmt: skip
+    return table(heads, rows) + "![how an event spreads](convergence.svg)\n\n" + table(idle, costs)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="smaller experiments; no page")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="how many runs at a time")
     given = parser.parse_args()
     logging.getLogger("serfd").setLevel(logging.CRITICAL + 1)
     began = time.monotonic()
     parts = []
-    with Pool(os.cpu_count(), maxtasksperchild=1) as pool:
+    # Each run has a process of its own, so it need not search its many objects for garbage.
+    with Pool(given.jobs, gc.disable, maxtasksperchild=1) as pool:
         for title, part in (
             ("Healthy members beside slow ones (Lifeguard)", lifeguard_part),
             ("Members that hear nobody, on and off (Rapid)", rapid_part),
-            ("How news spread", convergence_part),
+            ("How news spreads", convergence_part),
         ):
             parts.append(f"## {title}\n\n{part(pool, quick=given.quick)}")
             print(parts[-1], flush=True)

@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 WIDTH, HEIGHT, MARGIN = 900, 300, 45
 """Of the whole picture, and around the curves, in pixels."""
+NAMED_MAX = 4
+"""Curves whose names fit above the plot."""
 STEPS = 5
 """Numbers along each axis, apart from 0."""
 
@@ -48,8 +50,14 @@ def plot(curves: Sequence[Curve], *, x: str, y: str) -> str:
         )
     for number, curve in enumerate(curves):
         points = " ".join("{:.1f},{:.1f}".format(*place(point)) for point in curve.points)
+        colour = f"hsl({number * 137 % 360},60%,45%)"
+        if len(curves) <= NAMED_MAX:
+            parts.append(
+                f'<text x="{WIDTH - 150 * (len(curves) - number)}" y="20" fill="{colour}">'
+                f"{escape(curve.name)}</text>"
+            )
         parts.append(
-            f'<polyline points="{points}" fill="none" stroke="hsl({number * 137 % 360},60%,45%)">'
+            f'<polyline points="{points}" fill="none" stroke="{colour}">'
             f"<title>{escape(curve.name)}</title></polyline>"
         )
     return "\n".join([*parts, "</svg>\n"])

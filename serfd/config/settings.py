@@ -258,7 +258,7 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     encryption."""
 
     enable_compression: bool = True
-    """Compress state exchanges; compressed messages are always accepted."""
+    """Compress state exchanges of 14 kB to 128 KiB; compressed messages are always accepted."""
 
     log_level: str = "INFO"
     """Log lines of this level and above: TRACE, DEBUG, INFO, WARN or ERR."""

@@ -5,11 +5,14 @@ that was given the same name by mistake or on purpose. The holder's address deci
 several times, directly and through other members. If it answers, the name stays. If it is silent
 for as long as a suspect may take to refute, the name moves, and no member has failed. For a holder
 that has failed or left already, a shorter silence is enough; a forged death notice is not.
+
+The claimant must answer, too. Otherwise the rumours about a dead member that had two addresses
+would move its name back and forth forever, and it would never be reported as failed.
 """
 
 from collections.abc import Iterator
 
-from serfd.wire.swim_messages import Alive
+from serfd.wire.swim_messages import Alive, Dead
 
 CLAIMS_MAX = 1024
 """Names with a second claimant that are remembered at the same time."""
@@ -20,14 +23,28 @@ REST = 10.0
 class Claim:
     """One name that is claimed from a second address."""
 
-    __slots__ = ("_wait", "deadline", "is_open", "is_spread", "rested_at", "rumour", "seq", "since")
+    __slots__ = (
+        "_wait", "claimant_seq", "deadline", "is_open", "is_spread", "notice", "rested_at",
+        "rumour", "seq", "since",
+    )  # fmt: skip
 
     def __init__(
-        self, rumour: Alive, seq: int, now: float, *, deadline: float, wait: float
+        self,
+        rumour: Alive,
+        seq: int,
+        now: float,
+        *,
+        claimant_seq: int,
+        deadline: float,
+        wait: float,
     ) -> None:
-        """`seq`: the sequence number of the pings; `wait`: seconds from the first to the second."""
+        """`seq`: of the pings to the holder; `wait`: seconds from the first to the second."""
         self.rumour = rumour
         self.seq = seq
+        self.claimant_seq: int | None = claimant_seq
+        """The sequence number of the pings to the claimant; None once it has answered."""
+        self.notice: Dead | None = None
+        """A death notice about the holder, which waits for the outcome."""
         self.since = now
         self.deadline = deadline
         """When the name moves unless its holder has answered."""
@@ -59,12 +76,13 @@ class Claim:
 class Claims:
     """All claims to names of other members; no claim waits for another."""
 
-    __slots__ = ("_by_name", "_by_seq", "_claims_max")
+    __slots__ = ("_by_claimant_seq", "_by_name", "_by_seq", "_claims_max")
 
     def __init__(self, claims_max: int = CLAIMS_MAX) -> None:
         self._claims_max = claims_max
         self._by_name: dict[str, Claim] = {}
         self._by_seq: dict[int, Claim] = {}
+        self._by_claimant_seq: dict[int | None, Claim] = {}
 
     def __len__(self) -> int:
         """The number of names with a second claimant."""
@@ -99,9 +117,12 @@ class Claims:
             self.drop(next(name for name, held in self._by_name.items() if not held.is_open))
         self._by_name[claim.rumour.node] = claim
         self._by_seq[claim.seq] = claim
+        self._by_claimant_seq[claim.claimant_seq] = claim
 
     def answered(self, seq: int, now: float) -> Claim | None:
         """Note an ack. Return the claim that it settles against the claimant, if there is one."""
+        if (proven := self._by_claimant_seq.pop(seq, None)) is not None:
+            proven.claimant_seq = None
         claim = self._by_seq.pop(seq, None)
         if claim is not None:
             claim.is_open = False
@@ -109,7 +130,8 @@ class Claims:
         return claim
 
     def drop(self, name: str) -> None:
-        """Remove the claim to a name that has moved, or whose holder is present again."""
+        """Remove the claim to a name."""
         claim = self._by_name.pop(name, None)
         if claim is not None:
             self._by_seq.pop(claim.seq, None)
+            self._by_claimant_seq.pop(claim.claimant_seq, None)

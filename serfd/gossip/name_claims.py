@@ -1,12 +1,13 @@
-"""Settling claims to members' names: the old address is pinged; if it is silent, the name moves.
+"""Settling claims to members' names: the name moves if only the new address answers a ping.
 
-`claims` holds the state of each claim; here are the pings, the timers and the outcomes.
+`claim_records` holds the state of each claim; here are the pings, the timers and the outcomes.
 """
 
 import logging
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
+from serfd.effects import Address
 from serfd.gossip.claim_records import Claim, Claims
 from serfd.gossip.deadlines import ClaimDue, GossipTimers
 from serfd.gossip.member_table import MemberTable
@@ -26,6 +27,9 @@ class ClaimOutcomes(Protocol):
 
     def claim_granted(self, claim: Claim) -> None:
         """The old address is silent, so the name moves to the claimant."""
+
+    def dead(self, rumour: Dead, source: Address) -> None:
+        """Both addresses are silent, so a death notice that has waited takes effect."""
 
     def suspicion_timeout_min(self) -> float:
         """Seconds that a suspect has to refute once enough members agree."""
@@ -66,7 +70,7 @@ class NameClaims:
             self.ask_holder(held, rumour)
 
     def ask_holder(self, held: Peer, rumour: Alive) -> None:
-        """Settle a claim by pinging the old address, immediately and beside other claims."""
+        """Settle a claim by pinging both addresses, immediately and beside other claims."""
         now, timeout = self._time.now, self._config.probe_timeout
         patience: float = timeout
         if held.is_present:
@@ -77,21 +81,28 @@ class NameClaims:
             rumour,
             self._prober.next_seq(),
             now,
+            claimant_seq=self._prober.next_seq(),
             deadline=now + max(patience, timeout),
             wait=timeout / 2,
         )
         self._claims.add(claim)
-        self._ping_holder(held, claim)
+        self._ping_both(held, claim)
 
     def due(self, name: str) -> None:
-        """The holder has not answered yet: ping again, ask others to ping, or grant the claim."""
+        """The holder has not answered yet: ping again, ask others to ping, or decide."""
         claim, held = self._claims.open(name), self._table.get(name)
         assert claim is not None
+        is_proven = claim.claimant_seq is None
         if held is None or self._time.now >= claim.deadline:
-            self._grant(held, claim)
+            self._claims.drop(name)
+            if is_proven:
+                self._grant(held, claim)
+            elif claim.notice is not None:
+                self._outcomes.dead(claim.notice, self._table.local.address)
             return
-        self._ping_holder(held, claim)
-        if not claim.is_spread and self._time.now - claim.since >= self._config.probe_timeout:
+        self._ping_both(held, claim)
+        is_overdue = self._time.now - claim.since >= self._config.probe_timeout
+        if is_proven and is_overdue and not claim.is_spread:
             # Other members settle the claim by themselves, so let them start now.
             self._prober.ping_through_others(claim.seq, held)
             claim.is_spread = True
@@ -117,6 +128,7 @@ class NameClaims:
         if claim is None or rumour.node == rumour.accuser:
             return False
         if self._table.is_credible(rumour, self._time.now):
+            claim.notice = rumour
             claim.hasten(max(claim.since + self._config.probe_timeout, self._time.now))
             due = self._timers.deadline(ClaimDue(rumour.node))
             assert due is not None
@@ -143,13 +155,15 @@ class NameClaims:
         for claim in self._claims.spread():
             self._spread(claim)
 
-    def _ping_holder(self, held: Peer, claim: Claim) -> None:
+    def _ping_both(self, held: Peer, claim: Claim) -> None:
         self._prober.ping(claim.seq, held.name, held.address)
+        if claim.claimant_seq is not None:
+            there = socket_address(claim.rumour.addr, claim.rumour.port)
+            self._prober.ping(claim.claimant_seq, held.name, there)
         self._timers.set(ClaimDue(held.name), claim.next_step(self._time.now))
 
     def _grant(self, held: Peer | None, claim: Claim) -> None:
         rumour = claim.rumour
-        self._claims.drop(rumour.node)
         if held is not None:
             to = socket_address(rumour.addr, rumour.port)
             self._event_lines(

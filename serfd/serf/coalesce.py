@@ -67,7 +67,9 @@ class UserCoalescer:
 class MemberCoalescer:
     """Holds back changes of members; of each member, only the last change is emitted.
 
-    It is left out if it was the last one emitted before, too: the member is back where it was.
+    It is left out if the member is back where it was. Unlike in a real agent, an update does not
+    hide the join before it, and a member that is back with another address or other tags is
+    reported as updated.
     """
 
     def __init__(self, period: float, quiet: float) -> None:
@@ -76,8 +78,8 @@ class MemberCoalescer:
         self._last: dict[str, tuple[MemberEventKind, Member]] = {}
         self._oldest: dict[str, Member] = {}
         """By name: how updated members were before the changes that are held back."""
-        self._emitted: dict[str, MemberEventKind] = {}
-        """By name: the last change that was emitted."""
+        self._emitted: dict[str, tuple[MemberEventKind, Member]] = {}
+        """By name: the last change of status that was emitted, and the member as last emitted."""
         self.window = CoalesceWindow(period, quiet)
 
     def take(self, event: MemberEvent, now: float) -> bool:
@@ -87,7 +89,7 @@ class MemberCoalescer:
         for before in event.before:
             self._oldest.setdefault(before.name, before)
         for member in event.members:
-            self._last[member.name] = (event.kind, member)
+            self._last[member.name] = _after(self._last.get(member.name), event.kind, member)
         self.window.extend(now)
         return True
 
@@ -95,15 +97,27 @@ class MemberCoalescer:
         """Return the changes that were held back, one event for each kind, and forget them."""
         grouped: dict[MemberEventKind, list[Member]] = {}
         for name, (kind, member) in self._last.items():
-            if kind is not MemberEventKind.UPDATE and self._emitted.get(name) is kind:
-                continue
-            if kind is MemberEventKind.REAP:
-                self._emitted.pop(name, None)
-            else:
-                self._emitted[name] = kind
-            grouped.setdefault(kind, []).append(member)
+            emitted = self._emitted.pop(name, None)
+            if kind is not MemberEventKind.REAP:
+                self._emitted[name] = _after(emitted, kind, member)
+            if emitted is None or kind is not emitted[0] or kind is MemberEventKind.UPDATE:
+                grouped.setdefault(kind, []).append(member)
+            elif kind is MemberEventKind.JOIN and _differ(emitted[1], member):
+                self._oldest[name] = emitted[1]
+                grouped.setdefault(MemberEventKind.UPDATE, []).append(member)
         # A real agent does not clear these, and repeats updates forever (spec/serf 9).
         self._last.clear()
         oldest, self._oldest = self._oldest, {}
         self.window.close()
         return [MemberEvent.merged(kind, members, oldest) for kind, members in grouped.items()]
+
+
+def _after(
+    earlier: tuple[MemberEventKind, Member] | None, kind: MemberEventKind, member: Member
+) -> tuple[MemberEventKind, Member]:
+    """Combine two changes: an update changes the member, but not what happened to its status."""
+    return earlier[0] if earlier and kind is MemberEventKind.UPDATE else kind, member
+
+
+def _differ(one: Member, other: Member) -> bool:
+    return (one.addr, one.port, one.tags) != (other.addr, other.port, other.tags)

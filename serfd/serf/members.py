@@ -14,6 +14,8 @@ from serfd.wire.swim_messages import name_fault
 
 INTENT_TIMEOUT = 300.0
 """Seconds that an intent about an unknown member is remembered."""
+LEAVING_MAX = 60.0
+"""Seconds after which a leaving member that is not even suspected counts as alive again."""
 NAMES_SIZE_MAX = 2 << 20
 """Bytes of the names of all members, with `NAME_COST` for each. A state exchange carries them with
 their status times, and the names of those that left once more."""
@@ -104,6 +106,8 @@ class Members:
         """The members with status failed."""
         self.left: dict[str, Record] = {}
         """The members with status left."""
+        self._leaving: dict[str, float] = {}
+        """When the intents of the members with status leaving arrived."""
         self._intents: dict[str, Intent] = {}
         self._names_size = 0
         self.version = 0
@@ -138,6 +142,7 @@ class Members:
                 record.status_ltime = intent.ltime
                 if intent.leaves:
                     record.status = Status.LEAVING
+                    self._leaving[peer.name] = intent.at
         else:
             record.peer = peer
             self._enter(record, Status.ALIVE)
@@ -182,6 +187,7 @@ class Members:
         record.status_ltime = ltime
         if record.status is Status.ALIVE:
             self._enter(record, Status.LEAVING)
+            self._leaving[name] = now
         elif record.status is Status.FAILED:
             self._enter(record, Status.LEFT)
             return IntentDecision(spread=True, event=MemberEventKind.LEAVE)
@@ -198,6 +204,18 @@ class Members:
         if record.status is Status.LEAVING:
             self._enter(record, Status.ALIVE)
         return IntentDecision(spread=True)
+
+    def expire_leave_intents(self, now: float) -> None:
+        """List members as alive again if they should long have left, but still answer.
+
+        Such an intent is from an earlier life. If the member came back through a node that had not
+        heard of it, its join intent is no later, and a real agent shows it as leaving forever.
+        """
+        for name, since in list(self._leaving.items()):
+            record = self._records[name]
+            is_there = record.peer.state is State.ALIVE and name != self._own_name
+            if is_there and now - since > LEAVING_MAX:
+                self._enter(record, Status.ALIVE)
 
     # Forgetting.
 
@@ -233,6 +251,7 @@ class Members:
         self._names_size -= _cost(name)
         self.version += 1
         del self._records[name]
+        self._leaving.pop(name, None)
         self.failed.pop(name, None)
         self.left.pop(name, None)
 
@@ -253,6 +272,7 @@ class Members:
         self.version += 1
         self.failed.pop(name, None)
         self.left.pop(name, None)
+        self._leaving.pop(name, None)
         if status is not record.status:
             record.since = self._date()
         record.status = status

@@ -349,6 +349,7 @@ class Node:
         """Forget members that are gone for long; look for those that failed."""
         self._timers.set(Due.REAP, self._time.now + REAP_INTERVAL)
         self.layer.figures.measure()
+        self._members.expire_leave_intents(self._time.now)
         for record in self.layer.membership.reap():
             if record.status is Status.FAILED:
                 self.layer.reconnector.forgotten(record)

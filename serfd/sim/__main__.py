@@ -12,14 +12,12 @@ from multiprocessing import Pool
 
 from serfd.config.settings import PROFILES
 from serfd.sim.record import CheckFailed
-from serfd.sim.scenario import Outcome, fewest_faults, play
+from serfd.sim.scenario import Outcome, draw_cluster, fewest_faults, play
 from serfd.sim.story import Story
 from serfd.sim.trials import TRIALS
 
 SEED_DEFAULT = 1
-SEEDS_NODES, SEEDS_SECONDS = 16, 90.0
-"""Size and length of each run when there are many."""
-NODES, SECONDS = 50, 120.0
+SECONDS = 90.0
 
 
 def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = play) -> int:
@@ -34,7 +32,7 @@ def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = p
         return _try(options.trial, seeds, until_failure=options.until_failure)
     if options.seeds is None:
         seed = SEED_DEFAULT if options.seed is None else options.seed
-        outcome = _play(play, options, seed, options.nodes or NODES, options.seconds or SECONDS)
+        outcome = _play(play, options, seed)
         _print_story(outcome)
         return 1 if outcome[0].failure is not None else 0
     return _play_many(play, options)
@@ -63,14 +61,13 @@ def _play_one_of_many(
 
     A run that fails is repeated with fewer and fewer faults, so that its story is short.
     """
-    nodes, seconds = options.nodes or SEEDS_NODES, options.seconds or SEEDS_SECONDS
-    outcome, cpu = _play(play, options, seed, nodes, seconds)
+    outcome, cpu = _play(play, options, seed)
     if outcome.failure is None:
         return _line(seed, outcome, cpu), False, cpu
 
     def with_only(faults: Sequence[int]) -> Outcome:
         fewer = argparse.Namespace(**{**vars(options), "only": faults})
-        return _play(play, fewer, seed, nodes, seconds)[0]
+        return _play(play, fewer, seed)[0]
 
     needed = fewest_faults(len(outcome.faults), lambda some: with_only(some).failure is not None)
     outcome = with_only(needed)
@@ -98,15 +95,21 @@ def _options() -> argparse.ArgumentParser:
         metavar="N,N",
         help="with --seed: inflict only the faults with these numbers, counted from 0; or `none`",
     )
-    parser.add_argument("--nodes", type=_positive, help="the number of nodes")
-    parser.add_argument("--seconds", type=_seconds, help="the virtual time in which faults happen")
+    parser.add_argument(
+        "--nodes", type=_positive, help="the number of nodes; by default 3 to 200, by the seed"
+    )
+    parser.add_argument(
+        "--seconds", type=_seconds, default=SECONDS, help="the virtual time in which faults happen"
+    )
     parser.add_argument(
         "--loss",
         type=_share,
         default=0.0,
         help="the share of packets lost during the whole run, 0 to 0.5",
     )
-    parser.add_argument("--profile", choices=sorted(PROFILES), default="lan", help="timings")
+    parser.add_argument(
+        "--profile", choices=sorted(PROFILES), help="timings; by default the seed chooses"
+    )
     parser.add_argument(
         "--until-failure", action="store_true", help="with --seeds: stop at the first that fails"
     )
@@ -139,13 +142,14 @@ def _try(name: str, seeds: Iterable[int], *, until_failure: bool) -> int:
 
 
 def _play(
-    play: Callable[..., Outcome], options: argparse.Namespace, seed: int, nodes: int, seconds: float
+    play: Callable[..., Outcome], options: argparse.Namespace, seed: int
 ) -> tuple[Outcome, float]:
+    nodes, profile = draw_cluster(seed)
+    nodes, profile, seconds = options.nodes or nodes, options.profile or profile, options.seconds
     replay = f"python -m serfd.sim --nodes {nodes} --seed {seed} --seconds {seconds:g}"
     if options.loss:
         replay += f" --loss {options.loss:g}"
-    if options.profile != "lan":
-        replay += f" --profile {options.profile}"
+    replay += f" --profile {profile}"
     if options.only is not None:
         replay += f" --only {','.join(map(str, options.only)) or 'none'}"
     started_at = time.process_time()
@@ -154,7 +158,7 @@ def _play(
         nodes=nodes,
         seconds=seconds,
         loss=options.loss,
-        profile=options.profile,
+        profile=profile,
         only=options.only,
         replay=replay,
     )
@@ -196,7 +200,8 @@ def _line(seed: int, outcome: Outcome, cpu: float) -> str:
     if outcome.failure is not None:
         return f"seed {seed} FAILED: {outcome.failure}\n  again: {outcome.cluster.replay}"
     return (
-        f"seed {seed}: {len(outcome.faults)} faults, agreed after {outcome.agreed_in:.1f} s of "
+        f"seed {seed}: {len(outcome.cluster.processes)} nodes, {len(outcome.faults)} faults, "
+        f"agreed after {outcome.agreed_in:.1f} s of "
         f"{outcome.agreed_bound:.0f} s, {outcome.cluster.packets} packets, {cpu:.2f} s of CPU"
     )
 

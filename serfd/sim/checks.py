@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from serfd.config.settings import Config, GossipConfig
 from serfd.errors import WireError
-from serfd.events import MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
 from serfd.gossip.peer import socket_address
 from serfd.sim.process import End, Happening, IssuedCommand, Process
 from serfd.wire.envelope import Envelope
@@ -329,18 +329,22 @@ def _is_end_known(gone: Process, running: Iterable[Process]) -> bool:
     )
 
 
-def reports(process: Process) -> str | None:
+def reports(process: Process, *, coalesced: bool = False) -> str | None:
     """The member events of a process lead to the members that it lists; no event says nothing new.
 
-    Holds while no event is held back in order to coalesce it.
+    Holds while no event is held back in order to coalesce it. `coalesced`: the join of a member
+    that was gone again immediately may be left out.
     """
+    last: dict[str, Member] = {}
     reported: dict[str, Status] = {}
     for time, event in process.events:
         if not isinstance(event, MemberEvent):
             continue
         for member in event.members:
             before = reported.get(member.name, Status.NONE)
-            if before not in _BEFORE[event.kind]:
+            last[member.name] = member
+            is_brief = coalesced and member.status in _GONE and member.status is not before
+            if before not in _BEFORE[event.kind] and not is_brief:
                 return (
                     f"{process.key} reported {event.name} of {member.name} at {time:.3f} s, which "
                     f"was {before.text} by its last event"
@@ -353,6 +357,9 @@ def reports(process: Process) -> str | None:
                 f"{process.key} lists {member.name} as {member.status.text}, but by its last event "
                 f"it is {status.text}"
             )
+        known = last[member.name]
+        if status is Status.ALIVE and (known.address, known.tags) != (member.address, member.tags):
+            return f"{process.key} lists {member}, but its last event has {known}"
     for name, status in reported.items():
         if status is not Status.NONE:
             return f"{process.key} does not list {name}, but by its last event it is {status.text}"
@@ -362,8 +369,13 @@ def reports(process: Process) -> str | None:
 def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | None:
     """A user event that one node delivered reaches all that had joined when it was sent.
 
-    `sent`: when the events were sent, by their names. Holds once all have exchanged states.
+    `sent`: when the events were sent, by their names. Holds once all have exchanged states, among
+    the nodes that can find each other.
     """
+    return next(filter(None, (_undelivered(sent, island) for island in _islands(running))), None)
+
+
+def _undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | None:
     heard = {
         process: {event.name for _, event in process.events if isinstance(event, UserEvent)}
         for process in running

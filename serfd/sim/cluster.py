@@ -79,13 +79,13 @@ class Cluster:
         self._agenda = Agenda()
         replay = replay or f"Cluster(size={size}, seed={seed})"
         self.record = Record(self._agenda, replay=replay)
-        self._interpreter = Interpreter(self._agenda, self.network, self.record, packets_max)
-        self.processes: Mapping[str, Process] = self._interpreter.processes
+        self.interpreter = Interpreter(self._agenda, self.network, self.record, packets_max)
+        self.processes: Mapping[str, Process] = self.interpreter.processes
         """The latest process of each place, by its key."""
         self.history: Collection[Happening] = self.record.history
-        self.unfinished: Sequence[IssuedCommand] = self._interpreter.unfinished
+        self.unfinished: Sequence[IssuedCommand] = self.interpreter.unfinished
         """The commands that are not finished."""
-        self.refusals: Mapping[str, int] = self._interpreter.streams.refusals
+        self.refusals: Mapping[str, int] = self.interpreter.streams.refusals
         """How many connection attempts of each place were refused."""
         interval = self.config.gossip.probe_interval
         for at in sorted(self._rng.uniform(0, interval) for _ in range(size)):
@@ -196,12 +196,12 @@ class Cluster:
     @property
     def packets(self) -> int:
         """The number of packets sent."""
-        return self._interpreter.packets
+        return self.interpreter.packets
 
     @property
     def packet_bytes(self) -> int:
         """The number of bytes in these packets."""
-        return self._interpreter.packet_bytes
+        return self.interpreter.packet_bytes
 
     def happened(self, what: str, *, about: str | None = None) -> list[Happening]:
         """Return all entries of this kind in the history, or only those about this member."""
@@ -254,13 +254,13 @@ class Cluster:
         addr = address_of.addr if address_of is not None else address_bytes(number)
         rng = Random(f"{self._seed} {key} {number}")
         nonces = Random(f"{self._seed} {key} {number} nonces")
-        snapshots = self._interpreter.snapshots
+        snapshots = self.interpreter.snapshots
         node = Node(
             self.config,
             name=name or key,
             addr=addr,
             port=GOSSIP_PORT,
-            keyring=Keyring(self.keys),
+            keyring=(keyring := Keyring(self.keys)),
             now=self.now,
             rng=rng,
             nonce=lambda: nonces.randbytes(NONCE_SIZE),
@@ -268,17 +268,17 @@ class Cluster:
             log_suffix=f".{key}",
         )
         address = socket_address(addr, GOSSIP_PORT)
-        process = Process(key, node, address, addr, number=number, now=self.now)
+        process = Process(key, node, address, addr, keyring, number=number, now=self.now)
         process.is_sealed = bool(self.keys) and self.config.encrypt_verify_outgoing
         process.label = self.config.cluster_label.encode()
         self.started.append(process)
-        self._interpreter.start(process)
+        self.interpreter.start(process)
         return process
 
     def kill(self, key: str) -> None:
         """End a process without notice: its sockets are closed and its state is lost."""
         self._was_faulty = True
-        self._interpreter.stop(self.processes[key], End.CRASHED)
+        self.interpreter.stop(self.processes[key], End.CRASHED)
 
     def restart(self, key: str, *, new_address: bool = False, rejoin: bool = True) -> Process:
         """Start a new process in a place; kills the old one first if it runs.
@@ -360,24 +360,24 @@ class Cluster:
 
     def issue(self, process: Process, command: Command[Any]) -> IssuedCommand:
         """Register a command that the node of a process has accepted."""
-        return self._interpreter.issue(process, command)
+        return self.interpreter.issue(process, command)
 
     def forget(self, issued: IssuedCommand) -> None:
         """End a query without a result; any other command runs to completion."""
-        self._interpreter.forget(issued)
+        self.interpreter.forget(issued)
 
     # Faults.
 
     def deliver(self, key: str, packet: bytes, source: Address) -> None:
         """Give a node a packet that seems to come from `source`."""
-        self._interpreter.packet_arrives(self.processes[key].address, packet, source)
+        self.interpreter.packet_arrives(self.processes[key].address, packet, source)
 
     def pause(self, key: str, seconds: float) -> None:
         """Suspend a process: its inputs wait, and are read before its timers when it goes on."""
         process = self.processes[key]
         assert not process.is_paused, f"{key} is paused already"
         self._was_faulty = True
-        self._interpreter.pause(process, seconds)
+        self.interpreter.pause(process, seconds)
 
     @contextmanager
     def partition(self, island: Collection[str]) -> Iterator[None]:
@@ -390,18 +390,19 @@ class Cluster:
         self, sources: Collection[str], targets: Collection[str], *, packets_only: bool = False
     ) -> AbstractContextManager[None]:
         """Let nothing, or no packets, pass from `sources` to `targets`; the way back works."""
-        return self._disturbance(self.network.cut(sources, targets, packets_only=packets_only))
+        return self.disturbed(self.network.cut(sources, targets, packets_only=packets_only))
 
     def lossy(self, share: float) -> AbstractContextManager[None]:
         """Lose this share of packets."""
-        return self._disturbance(self.network.lossy(share))
+        return self.disturbed(self.network.lossy(share))
 
     def slow(self, key: str, lag: float) -> AbstractContextManager[None]:
         """Delay everything to and from this place by `lag` seconds."""
-        return self._disturbance(self.network.slow(key, lag))
+        return self.disturbed(self.network.slow(key, lag))
 
     @contextmanager
-    def _disturbance(self, disturbance: AbstractContextManager[None]) -> Iterator[None]:
+    def disturbed(self, disturbance: AbstractContextManager[None]) -> Iterator[None]:
+        """Apply a disturbance; the checks allow for it."""
         self._was_faulty = True
         with disturbance:
             yield
@@ -431,7 +432,7 @@ class Cluster:
 
     def _stop_left(self, issued: IssuedCommand) -> None:
         if not isinstance(issued.result, CommandError):
-            self._interpreter.stop(issued.process, End.LEFT)
+            self.interpreter.stop(issued.process, End.LEFT)
 
     def _run_to(self, end: float) -> None:
         try:

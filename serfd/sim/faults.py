@@ -1,10 +1,13 @@
 """The simulated network (loss, latency, cuts), and the faults that a seed draws for a run."""
 
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from enum import Enum
 from random import Random
+from typing import TypeVar
+
+T = TypeVar("T")
 
 RETRANSMIT = 0.2
 """Seconds after which TCP sends a lost segment again; doubled after each attempt."""
@@ -29,15 +32,20 @@ class Network:
         """The current share of losses."""
         self._cuts: list[tuple[frozenset[str], frozenset[str], bool]] = []
         self._lags: dict[str, float] = {}
+        self._jumbles: list[float] = []
+        self._without_streams: list[str] = []
         self._blocked_until: dict[str, float] = {}
 
     @property
     def is_disturbed(self) -> bool:
-        """Whether there is a cut, a lag or additional loss now."""
-        return bool(self._cuts or self._lags or len(self._losses) > 1)
+        """Whether anything is wrong now, apart from the loss of the whole run."""
+        wrong = self._cuts or self._lags or self._jumbles or self._without_streams
+        return bool(wrong) or len(self._losses) > 1
 
     def passes(self, source: str, target: str, *, by_stream: bool = False) -> bool:
         """Whether no cut separates `target` from what `source` sends, in packets or by stream."""
+        if by_stream and target in self._without_streams:
+            return False
         return not self._cuts or not any(
             source in froms and target in tos and not (by_stream and packets_only)
             for froms, tos, packets_only in self._cuts
@@ -57,6 +65,12 @@ class Network:
             delay += self._lags.get(source, 0.0) + self._lags.get(target, 0.0)
         return delay
 
+    def detours(self) -> Sequence[float]:
+        """Draw how many copies of the next packet arrive, and the additional seconds of each."""
+        if not self._jumbles:
+            return (0.0,)
+        return [self._rng.uniform(0, max(self._jumbles)) for _ in range(self._rng.randint(1, 2))]
+
     def segment_delay(self, source: str, target: str, now: float = 0.0) -> float:
         """Draw the seconds that a segment of a stream takes, including attempts that are lost."""
         delay = self.delay(source, target, now)
@@ -66,17 +80,19 @@ class Network:
             again *= 2
         return delay
 
-    @contextmanager
     def cut(
         self, sources: Collection[str], targets: Collection[str], *, packets_only: bool = False
-    ) -> Iterator[None]:
+    ) -> AbstractContextManager[None]:
         """Let nothing, or no packets, pass from `sources` to `targets`; the way back works."""
-        cut = (frozenset(sources), frozenset(targets), packets_only)
-        self._cuts.append(cut)
-        try:
-            yield
-        finally:
-            self._cuts.remove(cut)
+        return _listed(self._cuts, (frozenset(sources), frozenset(targets), packets_only))
+
+    def jumbled(self, seconds: float) -> AbstractContextManager[None]:
+        """Duplicate half of all packets, and reorder them by delays of up to `seconds`."""
+        return _listed(self._jumbles, seconds)
+
+    def without_streams(self, key: str) -> AbstractContextManager[None]:
+        """Let the streams to and from this place hang; packets pass."""
+        return _listed(self._without_streams, key)
 
     @contextmanager
     def lossy(self, share: float) -> Iterator[None]:
@@ -103,6 +119,15 @@ class Network:
         self._blocked_until[key] = until
 
 
+@contextmanager
+def _listed(entries: list[T], entry: T) -> Iterator[None]:
+    entries.append(entry)
+    try:
+        yield
+    finally:
+        entries.remove(entry)
+
+
 class Kind(Enum):
     """What can happen to nodes in a random run."""
 
@@ -118,6 +143,14 @@ class Kind(Enum):
     LEAVE = "leaves"
     RETURN = "leaves and comes back"
     TAG = "changes a tag"
+    JUMBLE = "packets are duplicated and reordered"
+    NO_STREAMS = "has streams that hang"
+    STALE_DISK = "crashes and loses the end of its snapshot"
+    MASS_RESTART = "crash together and come back"
+    CLOCK = "has its clock set"
+    TWIN = "has a twin of the same name"
+    NEW_KEY = "replaces the key"
+    STORM = "sends a storm of events"
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,11 +161,11 @@ class Fault:
     """Seconds after the start of the run."""
     kind: Kind
     who: tuple[str, ...]
-    """The places it happens to; empty for loss."""
+    """The places it happens to; empty if it happens to the network."""
     lasts: float
     """Seconds."""
     much: float = 0.0
-    """The loss, as a share, or the lag, in seconds."""
+    """The share of packets or of a snapshot that is lost, or the seconds of a lag or a step."""
 
     @property
     def extent(self) -> str:
@@ -155,11 +188,26 @@ _KINDS: dict[Kind, tuple[int, float, float]] = {
     Kind.LEAVE: (2, 0.0, 0.0),
     Kind.RETURN: (2, 0.5, 60.0),
     Kind.TAG: (3, 0.0, 0.0),
+    Kind.JUMBLE: (2, 5.0, 40.0),
+    Kind.NO_STREAMS: (2, 5.0, 60.0),
+    Kind.STALE_DISK: (2, 0.1, 60.0),
+    Kind.MASS_RESTART: (1, 0.1, 10.0),
+    Kind.CLOCK: (1, 0.0, 0.0),
+    Kind.TWIN: (1, 2.0, 30.0),
+    Kind.NEW_KEY: (2, 0.0, 0.0),
+    Kind.STORM: (1, 0.0, 0.0),
 }
 _FOR_GOOD = {Kind.CRASH, Kind.LEAVE}
 
 
-def draw_faults(rng: Random, keys: Sequence[str], *, seconds: float, every: float) -> list[Fault]:
+def draw_faults(
+    rng: Random,
+    keys: Sequence[str],
+    *,
+    seconds: float,
+    every: float,
+    kinds: Collection[Kind] = tuple(Kind),
+) -> list[Fault]:
     """Draw the faults of a run of `seconds`, about one in `every` seconds, in order of time.
 
     A place has one fault at a time, so that no fault changes the effect of another. At most a third
@@ -171,8 +219,8 @@ def draw_faults(rng: Random, keys: Sequence[str], *, seconds: float, every: floa
     gone = 0
     at = 0.0
     while (at := at + rng.expovariate(1 / every)) < seconds:
-        kinds = [kind for kind in _KINDS if gone < gone_max or kind not in _FOR_GOOD]
-        kind = rng.choices(kinds, [_KINDS[kind][0] for kind in kinds])[0]
+        possible = [kind for kind in kinds if gone < gone_max or kind not in _FOR_GOOD]
+        kind = rng.choices(possible, [_KINDS[kind][0] for kind in possible])[0]
         free = [key for key in keys if free_at[key] <= at]
         shortest, longest = _KINDS[kind][1:]
         lasts = round(min(rng.uniform(shortest, longest), max(shortest, seconds - at)), 1)
@@ -184,6 +232,14 @@ def draw_faults(rng: Random, keys: Sequence[str], *, seconds: float, every: floa
                 much = rng.uniform(0.05, 0.6)
             case Kind.PARTITION:
                 count = rng.randint(1, max(1, len(keys) // 2))
+            case Kind.JUMBLE:
+                count, much = 0, rng.uniform(0.01, 0.5)
+            case Kind.STALE_DISK:
+                much = rng.random()
+            case Kind.MASS_RESTART:
+                count = max(1, len(free) - 1)
+            case Kind.CLOCK:
+                much = rng.uniform(-1e6, 1e6)
             case _:
                 pass
         if len(free) < count + 1:

@@ -240,7 +240,8 @@ class Interpreter:
         if target is None or network.loses() or not network.passes(process.key, target.key):
             return
         due = self._agenda.now + network.delay(process.key, target.key, self._agenda.now)
-        self._agenda.push(due, self.packet_arrives, to, data, process.address)
+        for detour in network.detours():
+            self._agenda.push(due + detour, self.packet_arrives, to, data, process.address)
 
     def _emit(self, process: Process, event: Any) -> None:
         process.events.append((self._agenda.now, event))

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from serfd.effects import Address, Command, StreamId
 from serfd.events import Event
 from serfd.serf.node import Node
+from serfd.wire.sealing import Keyring
 from serfd.wire.swim_messages import HAS_LABEL
 
 MET = "list all"
@@ -99,12 +100,20 @@ class Process:
 
     __slots__ = (
         "addr", "address", "backlog", "end", "ended_at", "events", "incarnation", "is_joining",
-        "is_sealed", "joined_at", "key", "label", "listeners", "machine", "node", "number",
-        "score_max", "sockets", "started_at", "suspects", "wake_at",
+        "is_sealed", "joined_at", "key", "keyring", "label", "listeners", "machine", "node",
+        "number", "score_max", "sockets", "started_at", "suspects", "wake_at",
     )  # fmt: skip
 
     def __init__(
-        self, key: str, node: Node, address: Address, addr: bytes, *, number: int, now: float
+        self,
+        key: str,
+        node: Node,
+        address: Address,
+        addr: bytes,
+        keyring: Keyring,
+        *,
+        number: int,
+        now: float,
     ) -> None:
         """`key` names its place in the cluster; only with a twin's it differs from the name."""
         self.key = key
@@ -112,6 +121,7 @@ class Process:
         self.machine = node.memberlist
         self.address = address
         self.addr = addr
+        self.keyring = keyring
         self.number = number
         """The number of processes started before this one."""
         self.started_at = now

@@ -1,26 +1,36 @@
 """A run with faults that the seed determines, which ends when the cluster agrees again."""
 
 from collections.abc import Callable, Collection, Sequence
-from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
-from functools import partial
 from random import Random
+from traceback import extract_tb
 
+from msgspec.structs import replace
+
+from serfd.config.durations import Seconds
 from serfd.config.settings import PROFILES, Config
+from serfd.events import Status
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
-from serfd.sim.faults import Fault, Kind, draw_faults
-from serfd.sim.process import IssuedCommand
+from serfd.sim.faults import Fault, draw_faults
+from serfd.sim.inflict import inflict
 from serfd.sim.record import CheckFailed
+from serfd.sim.traffic import Traffic
 
 FAULT_EVERY = 8.0
 """Seconds between two faults, on average."""
 EVENT_EVERY = 15.0
 """Seconds between two user events, on average."""
+QUERY_EVERY = 30.0
 FADING = 2.0
 """Seconds without a fault after which the run counts as quiet."""
-SEALED_EVERY = 8
-"""Every eighth seed runs with encryption, compression and long names, which is slower."""
+SEALED_EVERY = 4
+"""Every fourth seed runs with encryption and long names, which is slower."""
+OLD_SHARE = 0.25
+"""Share of the runs in which restarted nodes speak an older protocol, and have no coordinates."""
+SIZES = {(3, 8): 800, (9, 20): 180, (21, 60): 18, (61, 200): 2}
+"""Of 1,000 runs, how many have a number of nodes in this range. Small clusters are quick, and have
+the fewest other members to make up for a mistake."""
 KEYS = (bytes(range(32)), bytes(range(16)))
 
 
@@ -40,6 +50,13 @@ class Outcome:
     """The check that failed, if one did."""
 
 
+def draw_cluster(seed: int) -> tuple[int, str]:
+    """Return the number of nodes and the profile for a seed."""
+    rng = Random(f"{seed} size")
+    (sizes,) = rng.choices(list(SIZES), list(SIZES.values()))
+    return rng.randint(*sizes), rng.choice(sorted(PROFILES))
+
+
 def play(
     seed: int,
     *,
@@ -56,17 +73,7 @@ def play(
     inflict, if not all. `replay`: how to repeat the run. A check that fails is in the outcome; it
     is not raised.
     """
-    sealed = seed % SEALED_EVERY == 0
-    cluster = Cluster(
-        nodes,
-        seed,
-        config=Config(gossip=PROFILES[profile], enable_compression=sealed),
-        keys=KEYS if sealed else (),
-        names="member-{}" if sealed else "n{}",
-        loss=loss,
-        joined=False,
-        replay=replay,
-    )
+    cluster = _build(seed, nodes, loss, profile, replay)
     joined_in = agreed_in = agreed_bound = 0.0
     failure = None
     faults = draw_faults(
@@ -74,37 +81,39 @@ def play(
     )
     if only is not None:
         faults = [fault for number, fault in enumerate(faults) if number in only]
-    sent: dict[str, float] = {}
+    rng = Random(f"{seed} events")
+    traffic = Traffic(cluster, rng)
     try:
         joined_in = cluster.join_all(limit=cluster.convergence_bound)
         for fault in faults:
-            cluster.after(fault.at, inflict, cluster, fault)
-        rng = Random(f"{seed} events")
+            cluster.after(fault.at, inflict, cluster, fault, traffic)
         for _ in range(int(seconds / EVENT_EVERY)):
-            cluster.after(rng.uniform(0, seconds), send_event, cluster, rng, sent)
+            cluster.after(rng.uniform(0, seconds), traffic.send_event)
+        for _ in range(int(seconds / QUERY_EVERY)):
+            cluster.after(rng.uniform(0, seconds), traffic.ask)
         cluster.run(seconds)
         # The last faults may start late, after a leave, and last a little longer.
         limit = seconds + FADING
         cluster.run_until(lambda: cluster.quiet_for >= FADING, limit=limit)
         agreed_bound = cluster.convergence_bound
-        cluster.run_until(
-            lambda: (
-                cluster.disagreement is None
-                and cluster.unrest is None
-                and checks.undelivered(sent, cluster.running) is None
-            ),
-            limit=agreed_bound,
-            every=0.5,
-        )
+        while fault_left := cluster.disagreement or cluster.unrest or traffic.undelivered:
+            if cluster.quiet_for > agreed_bound:
+                raise cluster.record.failure(f"{agreed_bound:.0f} s after the faults: {fault_left}")
+            cluster.pass_time(cluster.config.gossip.probe_interval)
         agreed_in = cluster.quiet_for
         # The cluster must go on agreeing.
         cluster.run(2 * cluster.config.gossip.probe_interval)
         cluster.record.fail_on(cluster.disagreement)
         cluster.record.fail_on(checks.endings(cluster.running, cluster.ended()))
+        coalesced = cluster.config.coalesce_period > 0
         for process in cluster.running:
-            cluster.record.fail_on(checks.reports(process))
+            cluster.record.fail_on(checks.reports(process, coalesced=coalesced))
+        _check_service(cluster, traffic)
     except CheckFailed as failed:
         failure = failed
+    except Exception as error:  # noqa: BLE001 - it must not end a run of thousands of seeds
+        place = extract_tb(error.__traceback__)[-1]
+        failure = cluster.record.failure(f"{error!r} in {place.filename}:{place.lineno}")
     return Outcome(cluster, faults, joined_in, agreed_in, agreed_bound, failure)
 
 
@@ -128,59 +137,38 @@ def fewest_faults(count: int, fails: Callable[[Sequence[int]], bool]) -> list[in
     return kept
 
 
-def send_event(cluster: Cluster, rng: Random, sent: dict[str, float]) -> None:
-    """Let a random node that has joined send a user event, and note it in `sent`."""
-    able = [one for one in cluster.running if not one.is_paused and not one.is_joining]
-    if able:
-        name = f"event {len(sent)}"
-        sent[name] = cluster.now
-        cluster.user_event(rng.choice(able).key, name)
+def _build(seed: int, nodes: int, loss: float, profile: str, replay: str) -> Cluster:
+    """Start nodes with settings that the seed determines."""
+    rng = Random(f"{seed} settings")
+    sealed = seed % SEALED_EVERY == 0
+    config = Config(
+        gossip=PROFILES[profile], coalesce_period=Seconds(rng.choice((0.0, 0.0, 0.0, 3.0)))
+    )
+    latency = 0.04 if profile == "wan" else 0.0004
+    cluster = Cluster(
+        nodes,
+        seed,
+        config=config,
+        keys=KEYS[:1] if sealed else (),
+        names="member-{}" if sealed else "n{}",
+        latency=latency,
+        jitter=latency / 2,
+        loss=loss,
+        joined=False,
+        snapshots=rng.choice((True, False)),
+        replay=replay,
+    )
+    if rng.random() < OLD_SHARE:
+        cluster.config = replace(config, protocol=4, disable_coordinates=True)
+    return cluster
 
 
-def inflict(cluster: Cluster, fault: Fault) -> None:
-    """Start a fault, which ends by itself; a fault of a process that has ended is left out."""
-    others = [key for key in cluster.processes if key not in fault.who]
-    if any(not cluster.processes[key].is_running for key in fault.who):
-        return
-    key = fault.who[0] if fault.who else ""
-    match fault.kind:
-        case Kind.CRASH:
-            cluster.kill(key)
-        case Kind.BOUNCE | Kind.MOVE:
-            cluster.kill(key)
-            again = partial(cluster.restart, key, new_address=fault.kind is Kind.MOVE)
-            cluster.after(fault.lasts, again)
-        case Kind.PAUSE:
-            cluster.pause(key, fault.lasts)
-        case Kind.SLOW:
-            _for_a_time(cluster, fault, cluster.slow(key, fault.much))
-        case Kind.DEAF:
-            _for_a_time(cluster, fault, cluster.cut(others, fault.who))
-        case Kind.MUTE:
-            _for_a_time(cluster, fault, cluster.cut(fault.who, others))
-        case Kind.PARTITION:
-            _for_a_time(cluster, fault, cluster.partition(fault.who))
-        case Kind.LOSS:
-            _for_a_time(cluster, fault, cluster.lossy(fault.much))
-        case Kind.LEAVE:
-            cluster.leave(key)
-        case Kind.RETURN:
-
-            def left(issued: IssuedCommand) -> None:
-                cluster.after(fault.lasts, cluster.restart, key)
-
-            cluster.leave(key).on_finish.append(left)
-        case Kind.TAG:
-            cluster.update_tags(key, {"changed": f"{cluster.now:.3f}"})
-
-
-def _for_a_time(cluster: Cluster, fault: Fault, disturbance: AbstractContextManager[None]) -> None:
-    stack = ExitStack()
-    stack.enter_context(disturbance)
-    cluster.record.note(" ".join(fault.who), fault.kind.value, fault.extent)
-
-    def over() -> None:
-        stack.close()
-        cluster.record.note(" ".join(fault.who), f"no longer {fault.kind.value}")
-
-    cluster.after(fault.lasts, over)
+def _check_service(cluster: Cluster, traffic: Traffic) -> None:
+    """After the faults, every member that the asker lists must answer a new query."""
+    asked = traffic.ask()
+    assert asked is not None
+    cluster.run_until(lambda: asked.finished_at, limit=checks.command_bound(cluster.config))
+    alive = asked.process.node.status_counts()[Status.ALIVE]
+    if len(asked.answers) != alive and not cluster.network.loss:
+        raise cluster.record.failure(f"{len(asked.answers)} of {alive} members answer a query")
+    cluster.record.fail_on(traffic.wrong_answer)

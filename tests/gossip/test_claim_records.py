@@ -11,7 +11,7 @@ def rumour(name: str = "n", incarnation: int = 1, host: int = 9) -> Alive:
 
 
 def claim(name: str = "n", seq: int = 1, now: float = 0.0) -> Claim:
-    return Claim(rumour(name), seq, now, deadline=now + 4.0, wait=0.25)
+    return Claim(rumour(name), seq, now, claimant_seq=10_000 + seq, deadline=now + 4.0, wait=0.25)
 
 
 def test_each_wait_is_twice_the_last_one_until_the_deadline() -> None:

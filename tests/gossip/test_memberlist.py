@@ -160,10 +160,10 @@ def test_a_member_cannot_move_to_an_address_outside_the_list() -> None:
     one = OneNode("n2", cidrs_allowed=NETWORKS)
     one.hear(Dead(1, "n2", "n9"))
     one.hear(one.alive("n2", 9, addr=bytes((10, 0, 0, 8))))
-    one.run_until(0.6)
+    one.run_until(0.6, answering=["n8"])
     assert one.statuses()["n2"] == "failed"
     one.hear(one.alive("n2", 9, addr=bytes((10, 0, 0, 6))))
-    one.run_until(1.2)
+    one.run_until(1.2, answering=["n6"])
     assert one.statuses()["n2"] == "alive"
 
 

@@ -26,8 +26,8 @@ def test_the_name_of_a_silent_holder_moves_to_its_claimant_and_no_member_has_fai
     one = OneNode("n2", "n3")
     one.events()
     one.hear(OneNode.alive("n2", addr=THERE))
-    assert [to for to, ping in one.take(Ping) if ping.node == "n2"] == ["n2"]  # immediately
-    one.run_until(1.1, answering=["n3"])
+    assert [to for to, ping in one.take(Ping) if ping.node == "n2"] == ["n2", "n99"]  # immediately
+    one.run_until(1.1, answering=["n3", "n99"])
     assert place(one, "n2") == THERE
     assert one.events() == [("member-update", ["n2"])]
     assert one.statuses()["n2"] == "alive"
@@ -35,11 +35,11 @@ def test_the_name_of_a_silent_holder_moves_to_its_claimant_and_no_member_has_fai
 
 def test_a_holder_that_has_answered_before_has_as_much_time_as_a_suspect() -> None:
     one = OneNode("n2", "n3")
-    one.run_until(5.0, answering=["n2", "n3"])
+    one.run_until(5.0, answering=["n2", "n3", "n99"])
     one.hear(OneNode.alive("n2", addr=THERE))
-    one.run_until(8.9, answering=["n3"])
+    one.run_until(8.9, answering=["n3", "n99"])
     assert place(one, "n2") == bytes((10, 0, 0, 2))
-    one.run_until(9.1, answering=["n3"])
+    one.run_until(9.1, answering=["n3", "n99"])
     assert place(one, "n2") == THERE
 
 
@@ -55,7 +55,7 @@ def test_a_holder_that_answers_keeps_its_name_whatever_the_rumours(
         heard = [notice, claim] if first else [claim, notice]
     for message in heard:
         one.hear(message)
-    one.run_until(30.0, answering=["n2", "n3"])
+    one.run_until(30.0, answering=["n2", "n3", "n99"])
     assert place(one, "n2") == bytes((10, 0, 0, 2))
     member = one.node.member("n2")
     assert member is not None
@@ -72,7 +72,7 @@ def test_other_members_are_asked_once_to_ping_the_holder_and_only_if_it_stays_si
     ((_, ping),) = [(to, ping) for to, ping in one.take(Ping) if to == "n2"]
 
     def asked(until: float) -> list[str]:
-        one.run_until(until, answering=others)
+        one.run_until(until, answering=[*others, "n99"])
         found = one.take(IndirectPing)
         return sorted(to for to, request in found if request.seq == ping.seq)
 
@@ -83,12 +83,12 @@ def test_other_members_are_asked_once_to_ping_the_holder_and_only_if_it_stays_si
 
 def test_a_claim_is_gossiped_if_the_holder_stays_silent() -> None:
     one = OneNode("n2", "n3", "n4", "n5")
-    one.run_until(5.0, answering=["n2", "n3", "n4", "n5"])
+    one.run_until(5.0, answering=["n2", "n3", "n4", "n5", "n99"])
     claim = OneNode.alive("n2", addr=THERE)
     one.hear(claim)
-    one.run_until(5.45, answering=["n3", "n4", "n5"])
+    one.run_until(5.45, answering=["n3", "n4", "n5", "n99"])
     assert claim not in [message for _, message in one.take(Alive)]
-    one.run_until(5.8, answering=["n3", "n4", "n5"])
+    one.run_until(5.8, answering=["n3", "n4", "n5", "n99"])
     assert claim in [message for _, message in one.take(Alive)]
 
 
@@ -113,7 +113,7 @@ def test_a_claim_is_void_as_soon_as_its_holder_is_present_again() -> None:
     one.hear(Dead(1, "n2", "n2"))
     one.hear(OneNode.alive("n2", 5, addr=THERE))
     one.hear(OneNode.alive("n2", 2))
-    one.run_until(5.0, answering=["n2", "n3"])
+    one.run_until(5.0, answering=["n2", "n3", "n99"])
     assert place(one, "n2") == bytes((10, 0, 0, 2))
     assert one.statuses()["n2"] == "alive"
 
@@ -124,7 +124,7 @@ def test_a_claim_against_an_answering_holder_is_reported_as_a_name_conflict(
     one = OneNode("n2", "n3")
     one.hear(OneNode.alive("n2", addr=THERE))
     assert "conflict" not in caplog.text
-    one.run_until(0.9, answering=["n2", "n3"])
+    one.run_until(0.9, answering=["n2", "n3", "n99"])
     line = "Name conflict for 'n2': both 10.0.0.2:7946 and 10.0.0.99:7946 are claiming it"
     assert line in caplog.text
 
@@ -134,19 +134,19 @@ def test_claims_to_many_names_do_not_wait_for_each_other() -> None:
     one = OneNode(*names)
     one.events()
     for name in names:
-        one.hear(OneNode.alive(name, addr=bytes((10, 0, 1, int(name[1:])))))
-    one.run_until(1.1)
+        one.hear(OneNode.alive(name, addr=bytes((10, 0, 1, 99))))
+    one.run_until(1.1, answering=["n99"])
     assert {place(one, name)[2] for name in names} == {1}
     assert not any(kind == "member-failed" for kind, _ in one.events())
 
 
 def test_a_death_notice_during_a_claim_hastens_it_and_is_not_a_failure() -> None:
     one = OneNode("n2", "n3")
-    one.run_until(5.0, answering=["n2", "n3"])
+    one.run_until(5.0, answering=["n2", "n3", "n99"])
     one.events()
     one.hear(OneNode.alive("n2", addr=THERE))
     one.hear(Dead(1, "n2", "n3"))
-    one.run_until(5.6, answering=["n3"])
+    one.run_until(5.6, answering=["n3", "n99"])
     assert place(one, "n2") == THERE
     assert one.events() == [("member-update", ["n2"])]
 
@@ -154,23 +154,23 @@ def test_a_death_notice_during_a_claim_hastens_it_and_is_not_a_failure() -> None
 @pytest.mark.parametrize("incarnation", [0, 2**31 + 1000, 2**32 - 1])
 def test_a_death_notice_that_is_not_credible_does_not_hasten_a_claim(incarnation: int) -> None:
     one = OneNode("n2", "n3")
-    one.run_until(5.0, answering=["n2", "n3"])
+    one.run_until(5.0, answering=["n2", "n3", "n99"])
     one.hear(OneNode.alive("n2", addr=THERE))
     one.hear(Dead(incarnation, "n2", "n3"))
-    one.run_until(6.5, answering=["n3"])
+    one.run_until(6.5, answering=["n3", "n99"])
     assert place(one, "n2") == bytes((10, 0, 0, 2))
-    one.run_until(8.0, answering=["n2", "n3"])
+    one.run_until(8.0, answering=["n2", "n3", "n99"])
     assert place(one, "n2") == bytes((10, 0, 0, 2))
 
 
 def test_a_refused_claim_is_raised_again_when_the_holder_dies() -> None:
     one = OneNode("n2", "n3")
     one.hear(OneNode.alive("n2", addr=THERE))
-    one.run_until(2.0, answering=["n2", "n3"])
+    one.run_until(2.0, answering=["n2", "n3", "n99"])
     assert place(one, "n2") == bytes((10, 0, 0, 2))
     one.events()
     one.hear(Dead(1, "n2", "n3"))
-    one.run_until(2.6, answering=["n3"])
+    one.run_until(2.6, answering=["n3", "n99"])
     assert one.events() == [("member-failed", ["n2"]), ("member-join", ["n2"])]
     assert place(one, "n2") == THERE
 
@@ -178,7 +178,7 @@ def test_a_refused_claim_is_raised_again_when_the_holder_dies() -> None:
 def test_after_a_refused_claim_the_holder_is_not_pinged_again_for_a_while() -> None:
     one = OneNode("n2", "n3")
     one.hear(OneNode.alive("n2", addr=THERE))
-    one.run_until(0.9, answering=["n2", "n3"])
+    one.run_until(0.9, answering=["n2", "n3", "n99"])
     one.sent.clear()
     for _ in range(100):
         one.hear(OneNode.alive("n2", addr=THERE))
@@ -200,3 +200,17 @@ def test_a_node_raises_its_incarnation_above_that_of_an_earlier_life_at_another_
     one.hear(Ack(ping.seq), source="n99")
     one.run_until(4.0, answering=["n2", "n3"])
     assert one.node.memberlist.local.incarnation == 8
+
+
+def test_a_claim_from_a_silent_address_is_neither_granted_nor_gossiped() -> None:
+    one = OneNode("n2", "n3")
+    one.run_until(5.0, answering=["n2", "n3"])
+    one.events()
+    claim = OneNode.alive("n2", addr=THERE)
+    one.hear(claim)
+    one.run_until(6.0, answering=["n3"])
+    one.hear(Dead(1, "n2", "n3"))
+    one.run_until(6.1, answering=["n3"])
+    assert one.events() == [("member-failed", ["n2"])]
+    assert place(one, "n2") == bytes((10, 0, 0, 2))
+    assert claim not in [message for _, message in one.take(Alive)]

@@ -82,6 +82,22 @@ def test_a_change_that_was_emitted_last_is_not_emitted_again() -> None:
     assert coalescer.flush() == []
 
 
+def test_an_update_does_not_hide_the_join_before_it() -> None:
+    coalescer = MemberCoalescer(3.0, 1.0)
+    coalescer.take(change(JOIN, "a"), 0.0)
+    coalescer.take(MemberEvent(UPDATE, (member("a", "db"),), (member("a"),)), 0.0)
+    assert coalescer.flush() == [MemberEvent(JOIN, (member("a", "db"),))]
+
+
+def test_a_member_that_fails_and_is_back_with_other_tags_is_reported_as_updated() -> None:
+    coalescer = MemberCoalescer(3.0, 1.0)
+    coalescer.take(change(JOIN, "a"), 0.0)
+    coalescer.flush()
+    coalescer.take(change(FAILED, "a"), 1.0)
+    coalescer.take(MemberEvent(JOIN, (member("a", "db"),)), 1.0)
+    assert coalescer.flush() == [MemberEvent(UPDATE, (member("a", "db"),), (member("a"),))]
+
+
 def test_each_update_is_emitted_once() -> None:
     coalescer = MemberCoalescer(3.0, 1.0)
     for _ in range(2):

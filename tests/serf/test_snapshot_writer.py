@@ -40,7 +40,7 @@ def test_a_member_that_moves_is_written_with_its_new_address() -> None:
     assert written(one) == []
     one.hear(Dead(2, "n2", "n2"))
     one.hear(OneNode.alive("n3", 3, node="n2"))
-    one.run_until(1.0)  # the old address is asked first
+    one.run_until(1.0, answering=["n3"])  # both addresses are asked first
     assert written(one) == ["not-alive: n2", "alive: n2 10.0.0.3:7946"]
 
 

@@ -1,12 +1,16 @@
 """Random faults, drawn from a seed: after all of them, the cluster agrees again."""
 
+from random import Random
 from typing import Any
 
 import pytest
 
 from serfd.events import Status
+from serfd.sim.cluster import Cluster
 from serfd.sim.faults import Fault, Kind
-from serfd.sim.scenario import fewest_faults, inflict, play
+from serfd.sim.inflict import inflict
+from serfd.sim.scenario import KEYS, fewest_faults, play
+from serfd.sim.traffic import Traffic
 from tests.sim.clusters import make
 
 pytestmark = pytest.mark.slow  # together they take several seconds
@@ -47,39 +51,28 @@ def test_a_failed_check_is_in_the_outcome_with_the_command_that_repeats_the_run(
     assert "python -m serfd.sim --seed 1" in str(outcome.failure)
 
 
-SEEN = {
-    Kind.CRASH: {Status.FAILED},
-    Kind.BOUNCE: {Status.ALIVE},
-    Kind.MOVE: {Status.ALIVE},
-    Kind.PAUSE: {Status.ALIVE},
-    Kind.SLOW: {Status.ALIVE},
-    Kind.DEAF: {Status.ALIVE},
-    Kind.MUTE: {Status.ALIVE},
-    Kind.PARTITION: {Status.ALIVE},
-    Kind.LOSS: {Status.ALIVE},
-    Kind.LEAVE: {Status.LEFT},
-    Kind.RETURN: {Status.ALIVE},
-    Kind.TAG: {Status.ALIVE},
-}
+GONE = {Kind.CRASH: Status.FAILED, Kind.LEAVE: Status.LEFT}
 
 
 @pytest.mark.parametrize("kind", Kind, ids=lambda kind: kind.name.lower())
 def test_every_kind_of_fault_has_its_effect_and_ends(kind: Kind) -> None:
-    cluster = make(5, 1)
+    cluster = Cluster(5, 1, keys=KEYS[:1])
     who = () if kind is Kind.LOSS else ("n2",)
-    inflict(cluster, Fault(0.0, kind, who, lasts=12.0, much=0.3))
     before = len(cluster.history)
+    inflict(cluster, Fault(0.0, kind, who, lasts=12.0, much=0.3), Traffic(cluster, Random(1)))
     cluster.run(seconds=60)
     cluster.run(seconds=60)
-    assert cluster.statuses("n2") == SEEN[kind]
+    assert cluster.statuses("n2") == {GONE.get(kind, Status.ALIVE)}
     assert len(cluster.history) > before
+    for process in cluster.running:
+        assert (KEYS[0] in process.keyring.keys) == (kind is not Kind.NEW_KEY)
     assert cluster.disagreement is None
 
 
 def test_a_fault_of_a_process_that_has_ended_is_left_out() -> None:
     cluster = make(3, 1)
     cluster.kill("n1")
-    inflict(cluster, Fault(0.0, Kind.PAUSE, ("n1",), lasts=5.0))
+    inflict(cluster, Fault(0.0, Kind.PAUSE, ("n1",), lasts=5.0), Traffic(cluster, Random(1)))
     assert not cluster.processes["n1"].is_paused
 
 

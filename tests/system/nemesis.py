@@ -39,6 +39,12 @@ from tests.system.processes import Kind as Program
 
 PROGRAMS: dict[Program, int] = {"serfd": 5, "serf": 3}
 """How many agents run each program."""
+KINDS = (
+    Kind.BOUNCE, Kind.PAUSE, Kind.SLOW, Kind.DEAF, Kind.MUTE, Kind.PARTITION, Kind.LOSS,
+    Kind.RETURN, Kind.TAG,
+)  # fmt: skip
+"""Every member comes back, or a long run would soon be one of fewer members. It comes back at its
+old address, because Serf does not accept a failed member at a new one."""
 FAULT_EVERY = 8.0
 """Seconds between two faults of the simulator, on average."""
 ERRAND_EVERY = 15.0
@@ -179,7 +185,11 @@ class Nemesis:
         begin = self.now
         self._over_at = begin + seconds
         for fault in draw_faults(
-            random.Random(f"{self._seed} faults"), [*self.nodes], seconds=seconds, every=FAULT_EVERY
+            random.Random(f"{self._seed} faults"),
+            [*self.nodes],
+            seconds=seconds,
+            every=FAULT_EVERY,
+            kinds=KINDS,
         ):
             self._at(begin + fault.at, partial(self._inflict, fault))
         at = begin
@@ -191,9 +201,6 @@ class Nemesis:
             due, _, step = heappop(self._agenda)
             time.sleep(max(0.0, due - self.now))
             step()
-        for node in self.nodes.values():
-            if not node.agent.is_running:
-                self._start_node(node)
         quiet = self.now
         self._note("", "the faults are over")
         self._await_agreement(AGREEMENT_MAX)
@@ -273,17 +280,14 @@ class Nemesis:
         others = [name for name in self.nodes if name not in fault.who]
         node = self.nodes[fault.who[0]] if fault.who else None
         match fault.kind, node:
-            # Serf does not accept a failed member at a new address: it comes back at its old one.
-            case ((Kind.CRASH | Kind.BOUNCE | Kind.MOVE), Node()):
+            case Kind.BOUNCE, Node():
                 self._end(node, End.CRASHED.value)
                 node.agent.kill()
-                if fault.kind is not Kind.CRASH:
-                    self._after(fault.lasts, lambda: self._start_node(node))
-            case ((Kind.LEAVE | Kind.RETURN), Node()):
+                self._after(fault.lasts, lambda: self._start_node(node))
+            case Kind.RETURN, Node():
                 self._end(node, "leaves")
                 node.agent.signal(signal.SIGINT)
-                if fault.kind is not Kind.LEAVE:
-                    self._after(fault.lasts, lambda: self._return(node))
+                self._after(fault.lasts, lambda: self._return(node))
             case Kind.PAUSE, Node():
                 node.is_busy = True
                 self._note(node.name, "is paused", fault.extent)

@@ -9,7 +9,7 @@ from tests.system import nemesis
 pytestmark = [pytest.mark.daemon, pytest.mark.interop]
 
 SECONDS = 40.0
-SEED = 52
+SEED = 15
 """Nodes leave, are paused, deaf, killed and cut off; packets are lost."""
 
 

@@ -1,0 +1,134 @@
+"""What each kind of fault does to a simulated cluster."""
+
+from base64 import b64encode
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+from functools import partial
+from random import Random
+
+from serfd.serf.keys import INSTALL, REMOVE, USE
+from serfd.sim.cluster import Cluster
+from serfd.sim.faults import Fault, Kind
+from serfd.sim.process import End, IssuedCommand
+from serfd.sim.traffic import Traffic
+
+STORM_EVENTS = 60
+"""Events of a storm. Those of a whole run must fit the 512 that a node remembers."""
+KEY_STEP = 4.0
+"""Seconds between two commands of an operator who replaces a key."""
+KEY_COMMANDS_MAX = 10
+"""Commands after which the operator gives up."""
+
+
+def inflict(cluster: Cluster, fault: Fault, traffic: Traffic) -> None:
+    """Start a fault, which ends by itself; a fault of a process that has ended is left out."""
+    others = [key for key in cluster.processes if key not in fault.who]
+    if any(not cluster.processes[key].is_running for key in fault.who):
+        return
+    key = fault.who[0] if fault.who else ""
+    match fault.kind:
+        case Kind.CRASH:
+            cluster.kill(key)
+        case Kind.BOUNCE | Kind.MOVE | Kind.MASS_RESTART | Kind.STALE_DISK:
+            _crash_and_restart(cluster, fault)
+        case Kind.PAUSE:
+            cluster.pause(key, fault.lasts)
+        case Kind.SLOW:
+            _for_a_time(cluster, fault, cluster.slow(key, fault.much))
+        case Kind.DEAF:
+            _for_a_time(cluster, fault, cluster.cut(others, fault.who))
+        case Kind.MUTE:
+            _for_a_time(cluster, fault, cluster.cut(fault.who, others))
+        case Kind.PARTITION:
+            _for_a_time(cluster, fault, cluster.partition(fault.who))
+        case Kind.LOSS:
+            _for_a_time(cluster, fault, cluster.lossy(fault.much))
+        case Kind.LEAVE:
+            cluster.leave(key)
+        case Kind.RETURN:
+
+            def left(issued: IssuedCommand) -> None:
+                cluster.after(fault.lasts, cluster.restart, key)
+
+            cluster.leave(key).on_finish.append(left)
+        case Kind.TAG:
+            cluster.update_tags(key, {"changed": f"{cluster.now:.3f}"})
+        case Kind.JUMBLE:
+            _for_a_time(cluster, fault, cluster.disturbed(cluster.network.jumbled(fault.much)))
+        case Kind.NO_STREAMS:
+            _for_a_time(cluster, fault, cluster.disturbed(cluster.network.without_streams(key)))
+        case Kind.CLOCK:
+            cluster.record.note(key, "sets its clock", f"by {fault.much:.0f} s")
+            cluster.processes[key].node.clock_read(cluster.now, cluster.now + fault.much)
+        case Kind.TWIN:
+            _start_twin(cluster, fault)
+        case Kind.NEW_KEY:
+            _replace_key(cluster, key)
+        case Kind.STORM:
+            cluster.record.note(key, "sends", f"{STORM_EVENTS} events")
+            for _ in range(STORM_EVENTS):
+                traffic.send_event(key)
+
+
+def _crash_and_restart(cluster: Cluster, fault: Fault) -> None:
+    for key in fault.who:
+        cluster.kill(key)
+        if fault.kind is Kind.STALE_DISK:
+            # A full disk and a torn write have the same result: a line without its end is not read.
+            lines = cluster.interpreter.snapshots.get(key, [])
+            del lines[int(len(lines) * (1 - fault.much)) :]
+        again = partial(cluster.restart, key, new_address=fault.kind is Kind.MOVE)
+        cluster.after(fault.lasts, again)
+
+
+def _for_a_time(cluster: Cluster, fault: Fault, disturbance: AbstractContextManager[None]) -> None:
+    stack = ExitStack()
+    stack.enter_context(disturbance)
+    cluster.record.note(" ".join(fault.who), fault.kind.value, fault.extent)
+
+    def over() -> None:
+        stack.close()
+        cluster.record.note(" ".join(fault.who), f"no longer {fault.kind.value}")
+
+    cluster.after(fault.lasts, over)
+
+
+def _start_twin(cluster: Cluster, fault: Fault) -> None:
+    """Let a second node of the same name join. In the end, only the first place has a process."""
+    holder = cluster.processes[fault.who[0]]
+    others = [process for process in cluster.running if process is not holder]
+    twin = cluster.start(f"twin-{len(cluster.started)}", name=holder.name)
+    cluster.join(twin.key, *(process.key for process in others[:1]))
+
+    def over() -> None:
+        if twin.is_running:
+            cluster.kill(twin.key)
+        del cluster.interpreter.processes[twin.key]
+        if holder.end is End.STOPPED:
+            cluster.restart(holder.key)
+
+    _for_a_time(cluster, fault, cluster.disturbed(nullcontext()))
+    cluster.after(fault.lasts, over)
+
+
+def _replace_key(cluster: Cluster, place: str) -> None:
+    """Install, use and remove as docs/encryption says: repeat each step until it has reached all.
+
+    Nodes that start meanwhile get the keys of the current step.
+    """
+    if len(cluster.keys) != 1:
+        return  # There is no encryption, or another replacement is unfinished.
+    old, new = cluster.keys[0], Random(cluster.now).randbytes(32)
+    steps = [(INSTALL, new, (old, new)), (USE, new, (new, old)), (REMOVE, old, (new,))]
+
+    def step(commands: int) -> None:
+        if all(tuple(process.keyring.keys) == steps[0][2] for process in cluster.running):
+            del steps[0]
+        process = cluster.processes[place]
+        if steps and commands and process.is_running and not process.is_paused:
+            query, key, cluster.keys = steps[0]
+            cluster.record.note(place, "sends", query)
+            cluster.change_keys(place, query, b64encode(key).decode()).on_finish.append(
+                lambda _: cluster.after(KEY_STEP, step, commands - 1)
+            )
+
+    step(KEY_COMMANDS_MAX)

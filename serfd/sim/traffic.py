@@ -1,0 +1,75 @@
+"""User events and queries during a run with faults, and the account of what became of them."""
+
+from functools import partial
+from random import Random
+
+from serfd.events import Event, Query, QueryAnswer
+from serfd.serf.query_values import QueryParams
+from serfd.sim import checks
+from serfd.sim.cluster import Cluster
+from serfd.sim.process import IssuedCommand, Process
+
+
+class Traffic:
+    """Lets random nodes send events and ask queries, which every node answers."""
+
+    def __init__(self, cluster: Cluster, rng: Random) -> None:
+        self._cluster = cluster
+        self._rng = rng
+        self._sent: dict[str, float] = {}
+        """When each event was sent, by its name."""
+        self._asked: dict[str, IssuedCommand] = {}
+        self._answering: set[Process] = set()
+        self._given: set[tuple[str, QueryAnswer]] = set()
+        """Every answer that a node gave, with the name of the query."""
+
+    def send_event(self, key: str | None = None) -> None:
+        """Let this node, or a random one, send a user event, if it has joined."""
+        if sender := self._choose(key):
+            name = f"event {len(self._sent)}"
+            self._sent[name] = self._cluster.now
+            self._cluster.user_event(sender.key, name)
+
+    def ask(self) -> IssuedCommand | None:
+        """Let a random node ask all members. Return the query, or None if no node has joined."""
+        for process in self._cluster.running:
+            if process not in self._answering:
+                self._answering.add(process)
+                process.listeners.append(partial(self._answer, process))
+        asker = self._choose(None)
+        if asker is None:
+            return None
+        name = f"query {len(self._asked)}"
+        params = QueryParams(relay_factor=self._rng.randint(0, 2))
+        self._asked[name] = self._cluster.query(asker.key, name, params=params)
+        return self._asked[name]
+
+    @property
+    def undelivered(self) -> str | None:
+        """The first event that a node still lacks, in words."""
+        return checks.undelivered(self._sent, self._cluster.running)
+
+    @property
+    def wrong_answer(self) -> str | None:
+        """The first answer that arrived twice, or that nobody gave to this query, in words."""
+        for name, issued in self._asked.items():
+            for answer in issued.answers:
+                if (name, answer) not in self._given:
+                    return f"{name} got {answer}, which nobody gave"
+                if issued.answers.count(answer) > 1:
+                    return f"{name} got {answer} twice"
+        return None
+
+    def _choose(self, key: str | None) -> Process | None:
+        able = [
+            one
+            for one in self._cluster.running
+            if key in (None, one.key) and not one.is_paused and not one.is_joining
+        ]
+        return self._rng.choice(able) if able else None
+
+    def _answer(self, process: Process, event: Event) -> None:
+        if isinstance(event, Query):
+            payload = event.name.encode()
+            self._given.add((event.name, QueryAnswer(process.name, payload, is_ack=False)))
+            self._cluster.respond(process.key, event, payload)
