@@ -109,7 +109,7 @@ def status_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
         ("State:", escape_line("; ".join(status["problems"])) or "healthy"),
         ("Members:", counts),
         ("Encrypted:", "yes" if status["encrypted"] else "no"),
-        ("Health score:", f"{status['health_score']} (0 is best, 8 is worst)"),
+        ("Health score:", f"{status['health_score']} (0 is best, higher is worse)"),
         ("Queues:", queues),
     ]
     if status["version"]:

@@ -78,7 +78,7 @@ def test_a_status_fits_on_a_screen():
         "State:         healthy",
         "Members:       2 alive, 13 failed",
         "Encrypted:     yes",
-        "Health score:  0 (0 is best, 8 is worst)",
+        "Health score:  0 (0 is best, higher is worse)",
         "Queues:        1 intent, 0 event, 3 query",
         "Failed:        n10 at 10.0.0.1:1",
     ]
