@@ -96,7 +96,6 @@ def test_a_node_that_is_cut_off_lists_all_others_as_failed_and_is_isolated() -> 
         assert cluster.processes["n0"].node.stats()["isolated"] == "true"
 
 
-@pytest.mark.xfail(reason="the update replaces the join that is held back", strict=True)
 def test_a_join_is_reported_even_if_an_update_is_coalesced_with_it() -> None:
     one = OneNode(coalesce_period=Seconds(3.0), quiescent_period=Seconds(1.0))
     one.hear(OneNode.alive("n2"))
