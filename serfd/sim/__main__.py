@@ -18,6 +18,8 @@ from serfd.sim.trials import TRIALS
 
 SEED_DEFAULT = 1
 SECONDS = 90.0
+REDUCED_CPU_MAX = 10.0
+"""Seconds of CPU up to which a run that fails is reduced; that takes about thirty more runs."""
 
 
 def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = play) -> int:
@@ -62,8 +64,8 @@ def _play_one_of_many(
     A run that fails is repeated with fewer and fewer faults, so that its story is short.
     """
     outcome, cpu = _play(play, options, seed)
-    if outcome.failure is None:
-        return _line(seed, outcome, cpu), False, cpu
+    if outcome.failure is None or cpu > REDUCED_CPU_MAX:
+        return _line(seed, outcome, cpu), outcome.failure is not None, cpu
 
     def with_only(faults: Sequence[int]) -> Outcome:
         fewer = argparse.Namespace(**{**vars(options), "only": faults})

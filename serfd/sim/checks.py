@@ -168,14 +168,14 @@ def convergence(running: Sequence[Process], ended: Iterable[Process]) -> str | N
         if process.is_joining:
             return f"{process.key} has not joined yet"
     gone = {process.name for process in ended}
-    for island in _islands(running):
+    for island in find_islands(running):
         fault = _agreement(island, gone)
         if fault is not None:
             return fault
     return None
 
 
-def _islands(running: Sequence[Process]) -> list[list[Process]]:
+def find_islands(running: Sequence[Process]) -> list[list[Process]]:
     """Group the nodes that can find each other, directly or through others.
 
     A node can find another one that it lists at its current address, unless it lists it as left:
@@ -369,23 +369,22 @@ def reports(process: Process, *, coalesced: bool = False) -> str | None:
 def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | None:
     """A user event that one node delivered reaches all that had joined when it was sent.
 
-    `sent`: when the events were sent, by their names. Holds once all have exchanged states, among
-    the nodes that can find each other.
+    `sent`: when the events were sent, by their names. Holds once all have exchanged states. A
+    node that was cut off may give an event a Lamport time that another node's snapshot covers; that
+    node takes it for an old one (docs/guarantees).
     """
-    return next(filter(None, (_undelivered(sent, island) for island in _islands(running))), None)
-
-
-def _undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | None:
     heard = {
-        process: {event.name for _, event in process.events if isinstance(event, UserEvent)}
+        process: {e.name: e.ltime for _, e in process.events if isinstance(e, UserEvent)}
         for process in running
     }
-    known = set().union(*heard.values())
-    if known - sent.keys():
-        return f"nobody sent the event {min(known - sent.keys())!r}"
+    known = {name: ltime for events in heard.values() for name, ltime in events.items()}
+    if known.keys() - sent.keys():
+        return f"nobody sent the event {min(known.keys() - sent.keys())!r}"
     for process, names in heard.items():
-        for name in sorted(known - names):
-            if process.joined_at < sent[name]:
+        snapshot = process.node.layer.snapshot
+        covered = 0 if snapshot is None else snapshot.past.event_clock
+        for name in sorted(known.keys() - names.keys()):
+            if process.joined_at < sent[name] and known[name] > covered:
                 return f"{process.key} has not delivered {name!r}, sent at {sent[name]:.3f} s"
     return None
 

@@ -96,9 +96,6 @@ class Cluster:
         if joined and size > 1:
             self.join_all()
 
-    def __repr__(self) -> str:
-        return self.replay
-
     # Time.
 
     @property
@@ -416,8 +413,10 @@ class Cluster:
         if process.backlog is not None:
             process.backlog.append((self._join_until_answered, (process, via)))
             return
-        others = [other for other in self.running if other is not process]
-        if not process.is_running or not others:
+        if not process.is_running:
+            return
+        if not (others := [other for other in self.running if other is not process]):
+            self.after(self.config.retry_interval, self._join_until_answered, process, via)
             return
 
         def tried(issued: IssuedCommand) -> None:

@@ -12,7 +12,7 @@ from serfd.config.settings import PROFILES, Config
 from serfd.events import Status
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
-from serfd.sim.faults import Fault, draw_faults
+from serfd.sim.faults import Fault, Kind, draw_faults
 from serfd.sim.inflict import inflict
 from serfd.sim.record import CheckFailed
 from serfd.sim.traffic import Traffic
@@ -91,10 +91,10 @@ def play(
             cluster.after(rng.uniform(0, seconds), traffic.send_event)
         for _ in range(int(seconds / QUERY_EVERY)):
             cluster.after(rng.uniform(0, seconds), traffic.ask)
-        cluster.run(seconds)
-        # The last faults may start late, after a leave, and last a little longer.
+        cluster.run(max([seconds, *(_end(fault, cluster.config) for fault in faults)]))
         limit = seconds + FADING
         cluster.run_until(lambda: cluster.quiet_for >= FADING, limit=limit)
+        _join_islands(cluster)
         agreed_bound = cluster.convergence_bound
         while fault_left := cluster.disagreement or cluster.unrest or traffic.undelivered:
             if cluster.quiet_for > agreed_bound:
@@ -161,6 +161,22 @@ def _build(seed: int, nodes: int, loss: float, profile: str, replay: str) -> Clu
     if rng.random() < OLD_SHARE:
         cluster.config = replace(config, protocol=4, disable_coordinates=True)
     return cluster
+
+
+def _end(fault: Fault, config: Config) -> float:
+    """Return a time after the end of a fault. A leave must finish before the absence starts."""
+    leaving = 2 * config.broadcast_timeout if fault.kind is Kind.RETURN else 0.0
+    return fault.at + leaving + fault.lasts + FADING
+
+
+def _join_islands(cluster: Cluster) -> None:
+    """Join groups of nodes that know no address of each other, as `retry_join` does in a daemon."""
+    first, *others = (island[0] for island in checks.find_islands(cluster.running))
+    for process in others:
+        join = process.node.join(cluster.now, [first.address], replay=True)
+        issued = cluster.issue(process, join)
+        while issued.finished_at is None:
+            cluster.run(0.5)
 
 
 def _check_service(cluster: Cluster, traffic: Traffic) -> None:
