@@ -15,7 +15,7 @@ import os
 import resource
 import time
 from collections.abc import Callable, Iterable, Sequence
-from multiprocessing import Pool
+from multiprocessing import get_context
 from multiprocessing.pool import Pool as Workers
 from pathlib import Path
 from random import Random
@@ -300,7 +300,7 @@ def main() -> None:
     began = time.monotonic()
     parts = []
     # Each run has a process of its own, so it need not search its many objects for garbage.
-    with Pool(given.jobs, gc.disable, maxtasksperchild=1) as pool:
+    with get_context("fork").Pool(given.jobs, gc.disable, maxtasksperchild=1) as pool:
         for title, part in (
             ("Healthy members beside slow ones (Lifeguard)", lifeguard_part),
             ("Members that hear nobody, on and off (Rapid)", rapid_part),

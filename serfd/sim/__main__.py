@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from multiprocessing import Pool
+from multiprocessing import get_context
 
 from serfd.config.settings import PROFILES
 from serfd.sim.record import CheckFailed
@@ -45,7 +45,8 @@ def _play_many(play: Callable[..., Outcome], options: argparse.Namespace) -> int
     run = partial(_play_one_of_many, play, options)
     jobs = 1 if options.log else min(len(options.seeds), os.cpu_count() or 1)
     failed, cpu = 0, 0.0
-    with Pool(jobs) if jobs > 1 else nullcontext() as pool:
+    # Workers that are not forked, the default since Python 3.14, cannot import this module.
+    with get_context("fork").Pool(jobs) if jobs > 1 else nullcontext() as pool:
         for line, has_failed, seconds in (pool.imap if pool else map)(run, options.seeds):
             print(line, flush=True)
             failed += has_failed
