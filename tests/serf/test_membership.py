@@ -204,3 +204,14 @@ def test_coalesced_changes_that_never_end_are_emitted_at_the_end_of_the_period()
         one.run_until(one.now + 0.5, answering=["n2", *(f"n{n}" for n in range(3, 11))])
     ((kind, names),) = one.events()
     assert (kind, names) == ("member-join", [f"n{number}" for number in range(3, 9)])
+
+
+@pytest.mark.parametrize("name", ["n2", "n3"], ids=["known", "unknown"])
+def test_a_leaving_member_that_still_answers_after_a_minute_is_alive(name: str) -> None:
+    one = OneNode("n2")
+    one.hear_serf(LeaveIntent(5, name, prune=False))
+    one.hear(OneNode.alive("n3"))
+    one.run_until(59.0, answering=["n2", "n3"])
+    assert one.statuses()[name] == "leaving"
+    one.run_until(76.0, answering=["n2", "n3"])
+    assert one.statuses()[name] == "alive"

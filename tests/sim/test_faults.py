@@ -105,3 +105,21 @@ def test_a_stream_over_a_network_that_loses_everything_ends_at_some_time() -> No
 def test_the_extent_of_a_fault_is_its_size_if_it_has_one_and_its_duration() -> None:
     assert Fault(1.0, Kind.SLOW, ("a",), lasts=2.0, much=0.25).extent == "(0.25) for 2.0 s"
     assert Fault(1.0, Kind.DEAF, ("a",), lasts=2.0).extent == "for 2.0 s"
+
+
+def test_a_jumbled_network_duplicates_and_delays_packets() -> None:
+    net = network()
+    with net.jumbled(0.5):
+        detours = [detour for _ in range(100) for detour in net.detours()]
+        assert net.is_disturbed
+    assert 130 < len(detours) < 170
+    assert 0.4 < max(detours) <= 0.5
+    assert net.detours() == (0.0,)
+
+
+def test_packets_reach_a_place_whose_streams_hang() -> None:
+    net = network()
+    with net.without_streams("a"):
+        assert net.passes("b", "a")
+        assert not net.passes("b", "a", by_stream=True)
+    assert net.passes("b", "a", by_stream=True)

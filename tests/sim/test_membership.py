@@ -435,9 +435,21 @@ def test_a_node_that_was_suspended_soon_learns_what_it_missed(seed: int, seconds
 # Names
 
 
+def test_a_twin_that_has_stopped_does_not_revive_the_member_when_that_crashes() -> None:
+    cluster = make(6, 1)
+    twin = cluster.start("twin", name="n3")
+    cluster.join("twin", "n1")
+    cluster.run_until(lambda: not twin.is_running, 30)
+    crashed_at = cluster.now
+    cluster.kill("n3")
+    cluster.run(seconds=40)
+    assert cluster.statuses("n3") == {Status.FAILED}
+    assert all(one.time < crashed_at for one in cluster.happened("member-join", about="n3"))
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_of_two_nodes_with_the_same_name_the_first_is_believed_until_it_is_gone(seed: int) -> None:
-    cluster = make(6, seed)
+    cluster = Cluster(6, seed, config=Config(disable_name_resolution=True))
     first = cluster.processes["n3"]
     twin = cluster.start("twin", name="n3")
     cluster.join("twin", "n1")

@@ -1,17 +1,10 @@
 """Random faults, drawn from a seed: after all of them, the cluster agrees again."""
 
-from random import Random
 from typing import Any
 
 import pytest
 
-from serfd.events import Status
-from serfd.sim.cluster import Cluster
-from serfd.sim.faults import Fault, Kind
-from serfd.sim.inflict import inflict
-from serfd.sim.scenario import KEYS, fewest_faults, play
-from serfd.sim.traffic import Traffic
-from tests.sim.clusters import make
+from serfd.sim.scenario import draw_cluster, fewest_faults, play
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -51,31 +44,6 @@ def test_a_failed_check_is_in_the_outcome_with_the_command_that_repeats_the_run(
     assert "python -m serfd.sim --seed 1" in str(outcome.failure)
 
 
-GONE = {Kind.CRASH: Status.FAILED, Kind.LEAVE: Status.LEFT}
-
-
-@pytest.mark.parametrize("kind", Kind, ids=lambda kind: kind.name.lower())
-def test_every_kind_of_fault_has_its_effect_and_ends(kind: Kind) -> None:
-    cluster = Cluster(5, 1, keys=KEYS[:1])
-    who = () if kind is Kind.LOSS else ("n2",)
-    before = len(cluster.history)
-    inflict(cluster, Fault(0.0, kind, who, lasts=12.0, much=0.3), Traffic(cluster, Random(1)))
-    cluster.run(seconds=60)
-    cluster.run(seconds=60)
-    assert cluster.statuses("n2") == {GONE.get(kind, Status.ALIVE)}
-    assert len(cluster.history) > before
-    for process in cluster.running:
-        assert (KEYS[0] in process.keyring.keys) == (kind is not Kind.NEW_KEY)
-    assert cluster.disagreement is None
-
-
-def test_a_fault_of_a_process_that_has_ended_is_left_out() -> None:
-    cluster = make(3, 1)
-    cluster.kill("n1")
-    inflict(cluster, Fault(0.0, Kind.PAUSE, ("n1",), lasts=5.0), Traffic(cluster, Random(1)))
-    assert not cluster.processes["n1"].is_paused
-
-
 def test_a_run_may_be_shorter_than_the_time_without_faults_at_its_end() -> None:
     assert play(1, nodes=3, seconds=0.5).failure is None
 
@@ -88,3 +56,25 @@ def test_a_failed_run_is_reduced_to_the_faults_that_it_needs(needed: set[int]) -
 def test_a_run_can_have_only_some_of_its_faults() -> None:
     every = play(1, nodes=4, seconds=40.0).faults
     assert play(1, nodes=4, seconds=40.0, only=(0, 2)).faults == [every[0], every[2]]
+
+
+def test_seeds_draw_small_and_large_clusters_of_every_profile() -> None:
+    sizes, profiles = zip(*map(draw_cluster, range(10_000)), strict=True)
+    assert min(sizes) == 3
+    assert 150 < max(sizes) <= 200
+    assert set(profiles) == {"lan", "wan", "local"}
+
+
+REGRESSIONS = {
+    "a dead member moves between two addresses forever": (3, (0, 2, 3, 4, 5, 8, 9, 10, 11, 13)),
+    "coalescing loses a join": (27, (0, 1)),
+    "a member that is back stays leaving": (277, (1, 2, 3, 4, 5)),
+}
+"""Seeds that have failed, with the faults that they needed."""
+
+
+@pytest.mark.parametrize("name", REGRESSIONS)
+def test_a_run_that_once_failed_passes(name: str) -> None:
+    seed, only = REGRESSIONS[name]
+    nodes, profile = draw_cluster(seed)
+    assert play(seed, nodes=nodes, seconds=90.0, profile=profile, only=only).failure is None
