@@ -69,7 +69,7 @@ sim: .venv/dev  ## run SEEDS=200 simulated clusters and 10 drills, or repeat one
 	$(BIN)/python -m serfd.sim $(if $(SEED),--seed $(SEED),--seeds $(SEEDS))
 	$(if $(SEED),,$(BIN)/python -m serfd.sim --trial drill --seeds 10)
 
-sim-nightly:  ## run 10,000 simulated clusters; takes hours
+sim-nightly:  ## run 10,000 simulated clusters; takes over an hour of CPU
 	@$(MAKE) sim SEEDS=10000
 
 experiments: .venv/dev  ## repeat the experiments of the papers on gossip, for docs/experiments.md

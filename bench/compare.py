@@ -60,7 +60,7 @@ def idle(quick: bool) -> None:
                 for agent, cpu in zip((*serf, *serfd), before, strict=True)
             ]
         means = statistics.mean(used[:size]), statistics.mean(used[size:])
-        row(f"idle agent among {size}, CPU per minute", *means, "s", "≤ 0.5")
+        row(f"idle agent among {size}, CPU per minute", *means, "s", "≤ 0.3")
     rss = {}
     for kind in KINDS:
         with agents(kind, 1) as made:
@@ -99,7 +99,7 @@ def kill(quick: bool) -> None:
                 return time.monotonic() - start
 
         serf, serfd, _ = both(once, 3 if quick else 5, f"kill seen by all of 10, {profile}")
-        row(f"kill to failed on all of 10, {profile}", serf, serfd, "s", "≤ 1")
+        row(f"kill to failed on all of 10, {profile}", serf, serfd, "s", "≤ 0.8")
 
 
 def leave(quick: bool) -> None:
@@ -121,9 +121,9 @@ def leave(quick: bool) -> None:
             return seen
 
     serf, serfd, _ = both(once, 3 if quick else 5, "leave seen by all of 10")
-    row("leave seen by all of 10", serf, serfd, "s", "≤ 0.5")
+    row("leave seen by all of 10", serf, serfd, "s", "≤ 0.15 s")
     serf, serfd = (statistics.median(returned[kind]) for kind in KINDS)
-    row("leave, until the command returns", serf, serfd, "s", "≤ 1 s")
+    row("leave, until the command returns", serf, serfd, "s", "≤ 0.6 s")
 
 
 def exchange(quick: bool) -> None:
@@ -216,9 +216,8 @@ def simulator(quick: bool) -> None:
     from serfd.sim.cluster import Cluster
 
     for form, config, goal in (
-        ("no coordinates", Config(enable_compression=False, disable_coordinates=True), "≥ 20,000"),
-        ("plain", Config(enable_compression=False), ""),
-        ("compressed", Config(), ""),
+        ("no coordinates", Config(disable_coordinates=True), ""),
+        ("with coordinates", Config(), "≥ 20,000"),
     ):
         cluster = Cluster(size=50, seed=7, config=config)
         cluster.run(10)

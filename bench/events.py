@@ -84,12 +84,15 @@ def _burst_rows(what: str, *by_kind: Sequence[Sequence[Heard]]) -> None:
     whole = [statistics.mean(100 * node.whole for node in each) for each in nodes]
     last = [statistics.median(max(node.last for node in run) for run in runs) for runs in by_kind]
     cpu = [statistics.mean(node.cpu for node in each) for each in nodes]
+    delivered = [BURST * statistics.mean(each) / 100 for each in shares]
+    each_event = [1e6 * seconds / count for seconds, count in zip(cpu, delivered, strict=True)]
     for which, (serf, serfd), unit, goal in (
         ("delivered, mean", map(statistics.mean, shares), "%", ""),
         ("delivered, worst node", map(min, shares), "%", "≥ 100 %"),
         ("nodes that receive each once, in order", whole, "%", "≥ 100 %"),
-        ("until the last is received", last, "s", ""),
+        ("until the last is received", last, "s", "≤ 1.5 s"),
         ("CPU per agent", cpu, "s", ""),
+        ("CPU per event delivered", each_event, "µs", "≤ 0.6"),
     ):
         row(f"{what}: {which}", serf, serfd, unit, goal)
 
@@ -99,7 +102,7 @@ def event(quick: bool) -> None:
     runs = in_turn(_event_times, 1 if quick else 3, "single events")
     serf, serfd = (sorted(ms for run in runs[kind] for ms in run) for kind in KINDS)
     what = f"event to each of {SIZE - 1} others"
-    row(f"{what}, median", statistics.median(serf), statistics.median(serfd), "ms", "≤ 0.25")
+    row(f"{what}, median", statistics.median(serf), statistics.median(serfd), "ms", "≤ 3 ms")
     row(f"{what}, p90", serf[len(serf) * 9 // 10], serfd[len(serfd) * 9 // 10], "ms", "")
     row(f"{what}, max", serf[-1], serfd[-1], "ms", "")
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.config.settings import Config
 from serfd.errors import CommandError
 from serfd.events import Status
 from serfd.serf.joins import Joined
