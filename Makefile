@@ -16,14 +16,14 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-systemd check lowest newest lock format docs man sim sim-nightly \
-	experiments mutants storm nemesis soak fuzz wheel deb test-deb release ci clean formatted lint \
-	types
+	experiments mutants storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
+	formatted lint types
 
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
 
 help:  ## list these commands
-	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' Makefile | expand -t 21
+	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' Makefile | expand -t 23
 
 run: .venv/run  ## start a daemon from conf/serfd.toml; Ctrl-C leaves the cluster and ends it
 	@exec $(BIN)/serfd --config conf/serfd.toml
@@ -137,6 +137,9 @@ release: deb  ## build all files of a release in dist: source, wheel, Debian pac
 test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookworm; needs root
 	lintian --display-info --fail-on error,warning dist/*.deb
 	scripts/test-deb $(SUITE)
+
+test-container: wheel  ## build the container image and run it; needs root and Podman
+	scripts/test-container
 
 ci: test lowest sim wheel  ## everything that .ci/run runs after installing system packages
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from typing import Any, Self
+from typing import Any, Self, cast
 
 import msgpack
 
@@ -90,8 +90,7 @@ class Connection(asyncio.Protocol):
         """Streams that open before the next request is handled, as in Serf's agents."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self.transport = transport
+        self.transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
         self._agent.connections.append(self)
 
     def connection_lost(self, error: Exception | None) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any
 
 import pytest
+import uvloop
 
 from serfd.client import (
     CannotConnect,
@@ -28,7 +29,10 @@ from tests.client.fake_agent import FakeAgent, member
 LIMIT = 60.0
 
 
-def run(work: Coroutine[Any, Any, None]) -> None:
+def run(
+    work: Coroutine[Any, Any, None],
+    new_loop: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop,
+) -> None:
     """Run `work` in asyncio's debug mode. Warnings and tasks that are left over are failures."""
     unraisable: list[object] = []
 
@@ -40,7 +44,8 @@ def run(work: Coroutine[Any, Any, None]) -> None:
     with warnings.catch_warnings(), pytest.MonkeyPatch.context() as patched:
         warnings.simplefilter("error")
         patched.setattr(sys, "unraisablehook", unraisable.append)
-        asyncio.run(watched(), debug=True)
+        with asyncio.Runner(debug=True, loop_factory=new_loop) as runner:
+            runner.run(watched())
         gc.collect()
     assert unraisable == []
 
@@ -54,7 +59,8 @@ async def until(condition: Callable[[], object]) -> None:
 # Streams.
 
 
-def test_a_stream_ends_at_break_and_the_agent_learns_of_it() -> None:
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_a_stream_ends_at_break_and_the_agent_learns_of_it(new_loop) -> None:
     async def send(agent: FakeAgent) -> None:
         await until(lambda: agent.streams)
         agent.emit(Event="user", Name="deploy", Payload=b"1", LTime=1)
@@ -69,7 +75,7 @@ def test_a_stream_ends_at_break_and_the_agent_learns_of_it() -> None:
             await until(lambda: not agent.streams)
             assert [each.name for each in await serf.members()] == ["n1"]
 
-    run(work())
+    run(work(), new_loop)
 
 
 @pytest.mark.slow

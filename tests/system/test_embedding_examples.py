@@ -82,7 +82,7 @@ def test_the_web_application_is_a_member_while_it_serves(
     daemon: AgentProcess, tmp_path: Path
 ) -> None:
     port = free_port()
-    write((DOCS / "examples/starlette_app.py").read_text(), tmp_path / "web.py", daemon)
+    write((DOCS / "examples/fastapi_app.py").read_text(), tmp_path / "web.py", daemon)
     options = ("web:app", f"--port={port}", "--loop=uvloop")
     with running("-m", "uvicorn", *options, cwd=tmp_path) as app:
         all_see([daemon], app1="alive")

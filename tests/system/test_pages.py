@@ -2,6 +2,7 @@
 
 import hashlib
 import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,12 +13,10 @@ from tests.system.pages import DOCS, Reader, blocks
 pytestmark = pytest.mark.daemon
 
 ELSEWHERE = {
-    "ansible.md": "interop/test_ansible.py",
-    "containers.md": "nothing: they need a container engine",
+    "containers.md": "`make test-container`, except the command that publishes ports",
     "debian.md": "`make test-deb`",
-    "migrating-from-serf.md": "interop/test_migration.py",
-    "plugins/owner.md": "plugins/test_owner.py",
-    "rpc.md": "system/test_rpc_ways.py",
+    "migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
+    "rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",
 }
 """Pages whose commands are not run here, and what runs them."""
 TOKEN = "the token of the pages"
@@ -144,3 +143,25 @@ def test_runner(reader: Reader) -> None:
     reader.start("web1", "10.0.0.7", f"{config}[plugins.http]{TOKENS}")
     reader.start("web2", "10.0.0.8", config)
     reader.follow("plugins/runner.md", skipped={})
+
+
+def test_owner(reader: Reader) -> None:
+    config = first("plugins/owner.md").replace('unit = "backup.timer"', 'gained = ["true"]')
+    reader.start("db2", "10.0.0.8", f'tags = {{ role = "db" }}\n{config}settle = "100ms"\n')
+    reader.follow("plugins/owner.md", skipped={})
+
+
+@pytest.mark.interop("ansible")
+def test_ansible(reader: Reader) -> None:
+    reader.env |= {
+        "ANSIBLE_TRANSPORT": "local",  # instead of SSH
+        "ANSIBLE_PYTHON_INTERPRETER": sys.executable,
+        "ANSIBLE_REMOTE_TEMP": str(reader.folder),
+        "ANSIBLE_HOST_PATTERN_MISMATCH": "error",
+        "LC_ALL": "C.UTF-8",
+    }
+    script = reader.folder / "serf.sh"
+    script.write_text(first("ansible.md", "sh"))
+    script.chmod(0o755)
+    reader.start("web1", "10.0.0.7", 'tags = { role = "web" }\n')
+    reader.follow("ansible.md", here={'"$@"': "--list"}, skipped={})
