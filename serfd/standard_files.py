@@ -57,7 +57,7 @@ def open_closed() -> None:
 
 def pass_on_no_others() -> None:
     """Close all other files that this process inherited in its child processes."""
-    from contextlib import suppress  # It would take a fifth of the time of a serfctl command.
+    from contextlib import suppress  # It would cost each command of serfctl 2 ms.
 
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2:

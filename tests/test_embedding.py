@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Mapping
+from random import Random
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from serfd.events import Member, MemberEvent, MemberEventKind, Query, Status, Us
 from serfd.hooks.arrivals import as_deferred
 from serfd.hooks.mailbox import MAILBOX_SIZE, Lost
 from serfd.net.asyncio_reactor import AsyncioReactor
+from serfd.sim.faults import Kind, draw_faults
 from tests.virtual_loop import run, until
 
 # Events
@@ -145,6 +147,43 @@ def test_ten_nodes_meet_fail_leave_and_return() -> None:
             await until(lambda: nodes.all_see(alive))
             await nodes.close("n9", leave=True)
             await until(lambda: nodes.all_see(alive | {"n9": "left"}))
+
+    run(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2])
+def test_nodes_agree_after_the_restarts_that_the_simulator_draws(seed: int) -> None:
+    # Cuts and loss would need another network than loopback.
+    kinds = (Kind.BOUNCE, Kind.MOVE, Kind.RETURN)
+    names = [f"n{number}" for number in range(5)]
+    faults = draw_faults(Random(seed), names[1:], seconds=20.0, every=3.0, kinds=kinds)
+    assert len(faults) >= 3
+
+    async def inflict(nodes: Nodes, name: str) -> None:
+        begin = nodes.loop.time()
+        for fault in (fault for fault in faults if name in fault.who):
+            await asyncio.sleep(begin + fault.at - nodes.loop.time())  # virtual time
+            bind = await nodes.close(name, leave=fault.kind is Kind.RETURN)
+            await asyncio.sleep(fault.lasts)
+            nodes.start(name, bind="127.0.7.1:0" if fault.kind is Kind.MOVE else bind)
+            await nodes.join(name, "n0")
+
+    def all_agree(nodes: Nodes) -> bool:
+        truth = {node.me.address for node in nodes.running.values()}
+        return nodes.all_see(dict.fromkeys(names, "alive")) and all(
+            {member.address for member in node.members()} == truth
+            for node in nodes.running.values()
+        )
+
+    async def scenario() -> None:
+        async with Nodes() as nodes:
+            for name in names:
+                # Not 127.0.0.1, where another test could take the port while the node is away.
+                nodes.start(name, bind="127.0.7.1:0")
+                await nodes.join(name, "n0")
+            await asyncio.gather(*(inflict(nodes, name) for name in names))
+            await until(lambda: all_agree(nodes), limit=600)
 
     run(scenario)
 

@@ -6,6 +6,8 @@ serfctl uses it directly, and importing it is a good part of the time that a `se
 
 from __future__ import annotations
 
+from collections import deque
+
 from . import commands
 from .dial import dial, login_hint, network_text
 from .errors import ConnectionClosed, RpcError, no_answer
@@ -94,7 +96,7 @@ class Connection:
         """The command that the agent has to answer."""
         self._notice: Callable[[], None] | None = None
         """Called when the reply takes longer than `patience`, then cleared."""
-        self._early: list[Message] = []  # Importing `deque` would cost a command 2 ms.
+        self._early: deque[Message] = deque()
         """Records that came while the client waited for a reply."""
         self._dropped = 0
         """Records that had no place there."""
@@ -152,7 +154,7 @@ class Connection:
             ConnectionClosed: the agent is gone; the records have no other end.
         """
         while True:
-            message = self._early.pop(0) if self._early else self._next_message()
+            message = self._early.popleft() if self._early else self._next_message()
             if not message.is_reply:
                 yield message.seq, message.body
 
