@@ -4,10 +4,13 @@ A timer is a value, usually a frozen Struct, with a deadline. Setting a timer ag
 """
 
 from collections.abc import Hashable
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from typing import Any, Generic, TypeVar
 
 TimerT = TypeVar("TimerT", bound=Hashable)
+
+BLANKS_MAX = 60
+"""Entries of moved and cancelled timers that may stay, besides one for each timer that is set."""
 
 
 class Timers(Generic[TimerT]):
@@ -40,23 +43,18 @@ class Timers(Generic[TimerT]):
 
     def set(self, timer: TimerT, deadline: float) -> None:
         """Let `timer` fire at `deadline`. A timer that is already set is moved."""
-        held = self._entries.get(timer)
-        if held is not None:
-            held[2] = None
+        if timer in self._entries:
+            self.cancel(timer)
         self._order += 1
         entry = self._entries[timer] = [deadline, self._order, timer]
-        heap = self._heap
-        heappush(heap, entry)
-        # Remove blank entries when they prevail: a timer moved forever must not grow the heap.
-        if len(heap) > 64 and len(heap) > 4 * len(self._entries):
-            heap[:] = self._entries.values()
-            heapify(heap)
+        heappush(self._heap, entry)
 
     def cancel(self, timer: TimerT) -> None:
         """Remove `timer`, if it is set."""
         held = self._entries.pop(timer, None)
         if held is not None:
             held[2] = None
+            self._compact()
 
     def deadline(self, timer: TimerT) -> float | None:
         """Return when `timer` will fire, or None if it is not set."""
@@ -81,7 +79,13 @@ class Timers(Generic[TimerT]):
             return None
         timer: TimerT = heappop(self._heap)[2]
         del self._entries[timer]
+        self._compact()
         return timer
+
+    def _compact(self) -> None:
+        """Remove blank entries when they prevail: a timer moved forever must not grow the heap."""
+        if len(self._heap) > 2 * len(self._entries) + BLANKS_MAX:
+            self._heap = sorted(self._entries.values())
 
 
 class Time:

@@ -45,3 +45,13 @@ def test_a_timer_that_is_moved_often_does_not_grow_the_heap() -> None:
         timers.set("x", float(step))
     assert len(timers._heap) < 200
     assert timers.pop_due(1e9) == "x"
+
+
+def test_the_heap_shrinks_when_many_timers_are_cancelled() -> None:
+    timers: Timers[int] = Timers()
+    for number in range(1000):
+        timers.set(number, number)
+    for number in range(1, 999):
+        timers.cancel(number)
+    assert timers.places <= 64
+    assert [timers.pop_due(1000.0) for _ in range(3)] == [0, 999, None]
