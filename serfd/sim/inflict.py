@@ -121,6 +121,8 @@ def _replace_key(cluster: Cluster, place: str) -> None:
     steps = [(INSTALL, new, (old, new)), (USE, new, (new, old)), (REMOVE, old, (new,))]
 
     def step(commands: int) -> None:
+        if not {old, new}.issuperset(cluster.keys):
+            return  # The next replacement has begun.
         if all(tuple(process.keyring.keys) == steps[0][2] for process in cluster.running):
             del steps[0]
         process = cluster.processes[place]

@@ -96,8 +96,9 @@ def play(
         cluster.run_until(lambda: cluster.quiet_for >= FADING, limit=limit)
         _join_islands(cluster)
         agreed_bound = cluster.convergence_bound
+        deadline = cluster.now + agreed_bound
         while fault_left := cluster.disagreement or cluster.unrest or traffic.undelivered:
-            if cluster.quiet_for > agreed_bound:
+            if cluster.now > deadline:
                 raise cluster.record.failure(f"{agreed_bound:.0f} s after the faults: {fault_left}")
             cluster.pass_time(cluster.config.gossip.probe_interval)
         agreed_in = cluster.quiet_for
@@ -180,8 +181,13 @@ def _join_islands(cluster: Cluster) -> None:
 
 
 def _check_service(cluster: Cluster, traffic: Traffic) -> None:
-    """After the faults, every member that the asker lists must answer a new query."""
-    asked = traffic.ask()
+    """After the faults, every member that the asker lists must answer a new query.
+
+    The asker is one that has missed no query: new members would take the query of another one for
+    a replay (docs/guarantees).
+    """
+    asker = max(cluster.running, key=lambda one: one.node.layer.query_receiver.clock.time)
+    asked = traffic.ask(asker.key)
     assert asked is not None
     cluster.run_until(lambda: asked.finished_at, limit=checks.command_bound(cluster.config))
     alive = asked.process.node.status_counts()[Status.ALIVE]

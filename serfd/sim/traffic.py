@@ -30,13 +30,13 @@ class Traffic:
             self._sent[name] = self._cluster.now
             self._cluster.user_event(sender.key, name)
 
-    def ask(self) -> IssuedCommand | None:
-        """Let a random node ask all members. Return the query, or None if no node has joined."""
+    def ask(self, key: str | None = None) -> IssuedCommand | None:
+        """Let this node, or a random one, ask all members, if it has joined. Return the query."""
         for process in self._cluster.running:
             if process not in self._answering:
                 self._answering.add(process)
                 process.listeners.append(partial(self._answer, process))
-        asker = self._choose(None)
+        asker = self._choose(key)
         if asker is None:
             return None
         name = f"query {len(self._asked)}"
