@@ -142,6 +142,8 @@ class ClusterJoin:
             for target in self._targets:
                 try:
                     await self._look_for(target)
+                except CancelledError:
+                    return
                 except Exception:  # noqa: BLE001 - logged; the search goes on
                     # A bug must not end the search.
                     _log.exception("Looking for %s again failed", target)

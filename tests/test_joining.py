@@ -351,6 +351,17 @@ def test_a_stop_ends_the_search(pair):
     assert pair.network.looked_up["seed"] == 0
 
 
+def test_a_stop_during_an_attempt_ends_the_search_without_an_error(pair, caplog, monkeypatch):
+    unanswered: list[object] = []
+    monkeypatch.setattr(
+        pair.network, "resolveHostName", lambda receiver, *_, **__: unanswered.append(receiver)
+    )
+    pair.network.run(2 * LOOK_INTERVAL)
+    assert unanswered
+    pair.joining.stop()
+    assert "again failed" not in caplog.text
+
+
 def test_a_leave_ends_retry_join(network):
     agent, joining = network.agent("n2", "10.0.0.2", retry_join=["seed"], retry_interval="10s")
     started = start(joining)

@@ -371,7 +371,7 @@ def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | 
 
     `sent`: when the events were sent, by their names. Holds once all have exchanged states. A
     node that was cut off may give an event a Lamport time that another node's snapshot covers; that
-    node takes it for an old one (docs/guarantees).
+    node takes it for an old one, and so do those that join through it (docs/guarantees).
     """
     heard = {
         process: {e.name: e.ltime for _, e in process.events if isinstance(e, UserEvent)}
@@ -381,8 +381,9 @@ def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | 
     if known.keys() - sent.keys():
         return f"nobody sent the event {min(known.keys() - sent.keys())!r}"
     for process, names in heard.items():
-        snapshot = process.node.layer.snapshot
-        covered = 0 if snapshot is None else snapshot.past.event_clock
+        earlier = [one for one in running if one.started_at <= process.joined_at]
+        snapshots = filter(None, (one.node.layer.snapshot for one in earlier))
+        covered = max((snapshot.past.event_clock for snapshot in snapshots), default=0)
         for name in sorted(known.keys() - names.keys()):
             if process.joined_at < sent[name] and known[name] > covered:
                 return f"{process.key} has not delivered {name!r}, sent at {sent[name]:.3f} s"

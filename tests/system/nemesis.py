@@ -91,6 +91,8 @@ class Node:
         """Whether it is paused, down, or about to leave."""
         self.lives: list[list[float]] = []
         """When it started and ended each time."""
+        self.leaves: list[float] = []
+        """When it left. A leave resets the clocks in the snapshot, so events can come again."""
         self._bind = f"10.9.0.{number}:7946"
         self.disk = folder / f"{self.name}.disk"
         self.disk.mkdir()
@@ -286,6 +288,7 @@ class Nemesis:
                 self._after(fault.lasts, lambda: self._start_node(node))
             case Kind.RETURN, Node():
                 self._end(node, "leaves")
+                node.leaves.append(self.now)
                 node.agent.signal(signal.SIGINT)
                 self._after(fault.lasts, lambda: self._return(node))
             case Kind.PAUSE, Node():
@@ -406,6 +409,10 @@ class Nemesis:
         """Sort the deliveries to serfd nodes into kinds; return their numbers and the faults."""
         kinds: Counter[str] = Counter()
         faults = []
+        holders = {event: [self.nodes[sent.sender]] for event, sent in self.sent.items()}
+        for node in self.nodes.values():
+            for _, name in self.events_of(node):
+                holders.get(name, []).append(node)
         for node in self.serfd_nodes:
             got: defaultdict[str, list[float]] = defaultdict(list)
             for at, name in self.events_of(node):
@@ -416,6 +423,8 @@ class Nemesis:
                     kinds["delivered"] += 1
                 elif any(a < end < a + REPEATED for _, end in node.lives for a in arrived):
                     kinds["delivered again after a crash"] += 1
+                elif arrived and any(arrived[0] < left < arrived[-1] for left in node.leaves):
+                    kinds["delivered again after a leave"] += 1
                 elif arrived:
                     kinds["delivered twice"] += 1
                     moments = " and ".join(f"{moment:.1f}" for moment in arrived)
@@ -425,6 +434,8 @@ class Nemesis:
                     kinds["missing after a restart of the receiver"] += 1
                 elif not self.nodes[sender].was_up(at - SETTLED, at + SETTLED):
                     kinds["missing after a restart of the sender"] += 1
+                elif not any(one.was_up(at, at + CUT_OFF_MAX) for one in holders[event]):
+                    kinds["missing after a restart of all nodes that had it"] += 1
                 else:
                     kinds["missing"] += 1
                     faults.append(Complaint(at, f"{event} of {sender} never reached {node.name}"))
@@ -465,7 +476,7 @@ class Report(NamedTuple):
             parts.append(f"\nFAULT at {at:.1f} s: {what}")
             parts += [f"  {t:7.1f} {line}" for t, line in self.timeline if at - 60 < t < at + 30]
         if len(self.faults) > FAULTS_SHOWN:
-            parts.append(f"\nand {len(self.faults) - FAULTS_SHOWN} more faults")
+            parts += ["\nmore faults:", *(what for _, what in self.faults[FAULTS_SHOWN:])]
         return "\n".join(parts)
 
 
