@@ -370,8 +370,8 @@ def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | 
     """A user event that one node delivered reaches all that had joined when it was sent.
 
     `sent`: when the events were sent, by their names. Holds once all have exchanged states. A
-    node that was cut off may give an event a Lamport time that another node's snapshot covers; that
-    node takes it for an old one, and so do those that join through it (docs/guarantees).
+    node that was cut off may give an event a Lamport time that others have used already; nodes
+    that have restarted since then may take the event for an old one (docs/guarantees).
     """
     heard = {
         process: {e.name: e.ltime for _, e in process.events if isinstance(e, UserEvent)}
@@ -383,9 +383,10 @@ def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | 
     for process, names in heard.items():
         earlier = [one for one in running if one.started_at <= process.joined_at]
         snapshots = filter(None, (one.node.layer.snapshot for one in earlier))
-        covered = max((snapshot.past.event_clock for snapshot in snapshots), default=0)
+        used = [snapshot.past.event_clock for snapshot in snapshots]
+        used += [ltime for name, ltime in known.items() if sent[name] <= process.joined_at]
         for name in sorted(known.keys() - names.keys()):
-            if process.joined_at < sent[name] and known[name] > covered:
+            if process.joined_at < sent[name] and known[name] > max(used, default=0):
                 return f"{process.key} has not delivered {name!r}, sent at {sent[name]:.3f} s"
     return None
 
