@@ -117,7 +117,7 @@ def tls_failure(error: OSError, address: str, files: TlsFiles) -> CannotConnect:
     what = "the agent does not speak TLS"
     if isinstance(error, TimeoutError):
         what = "i/o timeout"
-    elif isinstance(error, (ssl.SSLEOFError, ConnectionError)):
+    elif isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError)):
         what = "the agent closed the connection during the handshake"
     return CannotConnect(f"tls {address}: {what}", _IS_IT_TLS)
 

@@ -96,6 +96,9 @@ class Cluster:
         if joined and size > 1:
             self.join_all()
 
+    def __repr__(self) -> str:
+        return self.replay
+
     # Time.
 
     @property
@@ -202,11 +205,7 @@ class Cluster:
 
     def happened(self, what: str, *, about: str | None = None) -> list[Happening]:
         """Return all entries of this kind in the history, or only those about this member."""
-        return [
-            one
-            for one in self.history
-            if one.what == what and (about is None or one.about == about)
-        ]
+        return [one for one in self.history if one.what == what and about in (None, one.about)]
 
     @property
     def running(self) -> list[Process]:

@@ -124,7 +124,12 @@ class Machine:
     def _process_1(self) -> str:
         """Return the process ID that systemd has outside of it; empty if it does not run."""
         found = self._groups[0].glob(f"**/init.scope/{PROCESSES}")
-        return "".join(path.read_text().partition("\n")[0] for path in found)
+        try:
+            return "".join(path.read_text().partition("\n")[0] for path in found)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENODEV):
+                raise
+            return self._process_1()  # A unit has ended during the search.
 
 
 @contextmanager
