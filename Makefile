@@ -81,7 +81,7 @@ mutants: .venv/dev  ## break the protocol's rules one by one, or only MUTANT=nam
 storm: .venv/dev  ## attack real daemons for MINUTES=10, then as long with encryption
 	$(BIN)/python -m tests.system.storm $(if $(MINUTES),--minutes $(MINUTES))
 
-nemesis: .venv/dev  ## random faults for a real cluster for MINUTES=10; repeat them with SEED=4711
+nemesis: .venv/dev  ## random faults for a real cluster for MINUTES=60; repeat them with SEED=4711
 	$(BIN)/python -m tests.system.nemesis $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 soak: .venv/dev  ## run 20 daemons for MINUTES=60 with members that come and go, and measure growth

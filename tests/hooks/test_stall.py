@@ -3,7 +3,7 @@
 import signal
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -19,10 +19,14 @@ def _restored_signal() -> Iterator[None]:
     signal.signal(signal.SIGALRM, handler)
 
 
-def spin_until_noticed(watch: StallWatch) -> None:
+def spin_until(is_done: Callable[[], object]) -> None:
     deadline = time.monotonic() + 30
-    while not watch._place and time.monotonic() < deadline:
+    while not is_done() and time.monotonic() < deadline:
         pass
+
+
+def spin_until_noticed(watch: StallWatch) -> None:
+    spin_until(lambda: watch._place)
 
 
 def test_a_step_that_takes_too_long_is_reported_with_its_place() -> None:
@@ -81,14 +85,17 @@ def test_a_step_that_does_not_end_is_reported_repeatedly() -> None:
         stuck=lambda *report: reports.append(report),
         stuck_after=Seconds(0.03),
     )
+
+    def located() -> int:
+        # On a busy machine, an alarm can also interrupt the watch itself.
+        return sum("in spin_until" in place for _, _, place in reports)
+
     start = watch.begin("plugin a: start")
-    deadline = time.monotonic() + 30
-    while len(reports) < 3 and time.monotonic() < deadline:
-        pass
+    spin_until(lambda: located() >= 3)
     watch.end(start)
-    assert [step for step, _, _ in reports] == ["plugin a: start"] * 3
+    assert located() >= 3
+    assert {step for step, _, _ in reports} == {"plugin a: start"}
     waited = [seconds for _, seconds, _ in reports]
     assert waited[0] >= 0.03
     assert waited == sorted(waited)
-    assert all("while len(reports) < 3" in place for _, _, place in reports)
     assert signal.getitimer(signal.ITIMER_REAL) == (0, 0)

@@ -511,7 +511,7 @@ def run(folder: Path, seconds: float, seed: int) -> Report:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Inflict random faults on a real cluster.")
-    parser.add_argument("--minutes", type=float, default=10.0)
+    parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6))
     parser.add_argument("--folder", type=Path, default=Path("build/nemesis"), help="for the logs")
     arguments = parser.parse_args()
