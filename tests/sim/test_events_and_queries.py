@@ -26,7 +26,7 @@ def heard(cluster: Cluster, key: str) -> list[UserEvent]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("loss", [0.0, 0.02])
+@pytest.mark.parametrize("loss", [0.0, 0.02, 0.1])
 def test_a_burst_of_a_thousand_events_reaches_all_nodes_once_and_in_order(loss: float) -> None:
     cluster = make(10, 1)
     asked = [cluster.user_event("n0", f"e{i}", b"x" * 100) for i in range(1000)]
