@@ -6,6 +6,8 @@ PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3; 
 BIN := .venv/bin
 NEWEST ?= python3.14
 SEEDS ?= 200
+# Where the Debian package gets its Python libraries: `own` or `debian`.
+LIBRARIES ?= own
 VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
 SPHINX = PYTHONPATH=. $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site \
 	--doctree-dir build/doctrees
@@ -110,25 +112,30 @@ wheel: .venv/run  ## build the wheels of serfd and serfd-client, and test each i
 	build/client/bin/pip install --quiet dist/serfd_client-*.whl
 	cd build && client/bin/python -W error -c 'import serfd_client.aio; serfd_client.connect'
 
-deb: man  ## build the Debian package in dist; needs `apt-get install debhelper`
+deb: man  ## build the Debian package in dist; LIBRARIES=debian uses those of Debian 13; needs debhelper
 	rm -rf build/deb
 	$(BIN)/pip install --quiet uv
 	$(BIN)/uv build --quiet --out-dir build/deb
 	cd build/deb && tar --extract --one-top-level=serfd --strip-components=1 --file serfd-*.tar.gz
 	cp -r packaging/debian build/deb/serfd/debian
+	$(if $(filter debian,$(LIBRARIES)),cp packaging/debian-libraries/* build/deb/serfd/debian)
 	printf 'serfd (%s-1) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- %s  %s\n' $(VERSION) \
 		"$$(sed -n 's/^Maintainer: //p' packaging/debian/control)" "$$(date -uRd @$$SOURCE_DATE_EPOCH)" \
 		> build/deb/serfd/debian/changelog
 	install -D --mode 644 --target-directory build/deb/serfd/build/man build/man/*.[1-8]
-	cd build/deb/serfd && PATH="$(abspath $(BIN)):$$PATH" dpkg-buildpackage --build=binary --no-sign
+	cd build/deb/serfd && PATH="$(abspath $(BIN)):$$PATH" LIBRARIES=$(LIBRARIES) \
+		dpkg-buildpackage --build=binary --no-sign
 	rm -f dist/*.deb
 	install -D --mode 644 --target-directory dist build/deb/*.deb
 
-release: deb  ## build all files of a release in dist: source, wheel, Debian package, SBOM, checksums
+release:  ## build all files of a release in dist: source, wheel, Debian packages, SBOM, checksums
 	rm -rf dist
-	mkdir dist
+	$(MAKE) deb LIBRARIES=debian
+	mv dist/*.deb build
+	$(MAKE) deb LIBRARIES=own
+	mv build/serfd_$(VERSION)-1_all.deb dist
 	$(BIN)/uv build --quiet --out-dir build/deb client
-	cp build/deb/serfd*.tar.gz build/deb/serfd*.whl build/deb/*.deb dist
+	cp build/deb/serfd*.tar.gz build/deb/serfd*.whl dist
 	sed 's/^dynamic = .*/version = "$(VERSION)"/' pyproject.toml > build/deb/pyproject.toml
 	$(BIN)/uv tool run --quiet --from cyclonedx-bom cyclonedx-py requirements packaging/requirements.txt \
 		--pyproject build/deb/pyproject.toml --output-reproducible --output-file dist/serfd-$(VERSION).cdx.json
@@ -136,7 +143,7 @@ release: deb  ## build all files of a release in dist: source, wheel, Debian pac
 
 test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookworm; needs root
 	lintian --display-info --fail-on error,warning dist/*.deb
-	scripts/test-deb $(SUITE)
+	scripts/test-deb $(or $(SUITE),$(if $(filter debian,$(LIBRARIES)),trixie))
 
 test-container: wheel  ## build the container image and run it; needs root and Podman
 	scripts/test-container

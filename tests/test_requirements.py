@@ -2,6 +2,8 @@
 
 import re
 import runpy
+import shutil
+import subprocess
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -57,3 +59,10 @@ def test_every_version_in_the_lock_file_has_a_hash():
     entries = re.split(r"^(?=[a-z])", text, flags=re.MULTILINE)[1:]
     assert entries
     assert all("--hash=sha256:" in entry for entry in entries)
+
+
+@pytest.mark.skipif(not shutil.which("patch"), reason="needs the program patch")
+def test_the_patch_for_the_libraries_of_debian_still_applies():
+    patch = ROOT / "packaging" / "debian-libraries" / "older-libraries.patch"
+    command = ["patch", "--dry-run", "--force", "--strip=1", "--fuzz=0", f"--input={patch}"]
+    subprocess.run(command, cwd=ROOT, check=True)
