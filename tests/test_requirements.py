@@ -18,7 +18,7 @@ constraints = runpy.run_path(str(ROOT / "scripts" / "lowest.py"))["constraints"]
 WITHOUT_FAULT = {
     "cryptography": (48, 0, 1),  # wheels with a vulnerable OpenSSL
     "jinja2": (3, 1, 6),  # ways out of the sandbox
-    "msgpack": (1, 2),  # what truncated input allocated was never freed
+    "msgpack": (1, 2, 1),  # what invalid input allocated was never freed
     "pyopenssl": (26, 1),  # CVE-2026-40475
     "twisted": (26, 4),  # CVE-2026-42304
 }
