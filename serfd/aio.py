@@ -7,13 +7,12 @@ from typing import Any, Self
 
 from twisted.internet.defer import Deferred
 
-from serfd.embedding import ClusterEvent, EmbeddedNode, Events
+from serfd.agent.answers import Answers
+from serfd.agent.cluster_view import ClusterAgent, ClusterView
+from serfd.agent.embedding import ClusterEvent, EmbeddedNode, Events
+from serfd.agent.mailbox import Lost
 from serfd.errors import CommandError, ConfigError, JoinFailed, SerfdError
 from serfd.events import Member, MemberEvent, MemberEventKind, Query, QueryAnswer, Status, UserEvent
-from serfd.hooks.answers import Answers
-from serfd.hooks.cluster_agent import ClusterAgent
-from serfd.hooks.cluster_view import ClusterView
-from serfd.hooks.mailbox import Lost
 from serfd.net.asyncio_reactor import AsyncioReactor
 from serfd.serf.keys import KeyResult
 

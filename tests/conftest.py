@@ -7,8 +7,8 @@ from hypothesis import settings
 
 from tests.programs import require
 
-settings.register_profile("serfd", deadline=None, max_examples=100)
-settings.register_profile("fast", deadline=None, max_examples=25)  # for `make check`
+settings.register_profile("serfd", deadline=None, max_examples=100, derandomize=True)
+settings.register_profile("fast", deadline=None, max_examples=25, derandomize=True)  # make check
 settings.load_profile("serfd")
 
 

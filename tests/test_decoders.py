@@ -30,7 +30,7 @@ from serfd.config.load import load
 from serfd.discovery import messages as mdns
 from serfd.errors import ConfigError, WireError
 from serfd.events import MemberEvent, MemberEventKind, UserEvent
-from serfd.hooks import journal
+from serfd.host import journal
 from serfd.logs.ring import LogRing
 from serfd.rpc.server import RpcFactory
 from serfd.serf import coordinates
@@ -44,8 +44,8 @@ from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
 from serfd.wire.stream import StreamReader
 from tests.discovery import dns_packets
-from tests.hooks.test_http_connection import THREE
-from tests.hooks.test_http_connection import Client as HttpClient
+from tests.http.test_connection import THREE
+from tests.http.test_connection import Client as HttpClient
 from tests.one_node import OneNode
 from tests.plugins import dns_queries, http_clients
 from tests.plugins.generated_files import Node, agent_of

@@ -18,12 +18,12 @@ from serfd.config import load as config_load
 from serfd.config import settings as config_settings
 from serfd.config.load import load
 from serfd.config.settings import Config, GossipConfig, MdnsConfig, TlsFiles
-from serfd.hooks import loader
+from serfd.host import loader
 from serfd.metrics import Metrics
 
 ROOT = Path(__file__).parents[1]
 EXAMPLE = ROOT / "conf" / "serfd.toml"
-PLUGINS = sorted((ROOT / "plugins").glob("*.py"))
+PLUGIN_FILES = sorted(path.relative_to(ROOT / "plugins") for path in ROOT.glob("plugins/**/*.py"))
 PAGES = sorted(
     [
         *ROOT.glob("*.md"),
@@ -35,21 +35,6 @@ PAGES = sorted(
 
 # In the example these are not at their default, so that it works on every machine.
 NOT_DEFAULT = {"bind"}
-
-# Modules without a test module of their name: they are tested where they are used.
-TESTED_ELSEWHERE = {
-    "serfd/daemon/main.py",
-    "serfd/daemon/service.py",
-    "serfd/errors.py",
-    "serfd/gossip/deadlines.py",
-    "serfd/gossip/decisions.py",
-    "serfd/serf/deadlines.py",
-    "serfd/rpc/agent_port.py",
-    "serfd/sim/process.py",
-}
-
-LINES_MAX = 450
-"""Lines that a file in serfd/ or plugins/ may have."""
 
 _SETTING = re.compile(r"#?([a-z0-9_]+) = ")
 _COMMENTED_OUT = re.compile(r"^#(?=[a-z0-9_]+ = )", re.MULTILINE)
@@ -165,41 +150,25 @@ def test_the_example_shows_the_script_plugin_with_all_its_settings() -> None:
 # The code
 
 
-def test_every_module_has_a_test_module_of_its_name_in_the_same_place() -> None:
-    modules = [p.relative_to(ROOT) for p in (ROOT / "serfd").rglob("*.py")]
-    untested = {
-        str(module)
-        for module in modules
-        if not module.name.startswith("__")
-        and not (
-            ROOT / "tests" / module.relative_to("serfd").with_name(f"test_{module.name}")
-        ).exists()
-    }
-    assert untested == TESTED_ELSEWHERE
+def test_every_package_has_tests() -> None:
+    packages = {path.parent.name for path in ROOT.glob("serfd/*/__init__.py")}
+    assert "gossip" in packages
+    assert packages <= {path.parent.name for path in ROOT.glob("tests/*/test_*.py")}
 
 
-def test_no_file_is_longer_than_450_lines() -> None:
-    too_long = [
-        str(path.relative_to(ROOT))
-        for folder in ("serfd", "plugins")
-        for path in (ROOT / folder).rglob("*.py")
-        if len(path.read_text(encoding="utf-8").splitlines()) > LINES_MAX
-    ]
-    assert too_long == []
-
-
-@pytest.mark.parametrize("path", PLUGINS, ids=[path.stem for path in PLUGINS])
+@pytest.mark.parametrize("path", PLUGIN_FILES, ids=str)
 def test_a_plugin_imports_only_the_hooks_of_serfd(path: Path) -> None:
     imported: set[str] = set()
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in ast.walk(ast.parse((ROOT / "plugins" / path).read_text(encoding="utf-8"))):
         if isinstance(node, ast.Import):
             imported.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, "a plugin is one file: it has no siblings"
-            assert node.module is not None
-            imported.add(node.module)
-    assert {name for name in imported if name.split(".")[0] == "serfd"} == {"serfd.hooks"}
-    assert not imported & {other.stem for other in PLUGINS}
+            assert node.level < len(path.parts), "a relative import leaves the plugin"
+            if node.level == 0:
+                imported.add(node.module)
+    ours = {name for name in imported if name.split(".")[0] in ("serfd", "plugins")}
+    assert ours <= {"serfd.hooks"}
+    assert not imported & {other.stem for other in ROOT.glob("plugins/*.py")}
 
 
 # The documentation

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from serfd.config.settings import Config
-from serfd.hooks.checking import SECRET_NAME
+from serfd.host.checking import SECRET_NAME
 
 _URL_WITH_PASSWORD = re.compile(r"\w+://[^/]*:[^/]*@")
 

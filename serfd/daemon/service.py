@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, DeferredLock, TimeoutError, maybeDeferred
 
-from serfd.agent import Agent
+from serfd.agent.agent import Agent
+from serfd.agent.joining import ClusterJoin
+from serfd.agent.local_node import LocalNode
 from serfd.config.settings import Config
 from serfd.daemon import systemd
 from serfd.daemon.exposure import exposed
@@ -31,11 +33,9 @@ from serfd.daemon.setup import (
 )
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, CommandError, SerfdError
-from serfd.hooks.host import PluginHost
-from serfd.hooks.loader import LoadedPlugin
-from serfd.hooks.loader import load as load_plugins
-from serfd.joining import ClusterJoin
-from serfd.local_node import LocalNode
+from serfd.host.host import PluginHost
+from serfd.host.loader import LoadedPlugin
+from serfd.host.loader import load as load_plugins
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics, report

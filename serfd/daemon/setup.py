@@ -8,12 +8,12 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from serfd import __version__
+from serfd.agent.joining import SHORTEST_WAIT
+from serfd.agent.mailbox import Journal
 from serfd.config.settings import Config
 from serfd.effects import Address
 from serfd.events import ip_text
-from serfd.hooks.loader import LoadedPlugin
-from serfd.hooks.mailbox import Journal
-from serfd.joining import SHORTEST_WAIT
+from serfd.host.loader import LoadedPlugin
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
 from serfd.logs.syslog import Syslog
@@ -113,7 +113,7 @@ def show_banner(
 
 def open_journal(plugin: LoadedPlugin) -> Journal:
     """Open the journal of a durable plugin's mailbox. Raises ConfigError."""
-    from serfd.hooks.journal import FILE, SqliteJournal  # SQLite takes 1 MB
+    from serfd.host.journal import FILE, SqliteJournal  # SQLite takes 1 MB
 
     return SqliteJournal(plugin.agent.state_dir / FILE)
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from twisted.internet.interfaces import IDelayedCall
 
-from serfd.agent import Agent
+from serfd.agent.agent import Agent
 from serfd.events import Event, MemberEvent
 
 WAIT_MAX = 1.0

@@ -5,17 +5,15 @@ from typing import TYPE_CHECKING
 
 from msgspec import Meta, Struct
 
-from serfd.agent import PluginStats
+from serfd.agent.agent import PluginStats
+from serfd.agent.answers import Answers
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.settings import TlsFiles
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError
 from serfd.events import Member, MemberEvent, Query, QueryAnswer, QueryDone, Status, UserEvent
-from serfd.hooks.answers import Answers
-from serfd.hooks.excluded_tags import NOT_WELL, lacks_tags
-from serfd.hooks.generated_file import FileSettings, GeneratedFile, RenderError
-from serfd.hooks.plugin_agent import PluginAgent as Agent
-from serfd.hooks.specs import hookimpl
+from serfd.host.plugin_agent import PluginAgent as Agent
+from serfd.host.specs import hookimpl
 from serfd.metrics import METRICS, Metrics
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
@@ -23,16 +21,18 @@ from serfd.serf.patterns import matcher
 from serfd.storage.atomic_file import write_atomically
 from serfd.subprocesses.process import ProcessResult, inherited_environment, last_lines
 from serfd.text import readable
+from serfd.toolkit.generated_file import FileSettings, GeneratedFile, RenderError
+from serfd.toolkit.selection import NOT_WELL, lacks_tags
 
 if TYPE_CHECKING:
-    from serfd.hooks.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
-    from serfd.hooks.http_messages import HttpAnswer, HttpPeer, HttpRequest, HttpStream, problem
-    from serfd.hooks.http_post import HttpPost, HttpReply, HttpTarget
-    from serfd.hooks.http_server import HttpLimits, HttpServer, pages
-    from serfd.hooks.owners import Owners, quorum_size
-    from serfd.hooks.prometheus_targets import is_port, prometheus_group
-    from serfd.hooks.readiness import why_not_ready
-    from serfd.hooks.run_queues import QueuedRun, RunLimits, RunQueues
+    from serfd.http.client import HttpPost, HttpReply, HttpTarget
+    from serfd.http.messages import HttpAnswer, HttpPeer, HttpRequest, HttpStream, problem
+    from serfd.http.server import HttpLimits, HttpServer, pages
+    from serfd.toolkit.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
+    from serfd.toolkit.owners import Owners, quorum_size
+    from serfd.toolkit.prometheus_targets import is_port, prometheus_group
+    from serfd.toolkit.readiness import why_not_ready
+    from serfd.toolkit.run_queues import QueuedRun, RunLimits, RunQueues
 
 __all__ = [
     "Agent",
@@ -98,34 +98,34 @@ __all__ = [
 
 # These are imported when they are first used, because most plugins need none of them.
 _HOMES = {
-    "HttpServer": "http_server",
-    "HttpLimits": "http_server",
-    "pages": "http_server",
-    "HttpRequest": "http_messages",
-    "HttpPeer": "http_messages",
-    "HttpAnswer": "http_messages",
-    "HttpStream": "http_messages",
-    "problem": "http_messages",
-    "HttpTarget": "http_post",
-    "HttpPost": "http_post",
-    "HttpReply": "http_post",
-    "prometheus_group": "prometheus_targets",
-    "is_port": "prometheus_targets",
-    "why_not_ready": "readiness",
-    "Owners": "owners",
-    "quorum_size": "owners",
-    "OwnedSettings": "holder",
-    "OwnedThings": "holder",
-    "Holder": "holder",
-    "HolderError": "holder",
-    "run_command": "holder",
-    "RunQueues": "run_queues",
-    "QueuedRun": "run_queues",
-    "RunLimits": "run_queues",
+    "HttpServer": "http.server",
+    "HttpLimits": "http.server",
+    "pages": "http.server",
+    "HttpRequest": "http.messages",
+    "HttpPeer": "http.messages",
+    "HttpAnswer": "http.messages",
+    "HttpStream": "http.messages",
+    "problem": "http.messages",
+    "HttpTarget": "http.client",
+    "HttpPost": "http.client",
+    "HttpReply": "http.client",
+    "prometheus_group": "toolkit.prometheus_targets",
+    "is_port": "toolkit.prometheus_targets",
+    "why_not_ready": "toolkit.readiness",
+    "Owners": "toolkit.owners",
+    "quorum_size": "toolkit.owners",
+    "OwnedSettings": "toolkit.holder",
+    "OwnedThings": "toolkit.holder",
+    "Holder": "toolkit.holder",
+    "HolderError": "toolkit.holder",
+    "run_command": "toolkit.holder",
+    "RunQueues": "toolkit.run_queues",
+    "QueuedRun": "toolkit.run_queues",
+    "RunLimits": "toolkit.run_queues",
 }
 
 
 def __getattr__(name: str) -> object:
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"serfd.hooks.{_HOMES[name]}"), name)
+    return getattr(import_module(f"serfd.{_HOMES[name]}"), name)

@@ -5,7 +5,7 @@ from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
-from serfd.agent import PluginStats
+from serfd.agent.agent import PluginStats
 from serfd.events import Event, Member, Query, QueryAnswer, QueryDone
 from serfd.metrics import Metrics
 from serfd.serf.coordinates import Coordinate

@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import Any
 
-from serfd.agent import PluginStats
+from serfd.agent.agent import PluginStats
 from serfd.config.load import load
 from serfd.events import Event, Member, Query, Status, UserEvent
 from serfd.metrics import Metrics

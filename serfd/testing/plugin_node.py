@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from serfd.agent import PluginStats
+from serfd.agent.agent import PluginStats
 from serfd.config.settings import Config
-from serfd.hooks.loader import ModulePlugin
+from serfd.host.loader import ModulePlugin
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 from serfd.testing.nodes import HOST, Nodes

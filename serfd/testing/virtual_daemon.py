@@ -20,15 +20,15 @@ from twisted.internet.process import reapAllProcesses
 from zope.interface import implementer
 
 from serfd.address import GOSSIP_PORT
-from serfd.agent import Agent
+from serfd.agent.agent import Agent
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.effects import Command
 from serfd.errors import CommandError, ConfigError
 from serfd.events import Event
-from serfd.hooks.host import PluginHost
-from serfd.hooks.journal import FILE, SqliteJournal
-from serfd.hooks.loader import LoadedPlugin, load
+from serfd.host.host import PluginHost
+from serfd.host.journal import FILE, SqliteJournal
+from serfd.host.loader import LoadedPlugin, load
 from serfd.net.reactor import MonotonicReactor
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand, Process

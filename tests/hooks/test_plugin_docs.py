@@ -11,19 +11,18 @@ import pytest
 from twisted.internet.defer import execute, succeed
 
 import serfd.hooks
+from serfd.agent.mailbox import MAILBOX_SIZE, TOGETHER_MAX
 from serfd.config.durations import Seconds
 from serfd.config.load import load
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import MemberEventKind, QueryAnswer, QueryDone
-from serfd.hooks import FileSettings, Owners, Status, hookimpl, loader, specs
-from serfd.hooks.failure_streak import REST_MAX, REST_MIN
-from serfd.hooks.hook_caller import BLOCKING_MAX
-from serfd.hooks.host import QUERIES_MAX
-from serfd.hooks.mailbox import MAILBOX_SIZE, TOGETHER_MAX
-from serfd.hooks.plugin_agent import PluginAgent
-from serfd.hooks.plugin_threads import THREADS_MAX
-from serfd.hooks.runner import FAILURES_MAX
+from serfd.hooks import FileSettings, Owners, Status, hookimpl
+from serfd.host import loader, specs
+from serfd.host.hook_caller import BLOCKING_MAX
+from serfd.host.host import QUERIES_MAX
+from serfd.host.plugin_agent import THREADS_MAX, PluginAgent
+from serfd.host.runner import FAILURES_MAX, REST_MAX, REST_MIN
 from serfd.serf.recent_ring import RING_SIZE
 from serfd.subprocesses.process import KILL_AFTER, ProcessResult
 from tests.plugins.generated_files import bundled
@@ -31,7 +30,7 @@ from tests.plugins.generated_files import bundled
 ROOT = Path(__file__).parents[2]
 DOCS = (ROOT / "docs/plugins.md").read_text()
 EXAMPLE, SECOND_EXAMPLE, THIRD_EXAMPLE, ALL_HOOKS = (
-    Path(__file__).parent / name for name in ("notebook.py", "deploy.py", "servers.py", "tally.py")
+    ROOT / "tests/host" / name for name in ("notebook.py", "deploy.py", "servers.py", "tally.py")
 )
 
 

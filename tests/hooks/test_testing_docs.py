@@ -16,7 +16,7 @@ EXAMPLES = re.findall(r"^```python\n(.*?)^```$", DOCS, re.DOTALL | re.MULTILINE)
 
 @pytest.mark.slow
 def test_the_examples_pass(tmp_path):
-    (tmp_path / "notebook.py").write_text((Path(__file__).parent / "notebook.py").read_text())
+    (tmp_path / "notebook.py").write_text((ROOT / "tests/host/notebook.py").read_text())
     for number, example in enumerate(EXAMPLES):
         (tmp_path / f"test_example_{number}.py").write_text(example)
     done = subprocess.run(

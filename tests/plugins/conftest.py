@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.hooks import hook_caller
+from serfd.host import hook_caller
 from tests.reactors import port, reactor, run_until
 
 __all__ = ["port", "reactor", "run_until"]

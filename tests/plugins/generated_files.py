@@ -16,10 +16,10 @@ from twisted.internet.defer import Deferred, execute, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import Clock
 
-from serfd.agent import Agent
+from serfd.agent.agent import Agent
 from serfd.config.durations import Seconds
 from serfd.events import Event, Member, Status
-from serfd.hooks.plugin_agent import PluginAgent
+from serfd.host.plugin_agent import PluginAgent
 from serfd.metrics import Metrics
 from serfd.package_files import bundled_plugins
 from serfd.subprocesses.process import ProcessResult

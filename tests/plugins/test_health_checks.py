@@ -20,7 +20,7 @@ from plugins.health.checks import Check, CheckSettings, tls_context
 from plugins.health.http import body_of, is_complete
 from plugins.health.pace import GAP, Pace
 from plugins.health.verdict import Finding, Health, Verdict
-from serfd.hooks.plugin_agent import PluginAgent
+from serfd.host.plugin_agent import PluginAgent
 from serfd.subprocesses.process import run_process
 from tests.certificates import Authority
 from tests.plugins.generated_files import Node

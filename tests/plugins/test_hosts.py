@@ -9,7 +9,7 @@ from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import Member, Status
 from serfd.hooks import RenderError
-from serfd.hooks.loader import load
+from serfd.host.loader import load
 from tests.plugins.generated_files import Node, agent_of, bundled, member
 
 hosts = bundled("hosts")

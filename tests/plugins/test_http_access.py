@@ -13,7 +13,7 @@ from plugins.http.access import Access
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.hooks import HttpPeer, HttpRequest
-from serfd.hooks.loader import load
+from serfd.host.loader import load
 from serfd.testing import SerfCluster
 from tests.certificates import Authority
 from tests.plugins.generated_files import Node

@@ -14,7 +14,7 @@ from plugins.http import assets, directory, events, routes
 from plugins.http.reads import Reads
 from plugins.http.writes import Writes
 from serfd.hooks import HttpAnswer, HttpRequest, hookimpl, problem
-from serfd.hooks.http_connection import HEAD_MAX, REQUEST_TIME_MAX
+from serfd.http.server import HEAD_MAX, REQUEST_TIME_MAX
 from serfd.testing import SerfCluster
 from tests.plugins.http_clients import TOKENS, Client, ask, follow, get
 

@@ -19,8 +19,9 @@ from twisted.python.failure import Failure
 import serfd
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
-from serfd.hooks import HttpAnswer, HttpLimits, HttpServer, hookimpl, http_connection, pages
-from serfd.hooks.loader import load
+from serfd.hooks import HttpAnswer, HttpLimits, HttpServer, hookimpl, pages
+from serfd.host.loader import load
+from serfd.http import server as http_connection
 from serfd.metrics import BOUNDS, METRICS, NAMES_MAX
 from tests.plugins.generated_files import Node, bundled
 

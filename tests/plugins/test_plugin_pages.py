@@ -14,7 +14,7 @@ import pytest
 
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.settings import Config
-from serfd.hooks.loader import load
+from serfd.host.loader import load
 from tests.plugins.generated_files import Node, bundled
 
 ROOT = Path(__file__).parents[2]

@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
-from serfd.agent import Agent
+from serfd.agent.agent import Agent
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.errors import CommandError, ConfigError
 from serfd.events import Member, MemberEvent, MemberEventKind, Query, Status, UserEvent
-from serfd.hooks.host import PluginHost
-from serfd.hooks.loader import load
+from serfd.host.host import PluginHost
+from serfd.host.loader import load
 from serfd.metrics import Metrics
 from serfd.subprocesses.process import ProcessResult
 from tests.plugins.generated_files import bundled

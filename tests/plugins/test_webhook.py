@@ -23,8 +23,8 @@ from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
-from serfd.hooks import http_post
-from serfd.hooks.loader import load
+from serfd.host.loader import load
+from serfd.http import client as http_post
 from serfd.metrics import Metrics
 from tests.certificates import Authority
 from tests.plugins.generated_files import DirectCaller, Node, agent_of, bundled, member

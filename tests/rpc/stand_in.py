@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IHalfCloseableProtocol
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from serfd.agent import PluginStats
+from serfd.agent.agent import PluginStats
 from serfd.errors import CommandError, JoinFailed
 from serfd.events import Event, Member, Query, QueryAnswer, QueryDone, Status, UserEvent
 from serfd.metrics import Metrics

@@ -3,7 +3,7 @@ import sys
 
 import pytest
 
-from serfd.agent import PluginStats
+from serfd.agent.agent import PluginStats
 from serfd.errors import CommandError
 from serfd.events import MemberEvent, MemberEventKind, Status, UserEvent
 from serfd.rpc import commands

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from twisted.internet.task import deferLater
 
+from serfd.agent.mailbox import MAILBOX_SIZE
 from serfd.errors import CommandError, ConfigError
 from serfd.events import Member, Status
 from serfd.hooks import Agent, Struct, hookimpl
-from serfd.hooks.mailbox import MAILBOX_SIZE
 from serfd.testing import HookFailed, SerfCluster
 from serfd.testing.plugin_files import CLASSES
 

@@ -1,0 +1,182 @@
+"""`ClusterView`: the cluster as this node sees it, and what others answer."""
+
+from collections.abc import Collection, Mapping, Sequence
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.agent import Agent
+from serfd.agent.answers import Answers, Wait, as_deferred
+from serfd.config.durations import Seconds
+from serfd.events import Member, Query, Status
+from serfd.serf.coordinates import Coordinate, distance
+from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
+from serfd.serf.patterns import matcher
+from serfd.serf.query_values import QueryParams
+
+
+class ClusterView:
+    """The methods that need not wait. Plugins and applications on any loop have them in common."""
+
+    def __init__(self, agent: Agent, wait: Wait = as_deferred) -> None:
+        """`wait`: how coroutines that read answers wait."""
+        self._agent = agent
+        self._wait = wait
+
+    @property
+    def name(self) -> str:
+        """This node's name."""
+        return self._agent.name
+
+    @property
+    def tags(self) -> Mapping[str, str]:
+        """This node's current tags."""
+        return self._agent.tags
+
+    @property
+    def me(self) -> Member:
+        """This node as a member."""
+        me = self._agent.member(self.name)
+        assert me is not None
+        return me
+
+    def members(
+        self, *, status: Status | Collection[Status] | None = None, tags: Mapping[str, str] = {}
+    ) -> list[Member]:
+        """Return the known members, sorted by name, with any of these statuses and matching tags.
+
+        A pattern in `tags` is a regular expression in Go's dialect for the whole value; a tag that
+        a member lacks counts as empty. Raises ValueError if a pattern is invalid.
+        """
+        found = self._agent.members()
+        if status is not None:
+            wanted = {status} if isinstance(status, Status) else set(status)
+            found = [member for member in found if member.status in wanted]
+        for tag, pattern in tags.items():
+            matches = matcher(pattern, whole=True)
+            found = [member for member in found if matches(member.tags.get(tag, ""))]
+        return sorted(found, key=lambda member: member.name)
+
+    def member(self, name: str) -> Member | None:
+        """Return the member of this name, or None."""
+        return self._agent.member(name)
+
+    def status_counts(self) -> Mapping[Status, int]:
+        """Return the number of members in each status; cheaper than `members` in big clusters."""
+        return self._agent.status_counts()
+
+    @property
+    def members_version(self) -> int:
+        """A number that changes whenever `members` does."""
+        return self._agent.members_version
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether there have been other members, and none of them is alive now."""
+        return self._agent.is_isolated
+
+    @property
+    def awaits_others(self) -> bool:
+        """Whether there are nodes to join or rejoin, and none has been met since the start.
+
+        Until then, `members` is incomplete.
+        """
+        return self._agent.awaits_others
+
+    def tags_room(self, tags: Mapping[str, str] = {}, *, delete: Sequence[str] = ()) -> int:
+        """Return how many bytes `update_tags` with these arguments would leave for more tags.
+
+        The number is negative if the tags would be too long.
+        """
+        return self._agent.tags_room(tags, delete=delete)
+
+    def coordinate(self, name: str = "") -> Coordinate | None:
+        """Return the network coordinate of a member or of this node, or None if it is unknown."""
+        return self._agent.coordinate(name or self.name)
+
+    def rtt(self, name: str, other: str = "") -> Seconds | None:
+        """Return the estimated round trip between two members, or None if it is unknown.
+
+        `other` is by default this node.
+        """
+        a, b = self.coordinate(name), self.coordinate(other)
+        return None if a is None or b is None else Seconds(distance(a, b))
+
+    def query(
+        self,
+        name: str,
+        payload: bytes = b"",
+        *,
+        nodes: Sequence[str] = (),
+        tags: Mapping[str, str] = {},
+        timeout: float = 0.0,
+        relay_factor: int = 0,
+        acks: bool = False,
+        wait_all: bool = False,
+    ) -> Answers:
+        """Send a query to all nodes, or to these nodes, or to those whose tags match.
+
+        `async for answer in agent.query("load"):` yields each answer as it arrives. It ends when
+        all nodes have answered, or after `timeout` seconds (0: depends on the cluster's size), or
+        when the answers are closed. With `acks`, nodes also acknowledge that they have received the
+        query. With `wait_all` the query always lasts until its timeout.
+        """
+        params = QueryParams(nodes, tags, acks, relay_factor, timeout, wait_all)
+        answers = Answers(acks=acks, wait=self._wait)
+        answers.follow(self._agent.query(name, payload, answered=answers.answered, params=params))
+        return answers
+
+
+class ClusterAgent(ClusterView):
+    """The methods by which a plugin reads and changes the cluster."""
+
+    def join(self, addresses: str | Sequence[str], *, replay: bool = False) -> "Deferred[int]":
+        """Join a cluster through any of `addresses`; return the number that answered."""
+        texts = [addresses] if isinstance(addresses, str) else addresses
+        return self._agent.join(texts, replay=replay)
+
+    def leave(self) -> "Deferred[None]":
+        """Leave the cluster gracefully; the process keeps running."""
+        return self._agent.leave()
+
+    def force_leave(self, name: str, *, prune: bool = False) -> "Deferred[None]":
+        """Declare that a failed member has left; with `prune`, forget it."""
+        return self._agent.force_leave(name, prune=prune)
+
+    def update_tags(
+        self, tags: Mapping[str, str], *, delete: Sequence[str] = ()
+    ) -> "Deferred[None]":
+        """Delete some tags of this node, then set others."""
+        return self._agent.update_tags(tags, delete=delete)
+
+    def user_event(
+        self, name: str, payload: bytes = b"", *, coalesce: bool = True
+    ) -> "Deferred[None]":
+        """Send a user event to all nodes; fires when it is on its way.
+
+        If it may `coalesce`, nodes may get only the latest of several events of the same name.
+        """
+        return self._agent.user_event(name, payload, coalesce=coalesce)
+
+    def respond(self, query: Query, payload: bytes) -> "Deferred[None]":
+        """Answer a query, once and before its deadline; a `query` hook can return it."""
+        return self._agent.respond(query, payload)
+
+    def install_key(self, key: str) -> "Deferred[KeyResult]":
+        """Add a key, in base64, to the keyring of every node.
+
+        This method and the next three fail with CommandError only if the nodes cannot be asked; the
+        result shows whether all of them succeeded.
+        """
+        return self._agent.change_keys(INSTALL, key)
+
+    def use_key(self, key: str) -> "Deferred[KeyResult]":
+        """Let all nodes encrypt with this key, which they must have."""
+        return self._agent.change_keys(USE, key)
+
+    def remove_key(self, key: str) -> "Deferred[KeyResult]":
+        """Remove a key, which must not be in use, from the keyring of every node."""
+        return self._agent.change_keys(REMOVE, key)
+
+    def list_keys(self) -> "Deferred[KeyResult]":
+        """Ask all nodes which keys they have."""
+        return self._agent.change_keys(LIST)

@@ -1,0 +1,209 @@
+"""How this node finds other members: at start, and later when it has lost them."""
+
+import logging
+import socket
+from collections.abc import Sequence
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from serfd.agent.agent import Agent
+from serfd.config.settings import Config
+from serfd.effects import Address
+from serfd.errors import CommandError, UnavailableError
+from serfd.events import Member, Status
+from serfd.net.interfaces import check_interface
+
+if TYPE_CHECKING:
+    from serfd.discovery.mdns import Mdns
+
+SHORTEST_WAIT = 1.0
+"""Seconds. A shorter retry_interval is raised to this, as in Serf."""
+LOOK_INTERVAL = 300.0
+"""Seconds between two checks that the nodes of start_join and retry_join are still members."""
+
+_log = logging.getLogger("serfd.agent")
+_mdns_log = logging.getLogger("serfd.agent.mdns")
+
+
+class ClusterJoin:
+    """Joins the addresses in the configuration, and the nodes that mDNS finds."""
+
+    def __init__(self, agent: Agent, config: Config, reactor: Any, *, rng: Random) -> None:
+        """Raises UnavailableError if the network interface for mDNS does not exist."""
+        self._agent = agent
+        self._config = config
+        self._reactor = reactor
+        self._rng = rng
+        self._wait = max(config.retry_interval, SHORTEST_WAIT)
+        self._targets: list[str] = []
+        """Addresses, as configured, of joins that were answered."""
+        self._mdns: Mdns | None = None
+        self._is_stopped = False
+        # What runs in the background; kept here because each Deferred must have an owner.
+        self._looking: Deferred[None] | None = None
+        self._joining_found: Deferred[None]
+        self._mdns_interface = config.mdns.interface or config.interface
+        if config.discover and self._mdns_interface:
+            check_interface(self._mdns_interface)
+
+    def listen(self) -> None:
+        """With `discover`, answer mDNS questions of other nodes. Raises UnavailableError."""
+        config = self._config
+        if not config.discover:
+            return
+        from serfd.discovery.mdns import Mdns
+        from serfd.discovery.messages import Service
+
+        me = self._me()
+        families = {
+            socket.AF_INET: config.mdns.disable_ipv4,
+            socket.AF_INET6: config.mdns.disable_ipv6,
+        }
+        self._mdns = Mdns(
+            self._reactor,
+            Service(
+                config.discover, node=me.name, host=socket.gethostname(), addr=me.addr, port=me.port
+            ),
+            families=[family for family, is_disabled in families.items() if not is_disabled],
+            interface=self._mdns_interface,
+            known=lambda: self._others() | {_address(self._me())},
+            found=self._found,
+            rng=self._rng,
+        )
+        self._mdns.listen()
+
+    async def at_start(self) -> None:
+        """Join start_join, then ask by mDNS. Raises JoinFailed if no start_join address answers."""
+        if self._config.start_join:
+            await self._join(self._config.start_join)
+        if self._mdns is not None:
+            self._mdns.poll()
+
+    async def in_background(self) -> None:
+        """Join retry_join, and try again until an address answers.
+
+        Raises UnavailableError after retry_max_attempts failed attempts.
+        """
+        config = self._config
+        attempts = 0
+        while config.retry_join and not self._is_over():
+            try:
+                await self._join(config.retry_join)
+                return
+            except CommandError as error:
+                attempts += 1
+                if config.retry_max_attempts and attempts > config.retry_max_attempts:
+                    _log.error("maximum retry join attempts made, exiting")
+                    raise UnavailableError(
+                        f"no address of retry_join answered in {attempts} tries: {error}"
+                    ) from None
+                # The message has a line for each address.
+                why = " ".join(str(error).split())
+                _log.warning("Join failed: %s, retrying in %gs", why, self._wait)
+            await deferLater(self._reactor, self._wait)
+
+    def stop(self) -> None:
+        """Stop looking for members, because this node leaves or stops."""
+        self._is_stopped = True
+        if self._looking is not None:
+            self._looking.cancel()
+        if self._mdns is not None:
+            self._mdns.stop()
+            self._mdns = None
+
+    # Steps.
+
+    async def _join(self, targets: Sequence[str]) -> None:
+        replay = self._config.replay_on_join
+        _log.info("Joining cluster...(replay: %s)", str(replay).lower())
+        answered = await self._agent.join(targets, replay=replay)
+        _log.info("Join completed. Synced with %d initial agents", answered)
+        self._targets += targets
+        if self._looking is None:
+            self._looking = Deferred.fromCoroutine(self._look_again()).addErrback(self._cannot_look)
+
+    async def _look_again(self) -> None:
+        """Join addresses that answered once, but whose nodes are no longer members.
+
+        Such a node may have been reaped, and may come back: no other part would contact it.
+        """
+        due = self._reactor.seconds() + self._rng.uniform(0, LOOK_INTERVAL)
+        while True:
+            await deferLater(self._reactor, min(self._wait, LOOK_INTERVAL))
+            if self._is_over():
+                return
+            if self._others() and self._reactor.seconds() < due:
+                continue
+            due = self._reactor.seconds() + LOOK_INTERVAL
+            for target in self._targets:
+                try:
+                    await self._look_for(target)
+                except CancelledError:
+                    return
+                except Exception:  # noqa: BLE001 - logged; the search goes on
+                    # A bug must not end the search.
+                    _log.exception("Looking for %s again failed", target)
+
+    async def _look_for(self, target: str) -> None:
+        try:
+            addresses = await self._agent.resolve(target)
+        except ValueError as error:
+            _log.debug("looking for %s again: %s", target, error)
+            return
+        others, mine = self._others(), _address(self._me())
+        wanted = [address for address in addresses if address != mine]
+        if not others.isdisjoint(wanted) or self._is_over():
+            return
+        try:
+            # Events that this node missed while it was apart from these members are not past ones.
+            joined = await self._agent.join_addresses(wanted, replay=True)
+        except CommandError as error:
+            _log.debug("looking for %s again: %s", target, error)
+            return
+        if new := len(self._others() - others):
+            _log.info("found %d members again through %s", new, target)
+        else:
+            _log.debug("looking for %s again: %s", target, "; ".join(joined.failures) or "no news")
+
+    def _cannot_look(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            _log.error("Looking for members again failed", extra={"details": failure})
+
+    def _found(self, addresses: list[Address]) -> None:
+        self._joining_found = Deferred.fromCoroutine(self._join_found(addresses)).addErrback(
+            lambda failure: _mdns_log.error("Failed to join: %s", failure.getErrorMessage())
+        )
+
+    async def _join_found(self, addresses: list[Address]) -> None:
+        if self._is_over():
+            return
+        joined = await self._agent.join_addresses(addresses, replay=self._config.replay_on_join)
+        if joined.contacted:
+            _mdns_log.info("Joined %d hosts", joined.contacted)
+        else:
+            _mdns_log.error("Failed to join: %s", "; ".join(joined.failures))
+
+    def _is_over(self) -> bool:
+        """Whether this node leaves or stops, which it may do without a call of `stop`."""
+        return self._is_stopped or self._me().status is not Status.ALIVE
+
+    def _me(self) -> Member:
+        me = self._agent.member(self._agent.name)
+        assert me is not None
+        return me
+
+    def _others(self) -> set[Address]:
+        """Return the addresses of the other members that are alive."""
+        return {
+            _address(member)
+            for member in self._agent.members()
+            if member.status is Status.ALIVE and member.name != self._agent.name
+        }
+
+
+def _address(member: Member) -> Address:
+    return Address(member.ip, member.port)

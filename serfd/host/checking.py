@@ -1,0 +1,293 @@
+"""Checks a plugin before it is built: its hooks, its table and its settings."""
+
+import inspect
+import logging
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from types import ModuleType
+from typing import Any, NamedTuple, TypeAlias, get_args
+
+import msgspec
+from msgspec import Struct
+
+from serfd.config import msgspec_errors
+from serfd.config.durations import Seconds, parse_duration
+from serfd.errors import ConfigError
+from serfd.host.specs import HOOKS, PROJECT
+from serfd.text import nearest
+
+Definition: TypeAlias = type | ModuleType
+"""What defines a plugin: its class, or a module with its hooks."""
+
+HOST_KEYS = ("plugin", "durable", "hook_timeout")
+"""The keys of a plugin's table that are serfd's own."""
+
+SECRET_NAME = re.compile(r"token|secret|passw|key|auth(?!ority)", re.IGNORECASE)
+"""What the name of a plugin's setting contains if its value is probably a secret."""
+
+log = logging.getLogger("serfd.hooks.checking")
+
+
+class HostKeys(NamedTuple):
+    """The values of the keys that are serfd's own."""
+
+    plugin: str
+    """The plugin's file or entry point."""
+    durable: bool
+    """Whether the events that wait for it survive the daemon."""
+    hook_timeout: Seconds | None
+    """The plugin's own limit for a hook, if it has one."""
+
+
+def split_table(name: str, table: Mapping[str, Any]) -> tuple[dict[str, Any], HostKeys]:
+    """Split a plugin's table into its own settings and serfd's keys. Raises ConfigError."""
+    own = dict(table)
+    file, durable = own.pop("plugin", name), own.pop("durable", False)
+    for key, value, kind in (("plugin", file, str), ("durable", durable, bool)):
+        if not isinstance(value, kind):
+            expected = "a plugin's name" if kind is str else "true or false"
+            raise ConfigError(
+                f"key {key!r} in [plugins.{name}]: found {value!r}, expected {expected}"
+            )
+    hook_timeout: Seconds | None = None
+    if "hook_timeout" in own:
+        try:
+            hook_timeout = _seconds(Seconds, own.pop("hook_timeout"))
+            if hook_timeout <= 0:
+                raise ValueError("must be longer than 0")
+        except ValueError as error:
+            raise ConfigError(f"key 'hook_timeout' in [plugins.{name}]: {error}") from None
+    return own, HostKeys(file, durable, hook_timeout)
+
+
+# Hooks
+
+
+def hook_options(attribute: object) -> Mapping[str, Any] | None:
+    """Return the options of `@hookimpl` on a function; None if it is not marked."""
+    function = getattr(attribute, "__func__", attribute)
+    mark = f"{PROJECT}_impl"
+    options = getattr(attribute, mark, None) or getattr(function, mark, None)
+    return options if isinstance(options, Mapping) else None
+
+
+def check_hooks(
+    name: str, definition: Definition, module: ModuleType | None = None
+) -> Sequence[str]:
+    """Refuse hooks that could not be called, and return warnings about probable mistakes.
+
+    `module` is that of the plugin's file. Raises ConfigError.
+    """
+    implemented: dict[str, str] = {}
+    warnings = [] if module is None or definition is module else _stray_hooks(module)
+    for attribute in dir(definition):
+        static = inspect.getattr_static(definition, attribute)
+        options = hook_options(static)
+        if options is None:
+            if attribute in HOOKS and inspect.isroutine(static) and _is_own(static, definition):
+                kind = "method" if isinstance(definition, type) else "function"
+                warnings.append(
+                    f"{kind} {attribute} has the name of a hook but no @hookimpl; it is never "
+                    "called"
+                )
+            continue
+        hook = options["specname"] or attribute
+        function = getattr(static, "__func__", static)
+        place = f"plugin {name!r}: {_place(function)}"
+        _check_kind(attribute, function, options, place)
+        if hook not in HOOKS:
+            if options["optionalhook"]:
+                continue
+            raise ConfigError(
+                f"{place}: there is no hook {hook!r}; the hooks are {', '.join(HOOKS)}"
+                f"{hint(hook, HOOKS)}"
+            )
+        if hook in implemented:
+            raise ConfigError(
+                f"{place}: {attribute} and {implemented[hook]} both implement {hook!r}"
+            )
+        implemented[hook] = attribute
+        _check_arguments(attribute, hook, static, definition, place)
+    for warning in warnings:
+        log.warning("plugin %s: %s", name, warning)
+    return warnings
+
+
+def _stray_hooks(module: ModuleType) -> list[str]:
+    """Return a warning for each hook that is defined outside of the plugin's class."""
+    return [
+        f"function {name} is outside of the class Plugin; it is never called"
+        for name, value in vars(module).items()
+        if inspect.isroutine(value) and hook_options(value) is not None and _is_own(value, module)
+    ]
+
+
+def _is_own(function: object, definition: Definition) -> bool:
+    """Whether a function is defined here; an imported one may be named like a hook by chance."""
+    return isinstance(definition, type) or (
+        getattr(function, "__module__", None) == definition.__name__
+    )
+
+
+def _check_kind(attribute: str, function: Any, options: Mapping[str, Any], place: str) -> None:
+    if not inspect.isfunction(function):
+        raise ConfigError(f"{place}: {attribute} is marked with @hookimpl but is not a function")
+    if options["wrapper"] or options["hookwrapper"]:
+        raise ConfigError(f"{place}: {attribute} is a hook wrapper, which serfd does not call")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigError(f"{place}: {attribute} contains yield, use async def and await")
+
+
+def _check_arguments(
+    attribute: str, hook: str, static: Any, definition: Definition, place: str
+) -> None:
+    parameters = list(inspect.signature(getattr(static, "__func__", static)).parameters.values())
+    is_method = isinstance(definition, type) and not isinstance(static, staticmethod)
+    if is_method:
+        if not parameters or parameters[0].name in HOOKS[hook]:
+            raise ConfigError(f"{place}: {attribute} lacks its first argument, self")
+        del parameters[0]
+    for parameter in parameters:
+        _check_argument(parameter, hook, place, is_method=is_method)
+        if (
+            parameter.name == "settings"
+            and hook != "reload"
+            and getattr(definition, "Settings", None) is None
+        ):
+            raise ConfigError(
+                f"{place}: {attribute} takes settings, but the plugin has no class Settings"
+            )
+
+
+def _check_argument(
+    parameter: inspect.Parameter, hook: str, place: str, *, is_method: bool
+) -> None:
+    passed = HOOKS[hook]
+    if parameter.name in passed and parameter.kind in (
+        parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY,
+    ):  # fmt: skip
+        return
+    if parameter.name == "self" and not is_method:
+        advice = "; only the methods of a class take self"
+    else:
+        advice = hint(parameter.name, passed)
+    raise ConfigError(
+        f"{place}: hook {hook!r} gets no argument '{parameter}'; serfd passes "
+        f"{', '.join(passed)}{advice}"
+    )
+
+
+# Arguments and settings
+
+
+def takes_arguments(make: type) -> bool:
+    """Whether a class has a constructor of its own."""
+    own = (name for base in make.__mro__ if base is not object for name in vars(base))
+    return not {"__init__", "__new__"}.isdisjoint(own)
+
+
+def check_init(name: str, make: type, settings: Struct | None) -> None:
+    """Raise ConfigError if the class cannot be called with the agent and its settings."""
+    given = () if settings is None else (settings,)
+    try:
+        if takes_arguments(make):
+            inspect.signature(make).bind(None, *given)
+    except TypeError:
+        arguments = "agent, settings" if given else "agent"
+        raise ConfigError(
+            f"plugin {name!r}: __init__ must take (self, {arguments}), found "
+            f"{inspect.signature(make)}"
+        ) from None
+
+
+def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) -> Struct | None:
+    """Convert a table to the plugin's `Settings`; None if it has none. Raises ConfigError."""
+    section = f"[plugins.{name}]"
+    kind = getattr(definition, "Settings", None)
+    where = "Plugin.Settings" if isinstance(definition, type) else "Settings"
+    if kind is None:
+        if table:
+            key = next(iter(table))
+            raise ConfigError(
+                f"plugin {name!r}: takes no settings, found {key!r} in {section}"
+                f"{hint(key, HOST_KEYS)}"
+            )
+        return None
+    if not (isinstance(kind, type) and issubclass(kind, Struct)):
+        raise ConfigError(
+            f"plugin {name!r}: {where} is {kind!r}, expected a subclass of serfd.hooks.Struct"
+        )
+    known = kind.__struct_encode_fields__
+    for key in HOST_KEYS:
+        if key in known:
+            raise ConfigError(
+                f"plugin {name!r}: a setting cannot be named {key!r}, serfd uses that key itself"
+            )
+    for key in table:
+        if key not in known:
+            raise ConfigError(
+                f"plugin {name!r}: unknown key {key!r} in {section}"
+                f"{hint(key, (*known, *HOST_KEYS))}"
+            )
+    try:
+        _check_defaults(kind)
+        return msgspec.convert(table, kind, dec_hook=_seconds)
+    except msgspec.ValidationError as error:
+        raise ConfigError(f"plugin {name!r}: {_explain(error, section, table)}") from None
+    except ConfigError as error:
+        raise ConfigError(f"plugin {name!r}: {error}") from None
+    except (TypeError, ValueError, NameError, NotImplementedError) as error:
+        raise ConfigError(f"plugin {name!r}: {where} is invalid: {error}") from None
+
+
+def _check_defaults(kind: type[Struct]) -> None:
+    """Refuse a string as the default of a duration, because msgspec does not convert defaults."""
+    for setting in msgspec.structs.fields(kind):
+        if isinstance(setting.default, str) and Seconds in (setting.type, *get_args(setting.type)):
+            seconds = parse_duration(setting.default)
+            raise TypeError(
+                f"the default of {setting.name!r} is the string {setting.default!r}, expected "
+                f"Seconds({seconds:g})"
+            )
+
+
+def _seconds(kind: type, value: object) -> Seconds:
+    if kind is not Seconds:
+        raise NotImplementedError(f"a setting cannot be of type {kind.__name__}")
+    if isinstance(value, str):
+        return parse_duration(value)
+    raise ValueError(
+        f"found {value!r}, expected a duration in quotes like '500ms', '10s', '5m' or '24h'"
+    )
+
+
+def _explain(error: msgspec.ValidationError, section: str, table: Mapping[str, Any]) -> str:
+    """Return the error with the key, what was expected and what was found."""
+    invalid = msgspec_errors.parse(error)
+    key, found = invalid.place, None
+    if invalid.is_wrong_value:
+        key, found = msgspec_errors.find(table, invalid)
+    where = f"key {key!r} in {section}" if key else section
+    if invalid.missing_key:
+        return f"missing key {invalid.missing_key!r} in {where}"
+    if invalid.unknown_key:
+        return f"unknown key {invalid.unknown_key!r} in {where}"
+    what = invalid.what
+    if not invalid.is_wrong_value:
+        return f"{where}: {what}" if key else what
+    shown = "a value that is not shown" if SECRET_NAME.search(f"{key} {found!r}") else repr(found)
+    return f"{where}: {what[0].lower()}{what[1:]}, found {shown}"
+
+
+# Errors
+
+
+def hint(found: str, known: Iterable[str]) -> str:
+    """Return `; did you mean 'url'?` if a known name is similar to what was found."""
+    near = nearest(found, known, cutoff=0.5)
+    return f"; did you mean {near!r}?" if near else ""
+
+
+def _place(function: Any) -> str:
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return f"{code.co_filename}:{code.co_firstlineno}" if code else repr(function)

@@ -1,0 +1,240 @@
+"""Finds plugins: files in directories, installed packages, and the plugins that come with serfd."""
+
+import inspect
+import re
+import sys
+import traceback
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from types import ModuleType
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
+
+from msgspec import Struct
+
+from serfd.errors import ConfigError, UnavailableError
+from serfd.host.checking import Definition, hint, hook_options
+from serfd.host.specs import HOOKS
+from serfd.text import nearest
+
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint, EntryPoints
+
+ENTRY_POINTS = "serfd.plugins"
+"""The entry point group in which installed packages offer plugins."""
+
+_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]*")
+_INIT = "__init__.py"
+
+T = TypeVar("T")
+
+
+class PluginFile(Struct, frozen=True):
+    """A plugin's file, or the `__init__.py` of its folder, read but not run."""
+
+    name: str
+    """The plugin's name in the configuration; several may use the same file."""
+    source: str
+    """The path and where it was found, for logs."""
+    path: Path
+    """The file, or the folder."""
+    content: bytes
+    others: tuple[tuple[str, bytes], ...] = ()
+    """Paths and contents of the other modules in the folder, which make up the digest too."""
+
+    @property
+    def file(self) -> Path:
+        """The file that defines the plugin."""
+        return self.path / _INIT if self.path.is_dir() else self.path
+
+    @property
+    def digest(self) -> str:
+        """Identifies the path and the content within this process."""
+        # hash() instead of hashlib, which would load OpenSSL: 3 MB.
+        return f"{hash((self.path, self.content, self.others)) & 0xFFFFFFFFFFFFFFFF:016x}"
+
+    @property
+    def module_name(self) -> str:
+        """The name of the module: different for each content, so that old and new never mix."""
+        return f"serfd_plugin_{self.path.stem.replace('-', '_')}_{self.digest[:16]}"
+
+    def load(self) -> tuple[Definition, ModuleType]:
+        """Run the file unless it has run already; return what defines the plugin, and the module.
+
+        Raises ConfigError.
+        """
+        loaded = sys.modules.get(self.module_name)
+        if loaded is not None:
+            return _definition(loaded, str(self.path)), loaded
+        module = ModuleType(self.module_name)
+        module.__file__ = str(self.file)
+        if self.path.is_dir():
+            # Where Python looks for `from .other import name`.
+            module.__package__, module.__path__ = self.module_name, [str(self.path)]
+        # `typing` looks up names in annotations there, and pickle looks up classes.
+        sys.modules[self.module_name] = module
+
+        def run() -> None:
+            # Run the content that was read, even if the file is being replaced.
+            exec(compile(self.content, self.file, "exec"), module.__dict__)
+
+        run_plugin_code(run, f"plugin {self.name!r} cannot be imported", self.path)
+        return _definition(module, str(self.path)), module
+
+
+class InstalledPlugin(Struct, frozen=True):
+    """An entry point of an installed package. Its code is imported once per process."""
+
+    name: str
+    entry_point: "EntryPoint"
+
+    digest = ""
+    module_name = ""
+
+    @property
+    def source(self) -> str:
+        """The package, its version, and the place in it."""
+        package = self.entry_point.dist
+        title = f"{package.name} {package.version}, " if package is not None else ""
+        return f"{title}{self.entry_point.value} (installed package)"
+
+    def load(self) -> tuple[Definition, None]:
+        """Import the package; return what defines the plugin. Raises ConfigError."""
+        found = run_plugin_code(
+            self.entry_point.load, f"plugin {self.name!r} cannot be imported", None
+        )
+        if isinstance(found, ModuleType):
+            found = _definition(found, self.source)
+        if not isinstance(found, type | ModuleType):
+            raise ConfigError(f"{self.source}: expected a class or a module, found {found!r}")
+        return found, None
+
+
+Found: TypeAlias = PluginFile | InstalledPlugin
+
+
+class Places:
+    """The places where plugins are looked for."""
+
+    def __init__(self, plugin_dirs: Sequence[str], bundled: Path) -> None:
+        """`bundled` has the plugins that come with serfd. Raises ConfigError."""
+        for text in plugin_dirs:
+            if not Path(text).is_dir():
+                raise ConfigError(f"plugin_dirs: {text!r} is not a directory")
+        self._folders = [Path(text) for text in plugin_dirs]
+        self._bundled = bundled
+
+    def find(self, name: str, file: str) -> Found:
+        """Find a plugin in `plugin_dirs`, then in installed packages, then among the bundled ones.
+
+        `name` is the plugin's name in the configuration; `file` is its name in those places,
+        without `.py`. Raises ConfigError.
+        """
+        for text in {name: None, file: None}:
+            if not _NAME.fullmatch(text):
+                raise ConfigError(
+                    f"[plugins.{name}]: {text!r} is not a plugin's name, expected letters, digits, "
+                    "'_' and '-'"
+                )
+        for folder in self._folders:
+            if (path := _in_folder(folder, file)) is not None:
+                return _read(name, path, "plugin_dirs")
+        installed = _entry_points().select(name=file)
+        if len(installed) > 1:
+            both = " and ".join(sorted(InstalledPlugin(name, each).source for each in installed))
+            raise ConfigError(f"plugin {file!r} is offered twice: by {both}")
+        for entry_point in installed:
+            return InstalledPlugin(name, entry_point)
+        if (path := _in_folder(self._bundled, file)) is not None:
+            return _read(name, path, "comes with serfd")
+        where = [*map(str, self._folders), "installed packages", str(self._bundled)]
+        raise ConfigError(
+            f"plugin {file!r}, switched on by [plugins.{name}], was not found; looked in "
+            f"{', '.join(where)}{hint(file, self._names())}"
+        )
+
+    def _names(self) -> list[str]:
+        folders = (*self._folders, self._bundled)
+        names = {path.stem for folder in folders for path in folder.glob("*.py")}
+        names |= {path.parent.name for folder in folders for path in folder.glob(f"*/{_INIT}")}
+        names |= {entry_point.name for entry_point in _entry_points()}
+        return sorted(names)
+
+
+def _entry_points() -> "EntryPoints":
+    from importlib.metadata import entry_points  # takes as long as all of serfd.gossip
+
+    return entry_points(group=ENTRY_POINTS)
+
+
+def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
+    """Run code of a plugin. Raises ConfigError with `what`, the file, line and exception."""
+    try:
+        return call()
+    except ConfigError as error:
+        # The message is written for the operator, who does not need the place in the code.
+        raise type(error)(f"{what}: {error}") from error
+    # SystemExit: a file that calls sys.exit() must not end a running daemon at its reload.
+    except (Exception, SystemExit) as error:
+        frames = traceback.extract_tb(error.__traceback__)
+        own = [f for f in frames if path is None or Path(f.filename).is_relative_to(path)]
+        if isinstance(error, SyntaxError) and error.filename:
+            place = f"{error.filename}:{error.lineno}"
+        else:
+            place = f"{own[-1].filename}:{own[-1].lineno}" if own else "before its first line"
+        text = f"{what}: {place}: {type(error).__name__}: {error}"
+        # Most errors can disappear by themselves, for example when a database is up again. Wrong
+        # syntax and missing packages cannot.
+        kind = ConfigError if isinstance(error, (SyntaxError, ImportError)) else UnavailableError
+        raise kind(text) from error
+
+
+def forget_module(name: str) -> None:
+    """Drop an imported plugin, with the other modules of its folder."""
+    for each in [each for each in sys.modules if each == name or each.startswith(f"{name}.")]:
+        del sys.modules[each]
+
+
+def _in_folder(folder: Path, name: str) -> Path | None:
+    """Return the plugin's file `NAME.py` or its folder `NAME`, if there is one."""
+    if (path := folder / f"{name}.py").is_file():
+        return path
+    return folder / name if (folder / name / _INIT).is_file() else None
+
+
+def _read(name: str, path: Path, origin: str) -> PluginFile:
+    source = f"{path} ({origin})"
+    try:
+        if path.is_file():
+            return PluginFile(name, source, path, path.read_bytes())
+        files = sorted(path.rglob("*.py"))
+        contents = {str(each.relative_to(path)): each.read_bytes() for each in files}
+        return PluginFile(name, source, path, contents.pop(_INIT), tuple(contents.items()))
+    except OSError as error:
+        raise ConfigError(f"plugin {name!r}: cannot read {path}: {error.strerror}") from None
+
+
+def _definition(module: ModuleType, source: str) -> Definition:
+    """Return the module's class `Plugin`; without one, the module itself if it has hooks."""
+    found = getattr(module, "Plugin", None)
+    if isinstance(found, type):
+        return found
+    if any(hook_options(each) is not None for each in vars(module).values()):
+        return module
+    raise ConfigError(
+        f"{source}: found neither functions marked with @hookimpl nor a class named Plugin"
+        f"{_missing(module)}"
+    )
+
+
+def _missing(module: ModuleType) -> str:
+    """Explain what a module without hooks may lack."""
+    own = {
+        name: value
+        for name, value in vars(module).items()
+        if getattr(value, "__module__", None) == module.__name__
+    }
+    for name, value in own.items():
+        if name in HOOKS and inspect.isroutine(value):
+            return f"; the function {name} has the name of a hook but no @hookimpl"
+    near = nearest("Plugin", [name for name, value in own.items() if isinstance(value, type)])
+    return f"; the class {near} must be named Plugin" if near else ""

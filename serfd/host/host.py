@@ -1,0 +1,393 @@
+"""`PluginHost`: the plugins of one daemon.
+
+Nothing that a plugin does or fails to do reaches another plugin or the node: hooks are called in
+turns of the reactor of their own and within time limits, and whatever they raise ends in
+`HookCaller`. Each plugin has its own mailbox for events. Queries do not wait in a mailbox, because
+the asking node does not wait for long.
+"""
+
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from serfd.agent.agent import Agent, PluginStats
+from serfd.agent.mailbox import Journal, Mailbox
+from serfd.config.durations import Seconds
+from serfd.errors import CommandError, ConfigError, SerfdError
+from serfd.events import Event, Query
+from serfd.host.finding import run_plugin_code
+from serfd.host.hook_caller import BLOCKING_MAX, HookCall, HookResult, Outcome, call_for, log_stuck
+from serfd.host.loader import LoadedPlugin, in_call_order
+from serfd.host.runner import PluginRunner, PluginState
+from serfd.host.stall import StallWatch
+from serfd.limits import LimitedLog, Shares
+from serfd.net.ports import Opener, PortOpener
+
+if TYPE_CHECKING:
+    from serfd.http.messages import HttpAnswer, HttpRequest
+
+QUERIES_MAX = 64
+"""The most queries that plugins work on at the same time; further ones are left unanswered. The
+`query_heard` of each plugin has the same limit, and misses further ones."""
+QUERIES_SHARE = 48
+"""The most of these queries that one node may have asked."""
+
+log = logging.getLogger("serfd.hooks.host")
+
+FIRST_TAGS = "first_tags"
+
+
+class PluginHost:
+    """Runs the plugins of one daemon, from start to stop."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        clock: IReactorTime,
+        *,
+        hook_timeout: Seconds,
+        seconds: Callable[[], float] = time.monotonic,
+        journal: Callable[[LoadedPlugin], Journal] | None = None,
+        opener: Opener | None = None,
+    ) -> None:
+        """Run no plugins yet.
+
+        Args:
+            agent: the node.
+            clock: the reactor.
+            hook_timeout: the limit for a hook of a plugin that has no limit of its own.
+            seconds: the clock that measures how long hooks block.
+            journal: opens the journal of a durable plugin's mailbox; raises ConfigError.
+            opener: opens the plugins' ports; by default with `clock`.
+        """
+        self._agent = agent
+        self._clock = clock
+        self._hook_timeout = hook_timeout
+        self._watch = StallWatch(BLOCKING_MAX, seconds, stuck=log_stuck)
+        self._journal = journal
+        self._opener = PortOpener(clock) if opener is None else opener
+        self._runners: dict[str, PluginRunner] = {}
+        self._answerers: Sequence[PluginRunner] = ()
+        """The plugins that answer queries, in the order in which they are asked."""
+        self._hearers: Sequence[PluginRunner] = ()
+        """The plugins that get all queries, even those that others answer."""
+        self._hearing: Counter[str] = Counter()
+        """The number of queries that `query_heard` of each plugin is working on."""
+        self._hearing_log = LimitedLog(log)
+        self._asking = Shares(QUERIES_MAX, QUERIES_SHARE)
+        """The queries that plugins are working on."""
+        self._overflow_logged = False
+        self.unanswered = 0
+        """The number of queries that no plugin got, because there were too many."""
+        self._changing = DeferredLock()
+        self._unsubscribe: Callable[[], None] | None = None
+        self._stopped = False
+
+    def attach(self, loaded: Sequence[LoadedPlugin]) -> None:
+        """Take the first plugins, before the node speaks to any other, and set their first tags.
+
+        From now on events wait for each plugin until it is started. Raises ConfigError or
+        UnavailableError if a plugin's `first_tags` fails.
+        """
+        assert self._unsubscribe is None, "attached twice"
+        self._unsubscribe = self._agent.subscribe(self._event_happened)
+        self._install({plugin.name: self._runner(plugin) for plugin in loaded})
+        set_first_tags(loaded, self._agent)
+
+    def start(self) -> Deferred[None]:
+        """Start the plugins in order, without waiting for one to finish before the next.
+
+        Fires when all starts have ended; never fails. A plugin whose start fails or takes longer
+        than `hook_timeout` is started again later, and its events wait for it.
+        """
+        return self.reload([runner.plugin for runner in self._runners.values()])
+
+    def reload(self, loaded: Sequence[LoadedPlugin]) -> Deferred[None]:
+        """Replace the running plugins with `loaded`.
+
+        A plugin that runs already, as the same object, keeps running; if only its settings have
+        changed, it gets them. All other running plugins stop, then the new ones start. A plugin
+        that replaces another one of the same name takes over the events that wait for it.
+
+        The Deferred fires when every stop and start has ended; it never fails.
+        """
+        return self._changing.run(lambda: Deferred.fromCoroutine(self._replace(loaded)))
+
+    def prepare_leave(self) -> Deferred[None]:
+        """Let the plugins hand over their work, because this node is about to leave.
+
+        Fires when all hooks `leaving` have ended, within half of `hook_timeout`; never fails.
+        """
+        if not any("leaving" in runner.plugin.hooks for runner in self._runners.values()):
+            return succeed(None)
+        return Deferred.fromCoroutine(self._prepare_leave())
+
+    def stop(self) -> Deferred[None]:
+        """Accept no more events, and stop the plugins in reverse order.
+
+        Waiting events are still delivered, for at most half of `hook_timeout`. The Deferred fires
+        within `hook_timeout`; it never fails.
+        """
+        return Deferred.fromCoroutine(self._stop())
+
+    def kept(self) -> list[LoadedPlugin]:
+        """Return the plugins that a reload may keep. Those that have failed are built again."""
+        return [runner.plugin for runner in self._runners.values() if not runner.has_failed]
+
+    def stats(self) -> list[PluginStats]:
+        """Return each plugin's numbers, in the order of the configuration."""
+        return [runner.stats() for runner in self._runners.values()]
+
+    def busy(self) -> list[str]:
+        """Name the plugins with a hook under way or due. If the list is empty, nothing is due."""
+        busy = [name for name, runner in self._runners.items() if runner.is_busy]
+        return busy or ["a query"] * bool(self._asking.taken or self._hearing.total())
+
+    # Events and queries.
+
+    def _event_happened(self, event: Event) -> None:
+        if isinstance(event, Query):
+            for runner in self._hearers:
+                self._call_query_heard(runner, event)
+            self._query_received(event)
+            return
+        for runner in self._runners.values():
+            runner.put(event)
+
+    def _call_query_heard(self, runner: PluginRunner, query: Query) -> None:
+        """Call `query_heard` in a turn of its own, independently of the plugins that answer."""
+        name, agent = runner.plugin.name, runner.plugin.agent
+        if self._hearing[name] >= QUERIES_MAX:
+            self._hearing_log(
+                logging.WARNING, name, self._clock.seconds(),
+                "plugin %s: query_heard is busy with %d queries, and misses further ones",
+                name, QUERIES_MAX,
+            )  # fmt: skip
+            return
+        self._hearing[name] += 1
+        call = call_for(query)._replace(hook="query_heard")
+        heard = deferLater(self._clock, 0, runner.ask, call, agent.hook_timeout)
+        _ = heard.addCallback(lambda _: self._hearing.subtract((name,)))
+
+    def _query_received(self, query: Query) -> None:
+        if not self._answerers:
+            return
+        # A stranger can make up any name, so all names that are not members' share one budget.
+        asker = query.source if self._agent.member(query.source) is not None else None
+        refusal = self._asking.refusal(asker)
+        if refusal is not None:
+            self.unanswered += 1
+            if not self._overflow_logged:
+                self._overflow_logged = True
+                log.warning("queries in progress: %s; leaving further ones unanswered", refusal)
+            return
+        self._asking.take(asker)
+        _ = Deferred.fromCoroutine(self._ask(query, asker)).addErrback(
+            lambda failure: log.error("Asking plugins failed", extra={"details": failure})
+        )
+
+    async def _ask(self, query: Query, asker: str | None) -> None:
+        """Ask one plugin after the other, until one has an answer or the query's time is up."""
+        try:
+            await deferLater(self._clock, 0)  # a hook is never called inside the listener
+            call = call_for(query)
+            for runner in self._answerers:
+                left = query.deadline - self._clock.seconds()
+                if left <= 0:
+                    return
+                answer = await runner.ask(call, left)
+                if answer is not None:
+                    await self._respond(runner, query, answer)
+                    return
+        finally:
+            self._asking.give_back(asker)
+            if not self._asking.taken:
+                self._overflow_logged = False
+
+    async def _respond(self, runner: PluginRunner, query: Query, answer: bytes) -> None:
+        try:
+            await self._agent.respond(query, answer)
+        except CommandError as error:
+            log.warning(
+                "plugin %s: Failed to respond to query %r: %s",
+                runner.plugin.name, f"query: {query.name}", error,
+            )  # fmt: skip
+
+    def _http_requested(self, name: str, request: "HttpRequest") -> "Deferred[HttpAnswer | None]":
+        """Pass a request to the plugin of this name; fires with None if it has no answer."""
+        runner = self._runners.get(name)
+        if runner is None or "http_request" not in runner.plugin.hooks:
+            return succeed(None)
+        about = f"({request.method} {request.path!r})"
+        call = HookCall("http_request", {"request": request}, about)
+        return runner.request(call).addCallback(_http_answer)
+
+    # Changes of the plugins.
+
+    def _install(self, runners: dict[str, PluginRunner]) -> None:
+        """Pass all events and queries to these plugins from now on."""
+        self._runners = runners
+        answering = in_call_order([runner.plugin for runner in runners.values()], "query")
+        self._answerers = [runners[plugin.name] for plugin in answering]
+        self._hearers = [each for each in runners.values() if "query_heard" in each.plugin.hooks]
+
+    def _runner(self, plugin: LoadedPlugin, old: PluginRunner | None = None) -> PluginRunner:
+        """Make a runner, with the events that wait for `old`. Raises ConfigError."""
+        if old is not None and old.plugin.durable == plugin.durable:
+            mailbox = old.hand_over()
+        else:
+            journal = self._journal if plugin.durable else None
+            mailbox = Mailbox(
+                journal(plugin) if journal is not None else None,
+                size_changed=partial(self._agent.metrics.gauge, f"plugin.waiting.{plugin.name}"),
+            )
+            for pending in old.empty_mailbox() if old is not None else ():
+                mailbox.put(pending)
+        plugin.agent.ask_plugin = self._http_requested
+        return PluginRunner(
+            plugin,
+            mailbox,
+            self._agent.metrics,
+            self._clock,
+            self._hook_timeout,
+            self._watch,
+            self._opener,
+        )
+
+    async def _replace(self, loaded: Sequence[LoadedPlugin]) -> None:
+        if self._stopped:
+            return
+        before = self._runners
+        running = {id(runner.plugin.plugin): runner for runner in before.values()}
+        after: dict[str, PluginRunner] = {}
+        changes: list[Deferred[None]] = []
+        for plugin in loaded:
+            runner = running.get(id(plugin.plugin))
+            if runner is None:
+                runner = self._new_runner(plugin, before.get(plugin.name))
+            else:
+                runner.read_certificates()
+                if runner.plugin is not plugin:
+                    changes.append(runner.take_settings(plugin))
+            after[plugin.name] = runner
+        self._install(after)
+        leaving = [old for name, old in before.items() if after.get(name) is not old]
+        await self._close(leaving)
+        in_use = {id(runner.plugin.module) for runner in after.values()}
+        for old in leaving:
+            if id(old.plugin.module) not in in_use:
+                old.plugin.forget()
+        # None of them is LOADED any more if stop() was called meanwhile.
+        fresh = [new for new in self._runners.values() if new.state is PluginState.LOADED]
+        added = [new.plugin for new in fresh if new.plugin.name not in before]
+        try:
+            set_first_tags(added, self._agent)
+        except SerfdError as error:
+            log.error("%s", error)
+        await _all([*changes, *(new.start() for new in _ordered(fresh, "start"))])
+        self._opener.close_unused()
+
+    def _new_runner(self, plugin: LoadedPlugin, old: PluginRunner | None) -> PluginRunner:
+        """Make a runner; without a journal if that cannot be opened."""
+        try:
+            return self._runner(plugin, old)
+        except ConfigError as error:
+            log.error(
+                "plugin %s: its waiting events are not stored on disk: %s", plugin.name, error
+            )
+            return self._runner(replace(plugin, durable=False), old)
+
+    async def _prepare_leave(self) -> None:
+        await deferLater(self._clock, 0)  # a hook may have called for the leave
+        runners = _ordered(list(self._runners.values())[::-1], "leaving")
+        await _all(runner.prepare_leave(self._hook_timeout / 2) for runner in runners)
+
+    async def _stop(self) -> None:
+        if self._stopped:
+            return
+        self._stopped = True
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+        await self._close(list(self._runners.values()))
+        # A reload that was under way has stopped its old plugins by now, or is about to.
+        await self._changing.run(lambda: None)
+        self._opener.close_unused()
+
+    async def _close(self, leaving: Sequence[PluginRunner]) -> None:
+        """Drain and stop these plugins within `hook_timeout`, half of it at most for draining."""
+        deadline = self._clock.seconds() + self._hook_timeout
+        await _all(runner.drain(self._hook_timeout / 2) for runner in leaving)
+        left = max(0.0, deadline - self._clock.seconds())
+        await _all(runner.stop(left) for runner in _ordered(leaving[::-1], "stop"))
+
+
+def _http_answer(result: HookResult) -> "HttpAnswer | None":
+    from serfd.http.messages import problem  # only the plugin `http` gets here
+
+    match result.outcome:
+        case Outcome.DONE:
+            answer: HttpAnswer | None = result.answer
+            return answer
+        case Outcome.TIMED_OUT:
+            return problem(504, "the plugin did not answer in time")
+        case Outcome.FAILED:
+            return problem(503, "the plugin is not running or has failed: see serfd's log")
+
+
+def _ordered(runners: Sequence[PluginRunner], hook: str) -> list[PluginRunner]:
+    """Return the runners in the order in which `hook` is called; those without it come last."""
+    by_name = {runner.plugin.name: runner for runner in runners}
+    first = in_call_order([runner.plugin for runner in runners], hook)
+    return [by_name.pop(plugin.name) for plugin in first] + list(by_name.values())
+
+
+async def _all(steps: Iterable[Deferred[None]]) -> None:
+    await gatherResults(list(steps))
+
+
+def set_first_tags(plugins: Sequence[LoadedPlugin], agent: Agent) -> None:
+    """Ask these plugins for tags, and set them all together.
+
+    Raises ConfigError or UnavailableError, and sets nothing, if a hook fails or the tags are too
+    long.
+    """
+    tags: dict[str, str] = {}
+    for plugin in in_call_order(plugins, FIRST_TAGS):
+        tags |= _first_tags_of(plugin)
+        try:
+            agent.check_tags(tags)
+        except CommandError as error:
+            raise ConfigError(f"plugin {plugin.name!r}: {FIRST_TAGS}: {error}") from None
+    if not tags:
+        return
+    refused: list[Failure] = []
+    # If the tags file cannot be written, the Deferred has failed already. Otherwise it fires when
+    # the tags have been gossiped, which must not delay the start.
+    _ = agent.update_tags(tags).addErrback(refused.append)
+    if refused:
+        raise ConfigError(f"{FIRST_TAGS}: {refused[0].getErrorMessage()}")
+
+
+def _first_tags_of(plugin: LoadedPlugin) -> Mapping[str, str]:
+    what = f"plugin {plugin.name!r}: {FIRST_TAGS}"
+    hook = plugin.hooks[FIRST_TAGS]
+    known = {"agent": plugin.agent, "settings": plugin.settings}
+    arguments = {name: known[name] for name in hook.arguments}
+    tags = run_plugin_code(lambda: hook.function(**arguments), f"{what} failed", None)
+    if tags is None:
+        return {}
+    if not isinstance(tags, Mapping):
+        raise ConfigError(f"{what} returned a {type(tags).__name__}, expected a mapping")
+    for name, value in tags.items():
+        if not isinstance(name, str) or not isinstance(value, str):
+            raise ConfigError(f"{what} returned {name!r}: {value!r}, expected strings")
+    return tags

@@ -1,0 +1,246 @@
+"""`SqliteJournal`: keeps a durable plugin's mailbox in a file.
+
+Each change is committed before anything that follows from it happens. In SQLite's write-ahead log a
+commit is one write of some hundred bytes, and a committed change survives any end of the
+process. Only a power failure can lose the last moments: preventing that would mean waiting for the
+disk at each change, some milliseconds in which the node answers no packets.
+"""
+
+import errno
+import logging
+import math
+import sqlite3
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgpack
+
+from serfd.agent.mailbox import Changes, Lost, Pending
+from serfd.errors import ConfigError
+from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+
+FILE = "mailbox.sqlite"
+"""In the plugin's `state_dir`."""
+RETRY = 10.0
+"""Seconds until a write that failed is tried again."""
+_VERSION = 1
+
+log = logging.getLogger("serfd.hooks.journal")
+
+
+class SqliteJournal:
+    """One table with a row for each pending event.
+
+    While the disk is full, changes are kept in memory and tried again later.
+    """
+
+    def __init__(self, path: Path, seconds: Callable[[], float] = time.monotonic) -> None:
+        """Open or create the file; a corrupt file is renamed and replaced.
+
+        `seconds` is the clock for retries. Raises ConfigError if the file cannot be used; a full or
+        faulty disk is only logged.
+        """
+        self._path = path
+        self._seconds = seconds
+        self._database: sqlite3.Connection | None = None
+        self._rows: set[int] = set()
+        """The keys of events that have a row."""
+        self._offset = 0
+        """Added to a key to get its row, because rows that could not be loaded come before."""
+        self._last_row = 0
+        """The highest key in the file when it was opened."""
+        self._behind: dict[int, Pending | None] = {}
+        """By key, the events still to be written; None for those still to be removed."""
+        self._next_try = -math.inf
+        self._is_failing = False
+        try:
+            self._database = self._open()
+        except (OSError, sqlite3.Error) as error:
+            if not _is_disk_fault(error):
+                raise ConfigError(f"the durable mailbox {path} cannot be opened: {error}") from None
+            self._failed(error)
+
+    def load(self) -> Mapping[int, Pending]:
+        """Return the events that waited. Those that cannot be read are logged and removed."""
+        pending: dict[int, Pending] = {}
+        if self._database is None:
+            return pending
+        unreadable: list[int] = []
+        try:
+            rows = self._database.execute("SELECT key, body FROM letters ORDER BY key").fetchall()
+        except sqlite3.Error as error:
+            # When it is opened again, new events are put behind those that are in it.
+            self._database.close()
+            self._database = None
+            self._failed(error)
+            return pending
+        for key, body in rows:
+            self._rows.add(key)
+            try:
+                pending[key] = decode(body)
+            except (ValueError, TypeError, KeyError, msgpack.exceptions.UnpackException) as error:
+                log.error("%s: a waiting event cannot be read: %r", self._path, error)
+                unreadable.append(key)
+        self.change(dict.fromkeys(unreadable))
+        return pending
+
+    def change(self, changes: Changes) -> None:
+        """Write these changes in one transaction; while that is impossible, keep them in memory."""
+        for key, pending in changes.items():
+            if pending is None and key not in self._rows:
+                self._behind.pop(key, None)
+            else:
+                self._behind[key] = pending
+        if not self._behind or self._seconds() < self._next_try:
+            return
+        try:
+            self._catch_up()
+        except (OSError, sqlite3.Error, ConfigError) as error:
+            self._failed(error)
+            return
+        self._behind.clear()
+        self._next_try = -math.inf
+        if self._is_failing:
+            self._is_failing = False
+            log.info("%s: can be written again, waiting events are on disk", self._path)
+
+    def close(self) -> None:
+        """Try a last time to write what is not written yet, and close the file."""
+        self._next_try = -math.inf
+        self.change({})
+        if self._database is not None:
+            self._database.close()
+
+    def _open(self) -> sqlite3.Connection:
+        """Open or create the file. Raises OSError, sqlite3.Error, ConfigError."""
+        self._path.touch(mode=0o600)
+        try:
+            return self._connect()
+        except sqlite3.OperationalError:
+            raise
+        except sqlite3.DatabaseError as error:
+            aside = self._path.with_suffix(".broken")
+            log.error("%s is corrupt (%s), renaming it to %s", self._path, error, aside.name)
+            self._path.replace(aside)
+            self._path.touch(mode=0o600)
+            return self._connect()
+
+    def _connect(self) -> sqlite3.Connection:
+        # Only the reactor's thread uses the file. The lock keeps a second daemon away from it.
+        database = sqlite3.connect(self._path, isolation_level=None, timeout=0.0)
+        try:
+            database.execute("PRAGMA locking_mode = EXCLUSIVE")
+            database.execute("PRAGMA journal_mode = WAL")
+            database.execute("PRAGMA synchronous = NORMAL")
+            (version,) = database.execute("PRAGMA user_version").fetchone()
+            if version not in (0, _VERSION):
+                raise ConfigError(f"{self._path} has version {version}, expected {_VERSION}")
+            # On a full disk an existing file can still be read, as long as nothing is written.
+            if version != _VERSION:
+                database.execute(
+                    "CREATE TABLE IF NOT EXISTS letters "
+                    "(key INTEGER PRIMARY KEY, body BLOB NOT NULL)"
+                )
+                database.execute(f"PRAGMA user_version = {_VERSION}")
+            # A damaged page would otherwise make every later change fail.
+            (fault,) = database.execute("PRAGMA quick_check(1)").fetchone()
+            if fault != "ok":
+                raise sqlite3.DatabaseError(fault)
+            (last,) = database.execute("SELECT max(key) FROM letters").fetchone()
+            self._last_row = last or 0
+        except BaseException:
+            database.close()
+            raise
+        return database
+
+    def _catch_up(self) -> None:
+        """Write all that is still to be written. Raises OSError, sqlite3.Error, ConfigError."""
+        if self._database is None:
+            self._database = self._open()
+            self._offset = self._last_row
+        execute = self._database.execute
+        try:
+            if len(self._behind) > 1:
+                execute("BEGIN")
+            for key, pending in self._behind.items():
+                row = key + self._offset
+                if pending is None:
+                    execute("DELETE FROM letters WHERE key = ?", (row,))
+                else:
+                    execute("INSERT OR REPLACE INTO letters VALUES (?, ?)", (row, encode(pending)))
+            if len(self._behind) > 1:
+                execute("COMMIT")
+        except sqlite3.Error:
+            if self._database.in_transaction:
+                self._database.rollback()
+            raise
+        for key, pending in self._behind.items():
+            if pending is None:
+                self._rows.discard(key)
+            else:
+                self._rows.add(key)
+
+    def _failed(self, error: Exception) -> None:
+        self._next_try = self._seconds() + RETRY
+        if not self._is_failing:
+            self._is_failing = True
+            log.error(
+                "%s: cannot be written, keeping waiting events in memory; next try in %g s: %s",
+                self._path, RETRY, error,
+            )  # fmt: skip
+
+
+def _is_disk_fault(error: OSError | sqlite3.Error) -> bool:
+    """Whether the disk is full or faulty, so that the configuration is not to blame."""
+    if isinstance(error, OSError):
+        return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EIO)
+    return getattr(error, "sqlite_errorname", "").startswith(("SQLITE_FULL", "SQLITE_IOERR"))
+
+
+def encode(pending: Pending) -> bytes:
+    """Return an event as it is stored."""
+    fields: list[Any]
+    match pending:
+        case MemberEvent(kind, members, before):
+            fields = [kind.value, _rows(members), _rows(before)]
+        case UserEvent(ltime, name, payload, coalesce):
+            fields = ["user", ltime, name, payload, coalesce]
+        case Lost(count):
+            fields = ["lost", count]
+    # Names from the network may hold bytes that are not UTF-8.
+    packed: bytes = msgpack.packb(fields, unicode_errors="surrogateescape")
+    return packed
+
+
+def decode(body: bytes) -> Pending:
+    """Return a stored event.
+
+    Raises ValueError, TypeError, KeyError or msgpack's UnpackException if `body` is not one.
+    """
+    kind, *fields = msgpack.unpackb(body, unicode_errors="surrogateescape")
+    match kind:
+        case "user":
+            ltime, name, payload, coalesce = fields
+            return UserEvent(ltime, name, payload, coalesce)
+        case "lost":
+            (count,) = fields
+            return Lost(count)
+        case _:
+            rows, *more = fields
+            before = {member.name: member for member in _members(*more)}  # 0.1 wrote none
+            return MemberEvent.merged(MemberEventKind(kind), _members(rows), before)
+
+
+def _rows(members: Iterable[Member]) -> list[list[Any]]:
+    return [
+        [m.name, m.addr, m.port, dict(m.tags), int(m.status), m.versions, m.since] for m in members
+    ]
+
+
+def _members(rows: Iterable[Sequence[Any]] = ()) -> tuple[Member, ...]:
+    return tuple(
+        Member(name, addr, port, tags, Status(status), versions, *since)
+        for name, addr, port, tags, status, versions, *since in rows  # 0.1 wrote no `since`
+    )

@@ -1,0 +1,351 @@
+"""`PluginAgent`: the node as one plugin sees it."""
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.interfaces import IProtocolFactory
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from serfd import __version__
+from serfd.agent.agent import Agent, PluginStats
+from serfd.agent.cluster_view import ClusterAgent
+from serfd.config.durations import Seconds
+from serfd.config.settings import TlsFiles
+from serfd.errors import ConfigError
+from serfd.events import Event
+from serfd.host.log_followers import Listener, LogFollowers
+from serfd.host.plugin_timers import Caller, PluginTimers
+from serfd.logs.formats import level_number
+from serfd.metrics import Metrics, Unit
+from serfd.net.ports import OpenPort, Received
+from serfd.subprocesses.process import ProcessResult, inherited_environment
+from serfd.telemetry.process_figures import measure_process
+
+if TYPE_CHECKING:
+    from serfd.host.plugin_ports import PluginPorts
+    from serfd.http.messages import HttpAnswer, HttpRequest
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+OUTPUT_MAX = 65_536
+"""By default, `run` keeps this many bytes of the end of a program's output."""
+
+
+THREADS_MAX = 4
+"""Threads that a plugin may use at the same time, of the ten that all plugins and the daemon share.
+"""
+
+
+class PluginAgent(ClusterAgent):
+    """The node as one plugin sees it; `serfd.hooks.Agent`.
+
+    All results are plain values or Deferreds, which a coroutine awaits. A command that
+    the cluster refuses fails with CommandError. An invalid argument raises ValueError immediately.
+    """
+
+    def __init__(self, agent: Agent, plugin: str, state_root: Path | None) -> None:
+        """`plugin` is its name in the configuration; `state_root` is the parent of `state_dir`."""
+        super().__init__(agent)
+        self._state_root = state_root
+        self._caller: Caller | None = None
+        self._timers = PluginTimers()
+        self._followers = LogFollowers(agent)
+        self._listeners: dict[Callable[[Event], None], Callable[[], None] | None] = {}
+        """With each listener the function that ends its subscription, while the plugin runs."""
+        self._threads = PluginThreads(agent)
+        self._ports: PluginPorts
+        self.plugin = plugin
+        """The plugin's name in the configuration: `notebook` for `[plugins.notebook]`."""
+        self.logger = logging.getLogger(f"serfd.plugins.{plugin}")
+        """A logger with the plugin's name, whose lines go where serfd's own go."""
+        self.metrics = PluginMetrics(agent.metrics, plugin)
+        """The plugin's own metrics, among those of the daemon."""
+        self.hook_timeout = Seconds(0.0)
+        """How long a hook may take before it is cancelled; known from `start` on."""
+
+    # The daemon.
+
+    @property
+    def version(self) -> str:
+        """The version of serfd."""
+        return __version__
+
+    @property
+    def uptime(self) -> Seconds:
+        """How long the daemon has been running."""
+        return Seconds(self._agent.reactor.seconds() - self._agent.started_at)
+
+    def stats(self) -> dict[str, dict[str, str]]:
+        """Return what `serfctl info` shows: sections (`serf`, `runtime` …) of names and strings."""
+        return self._agent.stats()
+
+    def plugins(self) -> Sequence[PluginStats]:
+        """Return the numbers of all plugins, which `serfctl plugins` shows."""
+        return self._agent.plugins()
+
+    def follow_log(self, listener: Listener, level: str = "INFO") -> Callable[[], None]:
+        """Call `listener(lines)` with the last lines of the log, then with new ones as they come.
+
+        There are calls while the plugin runs, at most ten a second. The listener is called as
+        `later` calls a function, and not again after an exception. It does not get the lines that
+        it logs itself. Return a function that ends the calls. Raises ValueError for an unknown
+        level.
+        """
+        return self._followers.add(level_number(level), listener)
+
+    def reload(self) -> None:
+        """Read the daemon's configuration again, as SIGHUP does; the log shows the result."""
+        self._agent.reactor.callLater(0, self._agent.reload)
+
+    def shut_down(self) -> None:
+        """Stop the daemon. Other nodes see this one as failed if it has not left before."""
+        self._agent.reactor.callLater(0, self._agent.shut_down)
+
+    # Work that takes time.
+
+    def in_thread(
+        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run blocking code in a thread; return its result.
+
+        At most four calls of a plugin run at the same time; others wait for their turn.
+        """
+        return self._threads.run(function, *args, **kwargs)
+
+    def run(
+        self,
+        argv: Sequence[str],
+        *,
+        stdin: bytes = b"",
+        env: Mapping[str, str] = {},
+        timeout: float | None = 60.0,
+        output_max: int = OUTPUT_MAX,
+    ) -> "Deferred[ProcessResult]":
+        """Run a program in its own process group; return how it ended, whatever its status.
+
+        Args:
+            argv: the program and its arguments.
+            stdin: what the program reads from its standard input, a pipe.
+            env: variables to add to the daemon's environment, which the program gets without those
+                that systemd sets for the daemon.
+            timeout: after this many seconds the whole group gets SIGTERM, and SIGKILL 5 s later;
+                None: never.
+            output_max: how many bytes to keep of the end of stdout and of stderr each.
+
+        Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist,
+        PermissionError if it is not executable.
+        """
+        return self._agent.run(
+            argv,
+            stdin=stdin,
+            env={**self._environment, **env},
+            timeout=None if timeout is None else Seconds(timeout),
+            output_max=output_max,
+        )
+
+    @cached_property
+    def _environment(self) -> Mapping[str, str]:
+        """The daemon's environment as programs get it."""
+        return inherited_environment()
+
+    def sleep(self, seconds: float) -> "Deferred[None]":
+        """Wait: `await agent.sleep(5)`. The daemon and all other plugins continue meanwhile."""
+        return deferLater(self._agent.reactor, seconds, lambda: None)
+
+    def later(
+        self, delay: float, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs
+    ) -> Callable[[], None]:
+        """Call a function once, after `delay` seconds; return a function that cancels the call.
+
+        The function is called like a hook: it may be plain, a coroutine, or return a Deferred, and
+        has `hook_timeout`; an exception is logged and counted. The delay starts with the
+        plugin, and nothing is called after the plugin has stopped.
+        """
+        return self._timers.add(delay, function, args, kwargs, is_repeated=False)
+
+    def every(
+        self, interval: float, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs
+    ) -> Callable[[], None]:
+        """Call a function repeatedly, each time as `later` does.
+
+        Each call comes `interval` seconds after the end of the one before. Raises ValueError if
+        `interval` is not longer than 0.
+        """
+        if interval <= 0:
+            raise ValueError(f"an interval of {interval:g} s, expected more than 0")
+        return self._timers.add(interval, function, args, kwargs, is_repeated=True)
+
+    def failed(self, why: str) -> None:
+        """Report an error though no hook raised an exception.
+
+        It is counted and shown in `serfctl plugins` like an exception of a hook. It is not logged,
+        and does not make the plugin rest.
+        """
+        if self._caller is not None:
+            self._caller.failed(why)
+
+    # Files and sockets.
+
+    @property
+    def state_dir(self) -> Path:
+        """The plugin's own directory, for what must survive a restart; created at its first use.
+
+        Raises ConfigError if the daemon's `state_dir` is not set, or cannot be used.
+        """
+        if self._state_root is None:
+            raise ConfigError(
+                f"plugin {self.plugin!r} keeps files: set state_dir in serfd's configuration"
+            )
+        own = self._state_root / self.plugin
+        try:
+            own.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            raise ConfigError(f"state_dir: cannot make {own}: {error.strerror}") from None
+        return own
+
+    def listen(
+        self,
+        where: str,
+        factory: IProtocolFactory,
+        *,
+        mode: int = 0o600,
+        group: str = "",
+        tls: TlsFiles | None = None,
+    ) -> OpenPort:
+        """Accept connections for a Twisted protocol factory, until the plugin has stopped.
+
+        If a reload replaces the plugin, clients wait for the new one instead of being refused.
+
+        Args:
+            where: `127.0.0.1:7380`, `[::1]:7380`, or `unix:/run/serfd/http.sock`. Port 0 lets the
+                system choose one; the result's `address` names it.
+            factory: builds a protocol for each connection. An exception in one of its methods is
+                logged and counted like one of a hook, and closes the connection.
+            mode: the mode of a unix socket's file.
+            group: the name of that file's group; if empty, this process's group.
+            tls: certificate and key; without them, connections are not encrypted. A reload of the
+                daemon reads the files again.
+
+        Raises ConfigError if the address is invalid or not available, or a file of `tls` unusable.
+        """
+        return self._ports.listen(where, factory, mode=mode, group=group, tls=tls)
+
+    def listen_udp(self, where: str, received: Received) -> OpenPort:
+        """Receive datagrams, until the plugin has stopped.
+
+        `received(data, source)` is called for each datagram; the result's `send(data, to)` sends
+        one. The rest is as in `listen`.
+        """
+        return self._ports.listen_udp(where, received)
+
+    @property
+    def reactor(self) -> Any:
+        """Twisted's reactor, for plugins that connect to other programs."""
+        return self._agent.reactor
+
+    # For the plugin's host, and for other parts of `serfd.hooks`.
+
+    def follow(self, listener: Callable[[Event], None]) -> Callable[[], None]:
+        """Call `listener` with each event while the plugin runs, before it waits in the mailbox.
+
+        Return a function that ends the calls.
+        """
+        runs = self._caller is not None
+        self._listeners[listener] = self._agent.subscribe(listener) if runs else None
+
+        def end() -> None:
+            if unsubscribe := self._listeners.pop(listener, None):
+                unsubscribe()
+
+        return end
+
+    ask_plugin: "Callable[[str, HttpRequest], Deferred[HttpAnswer | None]]"
+    """Passes a request to the hook `http_request` of the plugin of this name, for `http`."""
+
+    def use_ports(self, ports: "PluginPorts") -> None:
+        """Listen through `ports` from now on."""
+        self._ports = ports
+
+    def serve(self, caller: Caller | None) -> None:
+        """Start timers, listeners and log followers, which `caller` calls; with None, stop them."""
+        self._caller = caller
+        for listener, unsubscribe in self._listeners.items():
+            if unsubscribe is not None:
+                unsubscribe()
+            self._listeners[listener] = self._agent.subscribe(listener) if caller else None
+        if caller is None:
+            self._timers.stop()
+            self._followers.stop()
+        else:
+            self._timers.start(caller)
+            self._followers.start(caller)
+
+
+class PluginMetrics:
+    """A plugin's own metrics; in the daemon's metrics their names begin with `plugins.NAME.`."""
+
+    def __init__(self, metrics: Metrics, plugin: str) -> None:
+        self._metrics = metrics
+        self._prefix = f"plugins.{plugin}."
+
+    def count(self, name: str, by: float = 1) -> None:
+        """Add `by` to a counter."""
+        self._metrics.count(self._prefix + name, by)
+
+    def gauge(self, name: str, value: float) -> None:
+        """Set a gauge."""
+        self._metrics.gauge(self._prefix + name, value)
+
+    def sample(
+        self, name: str, value: float, *, unit: Unit = "seconds", bounds: Sequence[float] = ()
+    ) -> None:
+        """Record one observation in a histogram.
+
+        `unit` is `seconds`, `bytes` or empty, for a plain number. `bounds` are the upper bounds of
+        the buckets, ascending; by default they depend on the unit. The first call decides both.
+        """
+        self._metrics.sample(self._prefix + name, value, unit=unit, bounds=bounds)
+
+    def all(self) -> Metrics:
+        """Return the metrics of the daemon and of all plugins, to be read only.
+
+        `METRICS` describes them. Those of the process, `runtime.`, are measured now.
+        """
+        measure_process(self._metrics)
+        return self._metrics
+
+
+class PluginThreads:
+    """Runs blocking functions of one plugin in threads; if too many are running, others wait."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._free = DeferredSemaphore(THREADS_MAX)
+
+    def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> "Deferred[T]":
+        """Run a function as soon as a thread is free, and return its result.
+
+        Cancelling discards the result. A function that has started keeps its thread until it
+        returns.
+        """
+
+        def start(_: object) -> "Deferred[T]":
+            result: Deferred[T] = Deferred()
+            running = self._agent.in_thread(function, *args, **kwargs)
+            _ = running.addBoth(self._ended, result)
+            return result
+
+        return self._free.acquire().addCallback(start)
+
+    def _ended(self, outcome: T | Failure, result: "Deferred[T]") -> None:
+        self._free.release()
+        if isinstance(outcome, Failure):
+            result.errback(outcome)
+        else:
+            result.callback(outcome)

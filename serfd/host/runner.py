@@ -1,0 +1,512 @@
+"""`PluginRunner`: runs one plugin, from `start` to `stop`.
+
+Events wait in a mailbox and are delivered one at a time. Queries and timers do not wait for them.
+"""
+
+import logging
+from collections.abc import Callable, Mapping, Set
+from enum import Enum, auto
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from serfd.agent.agent import PluginStats
+from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox, Pending
+from serfd.config.durations import Seconds
+from serfd.errors import ConfigError
+from serfd.events import MemberEvent, UserEvent
+from serfd.host.hook_caller import (
+    LEAVING,
+    START,
+    STOP,
+    HookCall,
+    HookCaller,
+    HookResult,
+    Outcome,
+    call_for,
+    hook_of,
+)
+from serfd.host.loader import LoadedPlugin
+from serfd.host.plugin_ports import PluginPorts
+from serfd.host.stall import StallWatch
+from serfd.metrics import Metrics
+from serfd.net.ports import Opener
+
+SLICE = Seconds(0.005)
+"""A plugin may handle waiting events for this long before other plugins have their turn."""
+
+FAILURES_MAX = 3
+"""After this many failed calls in a row, a plugin rests before the next call."""
+START_FAILURES_MAX = 1
+"""The same for `start`."""
+
+log = logging.getLogger("serfd.hooks.runner")
+
+REST_MIN, REST_MAX = Seconds(1.0), Seconds(60.0)
+"""The first rest and the longest; each further failure doubles it."""
+
+
+class PluginState(Enum):
+    """A plugin's state, from `start` to `stop`; `PluginRunner` holds and changes it."""
+
+    LOADED = auto()
+    """It is built; events wait until `start` is called."""
+    STARTING = auto()
+    """`start` is under way."""
+    START_FAILED = auto()
+    """`start` failed and will be called again."""
+    RUNNING = auto()
+    MISCONFIGURED = auto()
+    """It runs, but `reload` failed: it may use old settings, or a mixture."""
+    STOPPING_EARLY = auto()
+    """It is to stop, but `start` is still under way."""
+    DRAINING = auto()
+    """It is to stop, and handles the events that still wait."""
+    DRAINED = auto()
+    """All its calls have ended, and `stop` may be called."""
+    STOPPING = auto()
+    """`stop` is under way."""
+    STOPPED = auto()
+
+
+NEXT: Mapping[PluginState, Set[PluginState]] = {
+    PluginState.LOADED: {PluginState.STARTING, PluginState.STOPPED},
+    PluginState.STARTING: {
+        PluginState.RUNNING, PluginState.START_FAILED, PluginState.STOPPING_EARLY,
+    },
+    PluginState.START_FAILED: {PluginState.STARTING, PluginState.STOPPED},
+    PluginState.RUNNING: {PluginState.MISCONFIGURED, PluginState.DRAINING},
+    PluginState.MISCONFIGURED: {PluginState.DRAINING},
+    PluginState.STOPPING_EARLY: {PluginState.DRAINING, PluginState.STOPPED},
+    PluginState.DRAINING: {PluginState.DRAINED},
+    PluginState.DRAINED: {PluginState.STOPPING},
+    PluginState.STOPPING: {PluginState.STOPPED},
+    PluginState.STOPPED: frozenset(),
+}  # fmt: skip
+"""The states that may follow each state."""
+
+RUNNING: Set[PluginState] = {PluginState.RUNNING, PluginState.MISCONFIGURED}
+"""The states in which a plugin is asked queries."""
+DELIVERING: Set[PluginState] = {*RUNNING, PluginState.DRAINING}
+"""The states in which events are delivered."""
+
+SHOWN: Mapping[PluginState, str] = {
+    PluginState.LOADED: "loaded",
+    PluginState.STARTING: "starting",
+    PluginState.START_FAILED: "failing",
+    PluginState.RUNNING: "running",
+    PluginState.MISCONFIGURED: "failing",
+    PluginState.STOPPING_EARLY: "starting",
+    PluginState.DRAINING: "running",
+    PluginState.DRAINED: "running",
+    PluginState.STOPPING: "stopping",
+    PluginState.STOPPED: "stopped",
+}
+"""The states as `serfctl plugins` shows them."""
+
+
+class FailureStreak:
+    """The number of calls in a row that failed, and the rest that follows from it."""
+
+    def __init__(self, failures_max: int) -> None:
+        """After `failures_max` failures in a row there is a rest before the next call."""
+        self._failures_max = failures_max
+        self.length = 0
+
+    @property
+    def rest(self) -> float:
+        """The seconds until the next call."""
+        over = self.length - self._failures_max
+        return min(REST_MIN * 2.0 ** min(over, 10), REST_MAX) if over >= 0 else 0.0
+
+
+class SettingsChange(NamedTuple):
+    """New settings that the plugin has not taken yet."""
+
+    plugin: LoadedPlugin
+    taken: Deferred[None]
+    """Fires when the hook `reload` has ended, or does not end soon."""
+
+    def end(self) -> None:
+        """Fire `taken`, unless it has fired."""
+        if not self.taken.called:
+            self.taken.callback(None)
+
+
+class PluginRunner:
+    """Runs one plugin: its state, its mailbox, its hooks and its numbers."""
+
+    def __init__(
+        self,
+        plugin: LoadedPlugin,
+        mailbox: Mailbox,
+        metrics: Metrics,
+        clock: IReactorTime,
+        hook_timeout: Seconds,
+        watch: StallWatch,
+        opener: Opener,
+    ) -> None:
+        """`hook_timeout` is the limit for a hook, unless the plugin has its own."""
+        self.plugin = plugin
+        self.clock = clock
+        self._metrics = metrics
+        self._hook_timeout = plugin.hook_timeout or hook_timeout
+        plugin.agent.hook_timeout = self._hook_timeout
+        self._caller = HookCaller(plugin, clock, metrics, watch)
+        self._ports = PluginPorts(plugin.name, opener, self._caller.step, clock)
+        plugin.agent.use_ports(self._ports)
+        self._state = PluginState.LOADED
+        self._drained: Deferred[None] | None = None
+        """Fires when the plugin is drained; None unless it is to stop."""
+        self._mailbox = mailbox
+        self._lost_since_empty = 0
+        self._dropped = 0
+        """The number of events that were still waiting when the plugin stopped."""
+        self._turn: IDelayedCall | None = None
+        """The next delivery, or the next try to start."""
+        self._change: SettingsChange | None = None
+        """New settings; they come before the next event."""
+        self._handling: Delivery | SettingsChange | None = None
+        """What the plugin is handling; the next event waits for its end."""
+        self._starts = FailureStreak(START_FAILURES_MAX)
+        self._events = FailureStreak(FAILURES_MAX)
+        self._queries = FailureStreak(FAILURES_MAX)
+        self._queried_again_at = 0.0
+
+    @property
+    def state(self) -> PluginState:
+        """The plugin's state."""
+        return self._state
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a hook is under way or is called next."""
+        is_due = self._turn is not None and self._state in DELIVERING
+        return is_due or self._caller.is_busy
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it needs to be replaced: its hook `start` or `reload` has failed."""
+        return self._state in (PluginState.START_FAILED, PluginState.MISCONFIGURED)
+
+    def stats(self) -> PluginStats:
+        """Return the plugin's numbers."""
+        is_failing = max(self._events.length, self._queries.length) >= FAILURES_MAX
+        return PluginStats(
+            name=self.plugin.name,
+            state="failing" if is_failing else SHOWN[self._state],
+            source=self.plugin.source,
+            durable=self.plugin.durable,
+            calls=self._caller.calls,
+            errors=self._caller.errors,
+            timeouts=self._caller.timeouts,
+            merged=self._mailbox.merged,
+            lost=self._mailbox.lost + self._dropped,
+            waiting=len(self._mailbox),
+            seconds=self._caller.seconds,
+            last_error=self._caller.last_error,
+        )
+
+    # Events, queries and timers.
+
+    def put(self, event: MemberEvent | UserEvent) -> None:
+        """Let an event wait in the mailbox; it is delivered in a later turn of the reactor."""
+        if hook_of(event) not in self.plugin.hooks:
+            return
+        lost = self._mailbox.lost
+        self._mailbox.put(event)
+        if self._mailbox.lost > lost:
+            self._metrics.count(f"plugin.lost.{self.plugin.name}")
+            if not self._lost_since_empty:
+                log.warning(
+                    "plugin %s: %d events are waiting for it, the oldest are dropped",
+                    self.plugin.name, MAILBOX_SIZE,
+                )  # fmt: skip
+            self._lost_since_empty += 1
+        self._schedule()
+
+    def ask(self, call: HookCall, limit: float) -> Deferred[bytes | None]:
+        """Pass a query to the plugin immediately, and return its answer within `limit` seconds.
+
+        The answer is None if the plugin has none, does not run, or rests after failures.
+        """
+        if self._state not in RUNNING or self.clock.seconds() < self._queried_again_at:
+            return succeed(None)
+
+        def answered(result: HookResult) -> bytes | None:
+            # The deadline may have been near: a query that takes too long is not a failure.
+            if result.outcome is not Outcome.TIMED_OUT:
+                self._record(self._queries, result)
+                self._queried_again_at = self.clock.seconds() + self._queries.rest
+            self._check_drained()
+            answer: bytes | None = result.answer
+            return answer
+
+        return self._caller.call(call, limit).addCallback(answered)
+
+    def request(self, call: HookCall) -> Deferred[HookResult]:
+        """Pass an HTTP request to the plugin; it has failed if the plugin does not run."""
+        if self._state not in RUNNING:
+            return succeed(HookResult(Outcome.FAILED))
+
+        def answered(result: HookResult) -> HookResult:
+            self._check_drained()
+            return result
+
+        return self._caller.call(call, self._hook_timeout).addCallback(answered)
+
+    def read_certificates(self) -> None:
+        """Use certificates that were renewed, for new connections to the plugin's ports."""
+        try:
+            self._ports.read_certificates()
+        except ConfigError as error:
+            log.error("plugin %s: keeps its old certificates: %s", self.plugin.name, error)
+
+    def call(self, function: Callable[[], object]) -> "Deferred[object]":
+        """Call a function of the plugin like a hook; for the plugin's agent."""
+        name = getattr(function, "__name__", repr(function))
+        called = self._caller.call_function(name, function, self._hook_timeout)
+        return called.addCallback(lambda _: self._check_drained())
+
+    def failed(self, why: str) -> None:
+        """Count an error that no hook has raised; for the plugin's agent."""
+        self._caller.count_error(why)
+
+    # The plugin's life.
+
+    def start(self) -> Deferred[None]:
+        """Call `start`; fires when it has ended. Then events are delivered, or it is retried."""
+        self._enter(PluginState.STARTING)
+        return self._caller.call(START, self._hook_timeout).addCallback(self._started)
+
+    def take_settings(self, plugin: LoadedPlugin) -> Deferred[None]:
+        """Pass new settings to the hook `reload` before the next event; fires when it has ended.
+
+        A plugin that is not started yet gets them after its start. The Deferred does not wait for
+        that if the start fails.
+        """
+        self.plugin = plugin
+        change = self._change = SettingsChange(plugin, Deferred())
+        if self._state is PluginState.START_FAILED:
+            change.end()
+        self._schedule()
+        return change.taken
+
+    def hand_over(self) -> Mailbox:
+        """Return the mailbox for the runner that replaces this one; deliver nothing more.
+
+        An event that the plugin is handling stays with it. If it is cancelled, a durable plugin
+        puts it back into the mailbox.
+        """
+        self._cancel_turn()
+        mailbox, self._mailbox = self._mailbox, Mailbox()
+        return mailbox
+
+    def empty_mailbox(self) -> list[Pending]:
+        """Take all waiting events out for good."""
+        self._cancel_turn()
+        return self._mailbox.empty()
+
+    def prepare_leave(self, limit: float) -> Deferred[None]:
+        """Call `leaving` beside other hooks, if the plugin runs; fires within `limit` seconds."""
+        if self._state not in RUNNING:
+            return succeed(None)
+        return self._caller.call(LEAVING, limit).addCallback(lambda _: self._check_drained())
+
+    def drain(self, limit: float) -> Deferred[None]:
+        """End the calls under way and deliver what waits, for at most `limit` seconds."""
+        self.plugin.agent.serve(None)
+        self._drained = drained = Deferred[None]()
+        match self._state:
+            case PluginState.STARTING:
+                self._enter(PluginState.STOPPING_EARLY)
+            case PluginState.RUNNING | PluginState.MISCONFIGURED:
+                self._enter(PluginState.DRAINING)
+            case _:
+                self._enter(PluginState.STOPPED)
+                self._give_up()
+                return drained
+        timer = self.clock.callLater(limit, self._give_up)
+        self._schedule()
+        self._check_drained()
+
+        def cancel_timer(result: None) -> None:
+            if timer.active():
+                timer.cancel()
+
+        return drained.addCallback(cancel_timer)
+
+    def stop(self, limit: float) -> Deferred[None]:
+        """Call `stop` on a drained plugin, but only if its `start` succeeded."""
+        if self._state is PluginState.STOPPED:
+            self._mailbox.close()
+            return succeed(None)
+
+        def stopped(result: HookResult) -> Deferred[None]:
+            self._enter(PluginState.STOPPED)
+            self._mailbox.close()
+            return self._ports.close(keep=True)
+
+        self._enter(PluginState.STOPPING)
+        return self._caller.call(STOP, limit).addCallback(stopped)
+
+    # The steps.
+
+    def _enter(self, state: PluginState) -> None:
+        assert state in NEXT[self._state], f"{self._state} → {state}"
+        self._state = state
+
+    def _started(self, result: HookResult) -> None:
+        is_started = result.outcome is Outcome.DONE
+        if self._state is PluginState.STOPPING_EARLY:
+            self._enter(PluginState.DRAINING if is_started else PluginState.STOPPED)
+            if is_started:
+                self._schedule()
+                self._check_drained()
+            elif self._drained is not None:
+                self._give_up()
+        elif is_started:
+            self._enter(PluginState.RUNNING)
+            self._record(self._starts, result)
+            self.plugin.agent.serve(self)
+            self._schedule()
+        else:
+            self._enter(PluginState.START_FAILED)
+            _ = self._ports.close(keep=False)
+            self._starts.length += 1
+            rest = self._starts.rest
+            log.error("plugin %s: start failed, next attempt in %g s", self.plugin.name, rest)
+            self._turn = self.clock.callLater(rest, self._start_again)
+            if self._change is not None:
+                self._change.end()
+
+    def _start_again(self) -> None:
+        self._turn = None
+        _ = self.start()
+
+    def _schedule(self) -> None:
+        """Plan the next delivery, if there is something to deliver and nothing else is planned."""
+        if self._turn is not None or self._handling is not None or self._state not in DELIVERING:
+            return
+        if self._change is not None or self._mailbox:
+            # Neither a plugin that is to stop nor new settings wait for a rest.
+            is_urgent = self._state is PluginState.DRAINING or self._change is not None
+            rest = 0.0 if is_urgent else self._events.rest
+            self._turn = self.clock.callLater(rest, self._take_turn)
+
+    def _cancel_turn(self) -> None:
+        if self._turn is not None:
+            self._turn.cancel()
+            self._turn = None
+
+    def _take_turn(self) -> None:
+        self._turn = None
+        if self._change is not None:
+            self._handling, self._change = self._change, None
+            self._reload(self._handling)
+        elif self._deliver():
+            self._schedule()
+            self._check_drained()
+
+    def _reload(self, change: SettingsChange) -> None:
+        settings = change.plugin.settings
+        self._caller.settings = settings
+        call = HookCall("reload", {"settings": settings})
+        _ = self._caller.call(call, self._hook_timeout).addCallback(self._reloaded, change)
+
+    def _reloaded(self, result: HookResult, change: SettingsChange) -> None:
+        if result.outcome is Outcome.DONE:
+            log.info("plugin %s: has taken its new settings", self.plugin.name)
+        else:
+            if self._state is PluginState.RUNNING:
+                self._enter(PluginState.MISCONFIGURED)
+            log.error(
+                "plugin %s: reload failed, it may still use its old settings; the next reload of "
+                "serfd replaces it",
+                self.plugin.name,
+            )
+        self._handling = None
+        self._schedule()
+        self._check_drained()
+        change.end()
+
+    def _deliver(self) -> bool:
+        """Deliver events for one SLICE; return False if a hook is still under way."""
+        until = self.clock.seconds() + SLICE
+        while self._mailbox:
+            self._handling = delivery = self._mailbox.take()
+            result = self._caller.begin(call_for(delivery.pending), self._hook_timeout)
+            if not self._mailbox:
+                self._lost_since_empty = 0
+            if isinstance(result, Deferred):
+                _ = result.addCallback(self._delivered, delivery)
+                return False
+            self._handled(result, delivery)
+            if self._events.rest or self.clock.seconds() >= until:
+                break
+        return True
+
+    def _delivered(self, result: HookResult, delivery: Delivery) -> None:
+        self._handled(result, delivery)
+        self._schedule()
+        self._check_drained()
+
+    def _handled(self, result: HookResult, delivery: Delivery) -> None:
+        self._handling = None
+        delivery.done()
+        self._record(self._events, result)
+
+    def _record(self, streak: FailureStreak, result: HookResult) -> None:
+        """Lengthen the streak by a failure or end it by a success, and log what follows."""
+        if result.outcome is not Outcome.DONE:
+            streak.length += 1
+            if streak.rest:
+                log.warning(
+                    "plugin %s: failing, %d consecutive calls failed; next one in %g s",
+                    self.plugin.name, streak.length, streak.rest,
+                )  # fmt: skip
+        elif streak.length:
+            if streak.rest:
+                log.info("plugin %s: works again", self.plugin.name)
+            streak.length = 0
+
+    def _check_drained(self) -> None:
+        if (
+            self._state is PluginState.DRAINING
+            and not self._caller.is_busy
+            and not self._mailbox
+            and self._change is None
+            and self._drained is not None
+        ):
+            self._enter(PluginState.DRAINED)
+            drained, self._drained = self._drained, None
+            drained.callback(None)
+
+    def _give_up(self) -> None:
+        """Stop draining: end the calls under way, and drop the events that wait.
+
+        Those of a durable plugin are kept.
+        """
+        drained, self._drained = self._drained, None
+        self._cancel_turn()
+        if self.plugin.durable and isinstance(self._handling, Delivery):
+            self._handling.put_back()
+        waiting = len(self._mailbox)
+        if waiting and self.plugin.durable:
+            log.info("plugin %s: stopping, %d waiting events are kept", self.plugin.name, waiting)
+        elif waiting:
+            self._mailbox.empty()
+            self._dropped += waiting
+            log.warning(
+                "plugin %s: stopping, %d waiting events are dropped", self.plugin.name, waiting
+            )
+        if self._change is not None:
+            change, self._change = self._change, None
+            change.end()
+        if self._state is PluginState.DRAINING:
+            self._enter(PluginState.DRAINED)
+        self._caller.cancel_all()
+        # Only now, so that the plugin's hooks are cancelled before `stop` is called.
+        if drained is not None:
+            drained.callback(None)

@@ -1,0 +1,448 @@
+"""`GeneratedFile`: a file rendered from the members, and a reload of the program that reads it.
+
+A program that works must keep working. A command can check a new file before it atomically replaces
+the old one. After a failure the old file stays, and the next attempt follows automatically.
+"""
+
+import logging
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Annotated, Literal, TypeAlias
+
+from msgspec import Meta, Struct
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError
+from twisted.python.failure import Failure
+
+from serfd.config.durations import Seconds
+from serfd.events import Member, Status
+from serfd.host.plugin_agent import PluginAgent
+from serfd.serf.patterns import matcher
+from serfd.storage import atomic_file
+from serfd.subprocesses.process import last_lines
+from serfd.toolkit.selection import NOT_WELL, lacks_tags
+
+RENDER_TIME_MAX = Seconds(20.0)
+"""Rendering is given up after this long."""
+RETRY = Seconds(60.0)
+"""A file that could not be rendered, or that its check refused, is tried again after this long."""
+RELOAD_RETRY_MIN = Seconds(1.0)
+"""The pause after a failed reload; it doubles with each further failure."""
+RELOAD_RETRY_MAX = Seconds(60.0)
+"""The longest pause after a failed reload."""
+
+_PLACE = "{}"
+
+Command: TypeAlias = str | tuple[str, ...]
+"""A program with its arguments, or a command line for the shell."""
+
+
+class RenderError(Exception):
+    """The file cannot be rendered now; the message, which is logged, says why."""
+
+
+Render: TypeAlias = Callable[[Sequence[Member], Member, bytes | None], bytes]
+"""Returns a file's content, given the selected members, this node, and the current content (None:
+there is no file). It runs in a thread, one call at a time, and may raise RenderError."""
+
+
+class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The settings common to all plugins that write files."""
+
+    target: str
+    """The file to write, an absolute path."""
+
+    tags: dict[str, str] = {}
+    """Only members with these tags: a regular expression for each whole value."""
+
+    exclude: tuple[str, ...] = NOT_WELL
+    """Leave out members with one of these tags."""
+
+    statuses: Annotated[
+        tuple[Literal["alive", "leaving", "left", "failed"], ...], Meta(min_length=1)
+    ] = ("alive",)
+    """Only members with one of these statuses: `alive`, `leaving`, `left`, `failed`."""
+
+    wait: Seconds = Seconds(0.5)
+    """After a change, wait until nothing has changed for this long."""
+
+    wait_max: Seconds = Seconds(5.0)
+    """Never wait longer than this after the first change."""
+
+    check: Command = ()
+    """A program to check a new file, `{}`; if it fails, the old file stays."""
+
+    check_timeout: Seconds = Seconds(10.0)
+    """A check that takes longer has failed."""
+
+    reload: Command = ()
+    """A program to run after the file has changed, and again until it succeeds."""
+
+    reload_timeout: Seconds = Seconds(30.0)
+    """A reload that takes longer has failed."""
+
+    allow_empty: bool = False
+    """Write the file even if no member is selected, or no other member is alive."""
+
+    in_place: bool = False
+    """Overwrite the file instead of replacing it, for a file that is a mount point."""
+
+    mode: str = "0644"
+    """Permissions of a new file; an existing file keeps its own."""
+
+    def __post_init__(self) -> None:
+        """Check the values that types cannot describe."""
+        if not os.path.isabs(self.target):
+            raise ValueError(f"target is {self.target!r}, expected an absolute path")
+        for tag, pattern in self.tags.items():
+            try:
+                matcher(pattern, whole=True)
+            except ValueError as error:
+                raise ValueError(f"tags: the pattern of {tag!r}: {error}") from None
+        lacks_tags(self.exclude)
+        if not 0 <= self.wait <= self.wait_max:
+            raise ValueError("wait must not be longer than wait_max")
+        if min(self.check_timeout, self.reload_timeout) <= 0:
+            raise ValueError("check_timeout and reload_timeout must be longer than 0")
+        if self.check and not any(_PLACE in part for part in argv_of(self.check)):
+            raise ValueError("check must contain {} in place of the new file's path")
+        if not re.fullmatch("0?[0-7]{3}", self.mode):
+            raise ValueError(f"mode is {self.mode!r}, expected three octal digits like '0644'")
+
+
+class _Work(Enum):
+    """The state of the work on a file."""
+
+    NONE = auto()
+    RUNNING = auto()
+    RUNNING_AND_DUE = auto()
+    """Running, and more is due when it is done."""
+    STOPPING = auto()
+    """Running for the last time."""
+
+
+class GeneratedFile:
+    """A file that is brought up to date soon after each change."""
+
+    def __init__(self, agent: PluginAgent, settings: FileSettings, render: Render) -> None:
+        self._agent = agent
+        self._settings = settings
+        self._render = render
+        self._stop_timer: Callable[[], None] | None = None
+        self._changed_since: float | None = None
+        """The time of the first change that is not in the file yet and not being worked on."""
+        self._work = _Work.NONE
+        self._running: Deferred[None] | None = None
+        """The work that is running."""
+        self._is_rendering = False
+        """Whether the thread is busy, perhaps with a rendering that was given up."""
+        self._refusal = ""
+        """The logged reason for leaving the file unchanged."""
+        self._reload_due = False
+        self._reload_retry = RELOAD_RETRY_MIN
+        self._has_ended: Deferred[None] | None = None
+
+    def start(self) -> None:
+        """Bring the file up to date now."""
+        self._schedule(0)
+
+    def changed(self) -> None:
+        """Bring the file up to date once the members have stopped changing."""
+        now = self._agent.reactor.seconds()
+        if self._changed_since is None:
+            self._changed_since = now
+        left = self._changed_since + self._settings.wait_max - now
+        self._schedule(max(0.0, min(self._settings.wait, left)))
+
+    def take(self, settings: FileSettings, render: Render) -> None:
+        """Use new settings immediately."""
+        self._settings = settings
+        self._render = render
+        self._schedule(0)
+
+    async def stop(self) -> None:
+        """Wait for the work that is running and start no more; cancelling cancels that work."""
+        self._cancel_timer()
+        if (running := self._running) is not None:
+            self._work = _Work.STOPPING
+            self._has_ended = Deferred()
+            try:
+                await self._has_ended
+            except CancelledError:
+                running.cancel()
+                raise
+
+    # Scheduling.
+
+    def _schedule(self, delay: float) -> None:
+        self._cancel_timer()
+        self._stop_timer = self._agent.later(delay, self._start_work)
+
+    def _cancel_timer(self) -> None:
+        if self._stop_timer is not None:
+            self._stop_timer()
+            self._stop_timer = None
+
+    def _start_work(self) -> None:
+        self._stop_timer = None
+        match self._work:
+            case _Work.NONE:
+                self._changed_since = None
+                self._work = _Work.RUNNING
+                # Not in the hook: a slow check and reload may take longer than a hook may.
+                work = Deferred.fromCoroutine(self._bring_up_to_date())
+                self._running = work
+                _ = work.addErrback(self._log_error).addCallback(self._done)
+            case _Work.RUNNING:
+                self._work = _Work.RUNNING_AND_DUE
+            case _Work.RUNNING_AND_DUE | _Work.STOPPING:
+                pass
+
+    def _log_error(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            self._agent.logger.error(
+                "Keeping %s up to date failed", self._settings.target, extra={"details": failure}
+            )
+
+    def _done(self, _: None) -> None:
+        done, self._work, self._running = self._work, _Work.NONE, None
+        if done is _Work.RUNNING_AND_DUE:
+            self._schedule(0)
+        elif self._has_ended is not None and not self._has_ended.called:
+            self._has_ended.callback(None)
+
+    async def _bring_up_to_date(self) -> None:
+        # A reload that is due is tried even if the content cannot be written.
+        write = Deferred.fromCoroutine(self._write())
+        retries = [
+            await write.addErrback(self._not_written),
+            await self._reload(),
+        ]
+        retry = min((each for each in retries if each is not None), default=None)
+        # A change that came in the meantime has set the timer already, to an earlier time.
+        if retry is not None and self._stop_timer is None and self._work is not _Work.STOPPING:
+            self._schedule(retry)
+
+    # The content.
+
+    async def _write(self) -> float | None:
+        """Render the content, write it if it differs, and return the seconds until a retry."""
+        settings, agent = self._settings, self._agent
+        members = agent.members(
+            status=[Status[status.upper()] for status in settings.statuses], tags=settings.tags
+        )
+        members = list(filter(lacks_tags(settings.exclude), members))
+        path, has_content = await agent.in_thread(_found, settings.target)
+        if self._refuses(members, has_content=has_content):
+            # A change usually ends the refusal, but not if a join finds that this node is alone.
+            return RETRY if agent.awaits_others else None
+        marker = _beside(path, agent.plugin, "reload-due") if settings.reload else ""
+        old, new = await self._rendered(path, marker, members)
+        if new == old:
+            return None
+        beside = _beside(path, agent.plugin, "tmp")
+        try:
+            can_replace = False
+            if settings.check or old is None or not settings.in_place:
+                can_replace = await agent.in_thread(
+                    _write_beside, beside, path, new, mode=int(settings.mode, 8),
+                    must=bool(settings.check),
+                )  # fmt: skip
+            if settings.check:
+                await self._run("check", settings.check, settings.check_timeout, beside)
+            if settings.in_place and old is not None:
+                can_replace = False
+            is_done = await agent.in_thread(
+                _replace, path, old, new, beside if can_replace else "", marker
+            )
+        finally:
+            # Not in a thread: this must happen before anything else, and is one system call.
+            with suppress(OSError):
+                os.unlink(beside)
+        if not is_done:
+            agent.logger.info("%s was changed by another program in the meantime", path)
+            return settings.wait_max
+        agent.logger.info("%s written: %d members", path, len(members))
+        agent.metrics.count("written")
+        self._reload_due = bool(settings.reload)
+        self._reload_retry = RELOAD_RETRY_MIN
+        return None
+
+    def _refuses(self, members: Sequence[Member], *, has_content: bool) -> bool:
+        """Whether the file must stay unchanged because this node does not see the cluster.
+
+        A file rendered then would lack members that are alive but out of sight.
+        """
+        agent, before = self._agent, self._refusal
+        if agent.awaits_others and has_content:
+            self._refusal = "no other member has been met yet, leaving it unchanged until then"
+        elif self._settings.allow_empty:
+            self._refusal = ""
+        elif not members:
+            self._refusal = (
+                "no member is selected, leaving it unchanged (allow_empty = true would write it)"
+            )
+        elif agent.is_isolated and has_content:
+            self._refusal = (
+                "no other member is alive, leaving it unchanged (allow_empty = true would write it)"
+            )
+        else:
+            self._refusal = ""
+        if self._refusal and self._refusal != before:
+            level = logging.INFO if agent.awaits_others else logging.WARNING
+            agent.logger.log(level, "%s: %s", self._settings.target, self._refusal)
+        return bool(self._refusal)
+
+    async def _rendered(
+        self, path: str, marker: str, members: Sequence[Member]
+    ) -> tuple[bytes | None, bytes]:
+        """Return the current content and the rendered one. Raises RenderError."""
+        if self._is_rendering:
+            raise RenderError("the last rendering was given up and is still running")
+        render, me = self._render, self._agent.me
+
+        def read_and_render() -> tuple[bool, bytes | None, bytes]:
+            try:
+                old = _content(path)
+                return bool(marker) and os.path.exists(marker), old, render(members, me, old)
+            finally:
+                self._is_rendering = False
+
+        self._is_rendering = True
+        rendering = self._agent.in_thread(read_and_render)
+        try:
+            is_marked, old, new = await rendering.addTimeout(RENDER_TIME_MAX, self._agent.reactor)
+        except TimeoutError:
+            raise RenderError(f"rendering takes longer than {RENDER_TIME_MAX:g} s") from None
+        # The marker means that serfd ended before it could run the reload.
+        self._reload_due |= is_marked
+        return old, new
+
+    def _not_written(self, failure: Failure) -> float:
+        if failure.check(CancelledError):
+            failure.raiseException()
+        is_known = failure.check(RenderError, OSError)
+        why = failure.getErrorMessage()
+        self._agent.logger.error(
+            "leaving %s unchanged, next attempt within %g s: %s",
+            self._settings.target, RETRY, why, extra={} if is_known else {"details": failure},
+        )  # fmt: skip
+        self._count_failure(why)
+        return RETRY
+
+    def _count_failure(self, why: str) -> None:
+        self._agent.metrics.count("failures")
+        self._agent.failed(f"{self._settings.target}: {why}")
+
+    # The programs.
+
+    async def _reload(self) -> float | None:
+        """Run the reload command if it is due; return the seconds until a retry."""
+        settings, agent = self._settings, self._agent
+        if not (self._reload_due and settings.reload):
+            self._reload_due = False
+            return None
+        try:
+            await self._run("reload", settings.reload, settings.reload_timeout)
+        except (RenderError, OSError) as error:
+            retry = self._reload_retry
+            self._reload_retry = min(Seconds(2 * retry), RELOAD_RETRY_MAX)
+            agent.logger.error("%s: %s; next attempt in %g s", settings.target, error, retry)
+            self._count_failure(str(error))
+            return retry
+        self._reload_due = False
+        agent.logger.info("%s: reloaded", settings.target)
+        agent.metrics.count("reloads")
+        path = await agent.in_thread(os.path.realpath, settings.target)
+        with suppress(OSError):
+            os.unlink(_beside(path, agent.plugin, "reload-due"))
+        return None
+
+    async def _run(self, what: str, command: Command, timeout: Seconds, path: str = "") -> None:
+        """Run a command. If it fails, log its output and raise RenderError."""
+        result = await self._agent.run(argv_of(command, path), timeout=timeout)
+        if result.status == 0 and not result.timed_out:
+            return
+        for line in last_lines(result.stdout + result.stderr):
+            self._agent.logger.error("%s: %s: %s", self._settings.target, what, line)
+        how = f"not finished after {timeout:g} s" if result.timed_out else result.status_text
+        raise RenderError(f"its {what} failed: {how}")
+
+
+def argv_of(command: Command, path: str = _PLACE) -> Sequence[str]:
+    if isinstance(command, str):
+        quoted = path if path == _PLACE else shlex.quote(path)
+        return ("/bin/sh", "-c", command.replace(_PLACE, quoted))
+    return [part.replace(_PLACE, path) for part in command]
+
+
+def _beside(path: str, plugin: str, kind: str) -> str:
+    """Return a path in the same directory that patterns such as `*.conf` do not match."""
+    folder, name = os.path.split(path)
+    return os.path.join(folder, f".{name}.serfd-{plugin}.{kind}")
+
+
+def _found(target: str) -> tuple[str, bool]:
+    """Return the real path of the file and whether the file has any content."""
+    path = os.path.realpath(target)
+    try:
+        return path, os.path.getsize(path) > 0
+    except OSError:
+        return path, False
+
+
+def _content(path: str) -> bytes | None:
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except FileNotFoundError:
+        return None
+
+
+def _write_beside(beside: str, path: str, content: bytes, *, mode: int, must: bool) -> bool:
+    """Write the content to `beside` and return whether that file may replace `path`.
+
+    It may not if it cannot have the same owner, or if it could not be created, which is an OSError
+    if it `must` be.
+    """
+    fd = atomic_file.create(beside, 0o600, instead_of="" if must else path)
+    if fd is None:
+        return False
+    try:
+        can_replace = True
+        try:
+            old = os.stat(path)
+        except FileNotFoundError:
+            os.fchmod(fd, mode)
+        else:
+            try:
+                os.fchown(fd, old.st_uid, old.st_gid)
+            except PermissionError:
+                can_replace = False
+            shutil.copystat(path, beside)  # permissions and SELinux labels
+        atomic_file.write_synced(fd, content)
+    finally:
+        os.close(fd)
+    return can_replace
+
+
+def _replace(path: str, old: bytes | None, new: bytes, beside: str, marker: str) -> bool:
+    """Replace the content of the file, by renaming `beside` if that is not empty. Raises OSError.
+
+    Return False, and change nothing, if the content is no longer `old`. The marker is a file that
+    says, after a crash, that a reload is due.
+    """
+    if _content(path) != old:
+        return False
+    if marker:
+        with suppress(OSError):
+            os.close(os.open(marker, os.O_WRONLY | os.O_CREAT, 0o600))
+    if beside and atomic_file.renamed(beside, path):
+        atomic_file.sync_directory(path)
+    else:
+        atomic_file.write_in_place(path, new)
+    return True

@@ -1,0 +1,276 @@
+"""`Holder`: what one node does when it becomes the owner of something, and when it no longer is.
+
+`Owners` decides which member owns a thing. A `Holder` carries that out on this node: one step after
+the other, repeated until it succeeds.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Generic, Protocol, TypeVar
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred
+
+from serfd.config.durations import Seconds
+from serfd.host.plugin_agent import PluginAgent
+from serfd.serf.patterns import matcher
+from serfd.subprocesses.process import last_lines
+from serfd.toolkit.generated_file import Command, argv_of
+from serfd.toolkit.owners import Owners, quorum_size
+
+RETRY_MIN = 1.0
+"""Seconds to wait after a failure; twice as long after each further one."""
+RETRY_MAX = 60.0
+"""The longest pause, in seconds."""
+OUTPUT_MAX = 2048
+"""Bytes of the end of a failed command's output, for each of stdout and stderr, that are logged."""
+SHOWN_MAX = 100
+"""Characters of a command that the log shows."""
+
+
+class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The settings of a thing that belongs to one member, common to all plugins that have such."""
+
+    gained: Command = ()
+    """A program to run when this node becomes the owner, and again until it succeeds."""
+
+    lost: Command = ()
+    """A program to run when this node is no longer the owner, and again until it succeeds."""
+
+    timeout: Seconds = Seconds(30.0)
+    """A program that takes longer has failed."""
+
+    tags: dict[str, str] = {}
+    """Only members with these tags: a regular expression for each whole value."""
+
+    settle: Seconds = Seconds(10.0)
+    """The others rely on a member that has joined after this long."""
+
+    quorum: int | str = 0
+    """A node that sees fewer such members owns nothing: a number, or `"majority of 5"`."""
+
+    prefer: tuple[str, ...] = ()
+    """The names of members that are the owner while they are there, best one first."""
+
+    sticky: bool = False
+    """It does not move back to a member that returns."""
+
+    def __post_init__(self) -> None:
+        """Check the values that types cannot describe."""
+        if self.timeout <= 0:
+            raise ValueError("timeout must be longer than 0")
+        if self.settle < 0:
+            raise ValueError("settle must not be negative")
+        quorum_size(self.quorum)
+        for tag, pattern in self.tags.items():
+            try:
+                matcher(pattern, whole=True)
+            except ValueError as error:
+                raise ValueError(f"tags: the pattern of {tag!r}: {error}") from None
+
+    def owners(self, agent: PluginAgent) -> Owners:
+        """Return who owns the thing."""
+        return Owners(
+            agent, tags=self.tags, settle=self.settle, quorum=self.quorum, prefer=self.prefer,
+            sticky=self.sticky,
+        )  # fmt: skip
+
+
+class HolderError(Exception):
+    """A thing cannot be taken or released now; the message, which is logged, says why."""
+
+
+class Holder:
+    """Takes and releases one thing. Never does both at the same time."""
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        name: str,
+        *,
+        take: Callable[[], Awaitable[object]],
+        release: Callable[[], Awaitable[object]],
+        changed: Callable[[], object] = lambda: None,
+        retry_max: float = RETRY_MAX,
+    ) -> None:
+        """Create it in the plugin's `__init__` or later.
+
+        Args:
+            agent: the plugin's agent.
+            name: what the log calls the thing.
+            take: takes the thing. It may raise HolderError, and must do no harm if this node has
+                the thing already.
+            release: releases it in the same way. It is called at the start too, because this node
+                may have ended while it had the thing.
+            changed: is called when `is_held` has changed.
+            retry_max: the longest pause after a failure, in seconds.
+        """
+        self._agent = agent
+        self._name = name
+        self._steps = {True: take, False: release}
+        self._changed = changed
+        self._is_wanted = False
+        self.is_held: bool | None = None
+        """Whether this node has the thing; None before the first step, and during one."""
+        self.error = ""
+        """Why the last step failed; empty after a success."""
+        self._was_taken = False
+        self._is_busy = False
+        self._waiting: list[Deferred[None]] = []
+        self._retry = self._retry_min = min(RETRY_MIN, retry_max)
+        self._retry_max = retry_max
+        self._logged_at = -math.inf
+        """When the last failure was logged."""
+        self._cancel_retry: Callable[[], None] = lambda: None
+
+    @property
+    def state(self) -> str:
+        """`held`, `released`, `taking` or `releasing`."""
+        if self.is_held is None:
+            return "taking" if self._is_wanted else "releasing"
+        return "held" if self.is_held else "released"
+
+    def want(self, *, is_wanted: bool) -> None:
+        """Take the thing, or release it, as soon as the step in progress has ended."""
+        if is_wanted is not self._is_wanted:
+            self._retry = self._retry_min
+        elif self.error:
+            return  # the next attempt is planned
+        self._is_wanted = is_wanted
+        self._start()
+
+    def gone(self) -> None:
+        """Note that this node has lost the thing by itself; take it again if it is still wanted."""
+        if self.is_held:
+            self._set(is_held=False)
+            self._start()
+
+    async def settled(self) -> None:
+        """Wait until no step is in progress. If the last one has failed, it is repeated later."""
+        if self._is_busy:
+            done: Deferred[None] = Deferred()
+            self._waiting.append(done)
+            await done
+
+    def _start(self) -> None:
+        self._cancel_retry()
+        if not self._is_busy and self._is_wanted is not self.is_held:
+            self._is_busy = True
+            # Not in a hook: a step may take longer than a hook may, and must not be cut off.
+            _ = Deferred.fromCoroutine(self._work()).addBoth(self._done)
+
+    async def _work(self) -> None:
+        while self._is_wanted is not self.is_held:
+            goal = self._is_wanted
+            self._was_taken |= goal
+            self._set(is_held=None)
+            try:
+                await self._steps[goal]()
+            except Exception as error:  # noqa: BLE001 - logged; the step is repeated
+                self._failed(error, goal=goal)
+                if goal is self._is_wanted:
+                    self._cancel_retry = self._agent.later(self._retry, self._start)
+                    self._retry = min(2 * self._retry, self._retry_max)
+                    return
+            else:
+                self.error = ""
+                self._retry = self._retry_min
+                if self._was_taken:
+                    self._agent.logger.info("%s: %s", self._name, "taken" if goal else "released")
+                self._was_taken = goal
+                self._set(is_held=goal)
+
+    def _set(self, *, is_held: bool | None) -> None:
+        if is_held is not self.is_held:
+            self.is_held = is_held
+            self._changed()
+
+    def _failed(self, error: Exception, *, goal: bool) -> None:
+        before, self.error = self.error, str(error) or type(error).__name__
+        what = f"{self._name}: cannot be {'taken' if goal else 'released'}: {self.error}"
+        details = {} if isinstance(error, HolderError) else {"details": error}
+        next_one = f"; next attempt in {self._retry:g} s" * (goal is self._is_wanted)
+        self._agent.failed(what)
+        # With a short `retry_max`, the same failure is logged once a minute only.
+        now = self._agent.reactor.seconds()
+        if self.error != before or self._retry < self._retry_max or now > self._logged_at + 59:
+            self._logged_at = now
+            self._agent.logger.error("%s%s", what, next_one, extra=details)
+
+    def _done(self, result: Any) -> None:
+        self._is_busy = False
+        waiting, self._waiting = self._waiting, []
+        for done in waiting:
+            if not done.called:  # the hook that waited was cancelled
+                done.callback(None)
+
+
+class OwnedThing(Protocol):
+    """What `OwnedThings` needs of each thing."""
+
+    owners: Owners
+
+    @property
+    def settings(self) -> OwnedSettings:
+        """Its settings."""
+
+    async def settled(self) -> None:
+        """Wait until no step is in progress."""
+
+
+T = TypeVar("T", bound=OwnedThing)
+S = TypeVar("S", bound=OwnedSettings)
+
+
+class OwnedThings(dict[str, T], Generic[S, T]):
+    """All things of a plugin, by name."""
+
+    def __init__(self, make: Callable[[str, S], T], settings: Mapping[str, S]) -> None:
+        """`make(name, settings)` returns a thing that follows its owners from then on."""
+        super().__init__({name: make(name, each) for name, each in settings.items()})
+        self._make = make
+
+    async def release(self) -> None:
+        """Release everything; for the hooks `leaving` and `stop`."""
+        await _release(list(self.values()))
+
+    async def reload(self, settings: Mapping[str, S]) -> None:
+        """Release the things whose settings have changed, and take them again with the new ones."""
+        old = {name: each for name, each in self.items() if settings.get(name) != each.settings}
+        try:
+            await _release(list(old.values()))
+        finally:  # even if a program takes longer than the hook may
+            for name, each in old.items():
+                each.owners.close()
+                del self[name]
+            for name in settings.keys() - self.keys():
+                self[name] = self._make(name, settings[name])
+
+
+async def _release(things: Sequence[OwnedThing]) -> None:
+    for thing in things:
+        await thing.owners.release()
+    for thing in things:
+        await thing.settled()
+
+
+async def run_command(agent: PluginAgent, name: str, command: Command, timeout: float) -> None:
+    """Run a command for a thing, if there is one.
+
+    If it fails, log the end of its output and raise HolderError.
+    """
+    if not command:
+        return
+    argv = argv_of(command)
+    shown = command if isinstance(command, str) else " ".join(argv)
+    shown = shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}..."
+    try:
+        result = await agent.run(argv, timeout=timeout, output_max=OUTPUT_MAX)
+    except OSError as error:
+        raise HolderError(f"{shown}: {error.strerror}") from None
+    if result.status == 0 and not result.timed_out:
+        return
+    for line in last_lines(result.stdout + result.stderr):
+        agent.logger.error("%s: %s", name, line)
+    how = f"not finished after {timeout:g} s" if result.timed_out else result.status_text
+    raise HolderError(f"{shown}: {how}")

@@ -1,0 +1,403 @@
+"""How agents join a cluster and find it again, on virtual time and in a fake network."""
+
+import logging
+from collections import Counter
+from random import Random
+from typing import Any
+
+import pytest
+from twisted.internet.address import IPv4Address
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionDone, ConnectionRefusedError
+from twisted.internet.task import Clock
+from twisted.python.failure import Failure
+
+from serfd.agent.agent import Agent
+from serfd.agent.joining import LOOK_INTERVAL, SHORTEST_WAIT, ClusterJoin
+from serfd.config.load import load
+from serfd.effects import Address
+from serfd.errors import ConfigError, JoinFailed
+from serfd.events import Event, UserEvent
+from serfd.net.driver import Driver
+from serfd.net.transport import StreamProtocol
+from serfd.serf.node import Node
+from serfd.wire.sealing import Keyring
+
+PORT = 7946
+
+
+class Network(Clock):
+    """A reactor that all agents share, with the addresses of names and the agents that listen."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.drivers: dict[str, Driver] = {}
+        self.names: dict[str, list[str]] = {}
+        self.looked_up: Counter[str] = Counter()
+        self.connected: Counter[str] = Counter()
+        self.nameResolver = self
+
+    def agent(self, name: str, host: str, **settings: Any) -> tuple[Agent, ClusterJoin]:
+        """Start a node, and return it with its `ClusterJoin`, which has not started."""
+        flags = {"profile": "local", "disable_coordinates": True, "reconnect_timeout": "1s"}
+        # Only ClusterJoin may look for others.
+        flags |= {"reconnect_interval": "24h", "gossip": {"push_pull_interval": "0s"}}
+        config = load([], flags={**flags, **settings})
+        node = Node(
+            config, name=name, addr=bytes(map(int, host.split("."))), port=PORT, keyring=Keyring(),
+            now=self.seconds(), rng=Random(host), nonce=lambda: bytes(12),
+        )  # fmt: skip
+        driver = Driver(node, self)
+        agent = Agent(config, node, driver, self, port=PORT, shut_down=lambda: None)
+        driver.start(Udp(self, host), agent.publish, is_ipv6=False)  # type: ignore[arg-type]
+        self.drivers[host] = driver
+        return agent, ClusterJoin(agent, config, self, rng=Random(1))
+
+    def fail(self, host: str) -> None:
+        """Crash the agent at this address."""
+        self.drivers.pop(host).stop()
+
+    def run(self, seconds: float) -> None:
+        """Let time pass; every call that becomes due runs at its exact time."""
+        end = self.seconds() + seconds
+        while (calls := self.getDelayedCalls()) and (
+            due := min(call.getTime() for call in calls)
+        ) <= end:
+            self.advance(max(0.0, due - self.seconds()))
+        self.advance(end - self.seconds())
+
+    # The reactor's interface
+
+    def resolveHostName(self, receiver: Any, name: str) -> None:
+        self.looked_up[name] += 1
+        receiver.resolutionBegan(None)
+        for host in self.names.get(name, [name] if name[0].isdigit() else []):
+            receiver.addressResolved(IPv4Address("TCP", host, 0))
+        receiver.resolutionComplete()
+
+    def connectTCP(self, host: str, port: int, factory: Any, timeout: float) -> Any:
+        self.connected[host] += 1
+        self.callLater(0, self._connect, host, factory)
+
+    def _connect(self, host: str, factory: Any) -> None:
+        target = self.drivers.get(host)
+        if target is None:
+            refused = Failure(ConnectionRefusedError(111))
+            factory.clientConnectionFailed(None, refused)
+            return
+        ours, theirs = factory.buildProtocol(None), StreamProtocol(target)
+        near, far = Wire(self, ours, theirs), Wire(self, theirs, ours)
+        theirs.makeConnection(far)
+        ours.makeConnection(near)
+
+
+class Udp:
+    def __init__(self, network: Network, host: str) -> None:
+        self._network = network
+        self._host = host
+
+    def write(self, data: bytes, to: tuple[str, int]) -> None:
+        self._network.callLater(0, self._arrive, data, to[0])
+
+    def _arrive(self, data: bytes, host: str) -> None:
+        target = self._network.drivers.get(host)
+        if target is not None:
+            target.packet_received(data, Address(self._host, PORT))
+
+
+class Wire:
+    """One end of a TCP connection."""
+
+    def __init__(self, network: Network, near: Any, far: Any) -> None:
+        self._network, self._near, self._far = network, near, far
+        self._is_open = True
+
+    def setTcpNoDelay(self, enabled: bool) -> None:
+        """Do nothing: nothing is delayed."""
+
+    def getPeer(self) -> IPv4Address:
+        return IPv4Address("TCP", "10.0.0.99", 50_000)
+
+    def write(self, data: bytes) -> None:
+        self._network.callLater(0, self._far.dataReceived, data)
+
+    def loseConnection(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._network.callLater(0, self._near.connectionLost, Failure(ConnectionDone()))
+            self._network.callLater(0, self._far.transport.loseConnection)
+
+    abortConnection = loseConnection
+
+
+@pytest.fixture
+def network() -> Network:
+    return Network()
+
+
+def start(joining: ClusterJoin) -> list[Any]:
+    """Run both steps of a start; the list will contain the outcome."""
+
+    async def steps() -> None:
+        await joining.at_start()
+        await joining.in_background()
+
+    outcome: list[Any] = []
+    Deferred.fromCoroutine(steps()).addBoth(outcome.append)
+    return outcome
+
+
+def statuses(agent: Agent) -> dict[str, str]:
+    return {member.name: member.status.text for member in agent.members()}
+
+
+# At start
+
+
+def test_start_join_tries_all_addresses_and_needs_one_answer(network):
+    network.agent("n1", "10.0.0.1")
+    agent, joining = network.agent("n2", "10.0.0.2", start_join=["10.0.0.7", "10.0.0.1"])
+    started = start(joining)
+    network.run(1)
+    assert started == [None]
+    assert statuses(agent) == {"n1": "alive", "n2": "alive"}
+
+
+def test_a_start_join_without_an_answer_fails_and_is_not_retried(network):
+    _, joining = network.agent("n2", "10.0.0.2", start_join=["10.0.0.7"])
+    started = start(joining)
+    network.run(1)
+    assert isinstance(started[0].value, JoinFailed)
+    assert "Failed to join 10.0.0.7: dial tcp 10.0.0.7:7946" in str(started[0].value)
+    network.run(2 * LOOK_INTERVAL)
+    assert network.connected["10.0.0.7"] == 1
+
+
+def test_retry_join_resolves_its_names_at_every_attempt(network):
+    agent, joining = network.agent("n2", "10.0.0.2", retry_join=["seed"], retry_interval="10s")
+    started = start(joining)
+    network.run(15)
+    assert network.looked_up["seed"] == 2  # immediately and after 10 s
+    assert not started
+    network.agent("n1", "10.0.0.1")
+    network.names["seed"] = ["10.0.0.1"]
+    network.run(10)
+    assert started == [None]
+    assert statuses(agent) == {"n1": "alive", "n2": "alive"}
+
+
+def test_a_retry_interval_is_at_least_a_second(network):
+    for number, interval in enumerate(("10ms", "-10s"), 7):
+        to = f"10.0.0.{number}"
+        _, joining = network.agent("n2", "10.0.0.2", retry_join=[to], retry_interval=interval)
+        start(joining)
+        network.run(9.5 * SHORTEST_WAIT)
+        assert network.connected[to] == 10
+        joining.stop()
+
+
+def test_a_failed_attempt_is_logged_in_one_line_with_its_reasons(network, caplog):
+    caplog.set_level(logging.INFO, logger="serfd.agent")
+    settings = {"retry_join": ["10.0.0.7", "10.0.0.1"], "retry_interval": "1m30s"}
+    agent, joining = network.agent("n2", "10.0.0.2", **settings)
+    start(joining)
+    network.run(1)
+    reasons = " ".join(
+        f"* Failed to join 10.0.0.{n}: dial tcp 10.0.0.{n}:7946: connect: connection refused"
+        for n in (7, 1)
+    )
+    assert f"Join failed: 2 errors occurred: {reasons}, retrying in 90s" in caplog.messages
+    network.agent("n1", "10.0.0.1")
+    network.run(90)
+    assert statuses(agent) == {"n1": "alive", "n2": "alive"}
+    assert caplog.messages.count("Joining cluster...(replay: false)") == 2
+    assert "Join completed. Synced with 1 initial agents" in caplog.messages
+
+
+def test_retry_join_gives_up_after_the_configured_attempts(network):
+    settings = {"retry_join": ["10.0.0.7"], "retry_interval": "10s", "retry_max_attempts": 2}
+    _, joining = network.agent("n2", "10.0.0.2", **settings)
+    started = start(joining)
+    network.run(19)
+    assert not started
+    network.run(2)
+    assert isinstance(started[0].value, ConfigError)
+    assert str(started[0].value).startswith("no address of retry_join answered in 3 tries: ")
+
+
+# After the first join
+
+
+class Pair:
+    """n2 has joined n1 through the name `seed`."""
+
+    def __init__(self, network: Network, key: str, **settings: Any) -> None:
+        self.network = network
+        network.names["seed"] = ["10.0.0.1"]
+        network.agent("n1", "10.0.0.1")
+        self.agent, self.joining = network.agent(
+            "n2", "10.0.0.2", retry_interval="10s", **{key: ["seed"], **settings}
+        )
+        started = start(self.joining)
+        network.run(1)
+        assert started == [None]
+        assert statuses(self.agent) == {"n1": "alive", "n2": "alive"}
+        network.looked_up.clear()
+
+    def forget(self) -> None:
+        """Crash n1, and wait until n2 has forgotten it."""
+        self.network.fail("10.0.0.1")
+        self.network.run(120)
+        assert statuses(self.agent) == {"n2": "alive"}
+
+
+@pytest.fixture(params=["start_join", "retry_join"])
+def pair(network, request):
+    return Pair(network, request.param)
+
+
+def test_a_joined_cluster_is_found_again_at_a_new_address_after_an_outage(pair, caplog):
+    pair.forget()
+    pair.network.names["seed"] = ["10.0.0.3"]
+    caplog.clear()
+    with caplog.at_level(logging.INFO):
+        pair.network.run(30)
+        assert caplog.messages == []
+        pair.network.agent("n1", "10.0.0.3")
+        pair.network.run(10)
+    assert statuses(pair.agent) == {"n1": "alive", "n2": "alive"}
+    logged = [record.getMessage() for record in caplog.records if record.name == "serfd.agent"]
+    assert "found 1 members again through seed" in logged
+
+
+def test_a_node_that_finds_a_member_again_gets_the_events_that_it_missed(pair):
+    events: list[Event] = []
+    pair.agent.subscribe(events.append)
+    pair.forget()
+    pair.network.names["seed"] = ["10.0.0.3"]
+    again, _ = pair.network.agent("n1", "10.0.0.3")
+    again.user_event("deploy", b"", coalesce=False)
+    pair.network.run(10)
+    assert [event.name for event in events if isinstance(event, UserEvent)] == ["deploy"]
+
+
+@pytest.mark.slow
+def test_names_are_resolved_rarely_while_other_members_are_alive(pair):
+    pair.network.run(10 * LOOK_INTERVAL)
+    assert 9 <= pair.network.looked_up["seed"] <= 11
+    # n1 is alive at that address: there is no reason to connect again.
+    assert pair.network.connected["10.0.0.1"] == 1
+
+
+def test_a_name_with_a_new_address_is_joined_while_others_are_alive(pair):
+    pair.network.agent("n3", "10.0.0.3")
+    pair.network.names["seed"] = ["10.0.0.3"]
+    pair.network.run(2 * LOOK_INTERVAL)
+    assert statuses(pair.agent) == {"n1": "alive", "n2": "alive", "n3": "alive"}
+
+
+def test_a_node_does_not_join_its_own_address(pair):
+    pair.forget()
+    pair.network.names["seed"] = ["10.0.0.2", "10.0.0.3"]
+    pair.network.connected.clear()
+    pair.network.run(25)
+    assert set(pair.network.connected) == {"10.0.0.3"}
+    pair.network.names["seed"] = ["10.0.0.2"]
+    pair.network.connected.clear()
+    pair.network.run(25)
+    assert not pair.network.connected
+    assert pair.network.looked_up["seed"] >= 4
+
+
+def test_the_search_continues_while_a_name_does_not_resolve(pair):
+    pair.forget()
+    del pair.network.names["seed"]
+    pair.network.run(60)
+    pair.network.names["seed"] = ["10.0.0.1"]
+    pair.network.agent("n1", "10.0.0.1")
+    pair.network.run(10)
+    assert statuses(pair.agent) == {"n1": "alive", "n2": "alive"}
+
+
+def test_a_bug_in_one_attempt_does_not_end_the_search(pair, caplog, monkeypatch):
+    pair.forget()
+
+    def broken(receiver: Any, name: str) -> None:
+        raise ZeroDivisionError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(pair.network, "resolveHostName", broken)
+        pair.network.run(60)
+    assert "Looking for seed again failed" in caplog.text
+    pair.network.agent("n1", "10.0.0.1")
+    pair.network.run(10)
+    assert statuses(pair.agent) == {"n1": "alive", "n2": "alive"}
+
+
+def test_a_leaving_node_does_not_search(pair):
+    pair.network.fail("10.0.0.1")
+    left = pair.agent.leave()
+    pair.network.run(2 * LOOK_INTERVAL)
+    assert left.called
+    assert pair.network.looked_up["seed"] == 0
+
+
+def test_a_stop_ends_the_search(pair):
+    timers = len(pair.network.getDelayedCalls())
+    pair.joining.stop()
+    assert len(pair.network.getDelayedCalls()) == timers - 1
+    pair.network.fail("10.0.0.1")
+    pair.network.run(2 * LOOK_INTERVAL)
+    assert pair.network.looked_up["seed"] == 0
+
+
+def test_a_stop_during_an_attempt_ends_the_search_without_an_error(pair, caplog, monkeypatch):
+    unanswered: list[object] = []
+    monkeypatch.setattr(
+        pair.network, "resolveHostName", lambda receiver, *_, **__: unanswered.append(receiver)
+    )
+    pair.network.run(2 * LOOK_INTERVAL)
+    assert unanswered
+    pair.joining.stop()
+    assert "again failed" not in caplog.text
+
+
+def test_a_leave_ends_retry_join(network):
+    agent, joining = network.agent("n2", "10.0.0.2", retry_join=["seed"], retry_interval="10s")
+    started = start(joining)
+    network.run(1)
+    agent.leave()
+    network.run(60)
+    assert started == [None]
+    assert network.looked_up["seed"] == 1
+
+
+def test_names_of_start_join_are_searched_while_retry_join_is_still_trying(network):
+    pair = Pair(network, "start_join", retry_join=[])
+    pair.joining.stop()
+    network.fail("10.0.0.2")
+    network.names["nobody"] = ["10.0.0.7"]
+    agent, joining = network.agent(
+        "n3", "10.0.0.3", start_join=["seed"], retry_join=["nobody"], retry_interval="10s"
+    )
+    start(joining)
+    network.run(1)
+    network.fail("10.0.0.1")
+    network.run(120)
+    assert statuses(agent) == {"n3": "alive"}
+    network.agent("n1", "10.0.0.1")
+    network.run(10)
+    assert statuses(agent) == {"n1": "alive", "n3": "alive"}
+
+
+# mDNS
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"mdns": {"interface": "nope0"}}, {"interface": "nope0"}],
+    ids=["[mdns]", "interface"],
+)
+def test_a_missing_interface_for_mdns_is_reported_at_start(network, settings):
+    with pytest.raises(ConfigError, match=r"^interface 'nope0' does not exist"):
+        network.agent("n1", "10.0.0.1", discover="clu", **settings)

@@ -1,0 +1,329 @@
+"""A durable mailbox: events that were not handled survive the process, however it ends."""
+
+import os
+import resource
+import signal
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgpack
+import pytest
+
+from serfd.agent.mailbox import MAILBOX_SIZE, Lost, Mailbox, Pending
+from serfd.errors import ConfigError
+from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.host.journal import RETRY, SqliteJournal, decode, encode
+
+EVENTS: list[Pending] = [
+    UserEvent(2**63, "déploy", b"\xff\0", coalesce=True),
+    UserEvent(1, "\udcff", b"", coalesce=False),
+    Lost(7),
+    MemberEvent(
+        MemberEventKind.FAILED,
+        (
+            Member("n1", b"\x7f\0\0\1", 7946, {"rôle": "\udcfe"}, Status.FAILED, bytes(range(6))),
+            Member("n2", bytes(16), 1, {}, Status.LEFT, b"", since=1.5),
+        ),
+    ),
+    MemberEvent(
+        MemberEventKind.UPDATE,
+        (Member("n1", bytes(4), 1, {"role": "db"}, Status.ALIVE, bytes(6), since=2.5),),
+        (Member("n1", bytes(4), 1, {"role": "web"}, Status.ALIVE, bytes(6), since=2.5),),
+    ),
+]
+
+
+def user_event(number: int) -> UserEvent:
+    return UserEvent(number, f"e{number}", b"x" * 100, coalesce=False)
+
+
+@pytest.mark.parametrize("pending", EVENTS, ids=lambda pending: type(pending).__name__)
+def test_an_event_is_read_as_it_was_written(pending: Pending) -> None:
+    assert decode(encode(pending)) == pending
+
+
+def test_a_member_that_an_older_serfd_has_written_is_read() -> None:
+    row = ["n1", b"\x7f\0\0\1", 7946, {"role": "web"}, 4, b""]
+    member = Member("n1", b"\x7f\0\0\1", 7946, {"role": "web"}, Status.FAILED, b"")
+    failed, updated = (msgpack.packb([kind, [row]]) for kind in ("member-failed", "member-update"))
+    assert decode(failed) == MemberEvent(MemberEventKind.FAILED, (member,))
+    assert decode(updated) == MemberEvent(MemberEventKind.UPDATE, (member,), (member,))
+
+
+def test_waiting_events_are_there_in_order_when_the_file_is_opened_again(tmp_path: Path) -> None:
+    path = tmp_path / "m.sqlite"
+    journal = SqliteJournal(path)
+    mailbox = Mailbox(journal)
+    for pending in EVENTS:
+        mailbox.put(pending)
+    mailbox.take().done()
+    mailbox.close()
+    again = Mailbox(SqliteJournal(path))
+    assert [again.take().pending for _ in EVENTS[1:]] == EVENTS[1:]
+    assert path.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_loss_is_written_too(tmp_path: Path) -> None:
+    path = tmp_path / "m.sqlite"
+    mailbox = Mailbox(SqliteJournal(path))
+    for number in range(MAILBOX_SIZE + 5):
+        mailbox.put(user_event(number))
+    mailbox.close()
+    again = Mailbox(SqliteJournal(path))
+    assert len(again) == MAILBOX_SIZE + 1
+    assert again.take().pending == Lost(5)
+
+
+def test_a_file_that_is_in_use_or_cannot_be_created_is_an_error_that_names_it(
+    tmp_path: Path,
+) -> None:
+    path = tmp_path / "m.sqlite"
+    first = SqliteJournal(path)
+    first.change({1: user_event(1)})
+    with pytest.raises(ConfigError, match=r"m\.sqlite cannot be opened: database is locked"):
+        SqliteJournal(path)
+    with pytest.raises(ConfigError, match="No such file or directory"):
+        SqliteJournal(tmp_path / "nowhere" / "m.sqlite")
+
+
+def test_a_corrupt_file_is_renamed(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    path = tmp_path / "m.sqlite"
+    path.write_bytes(b"no database at all" * 1000)
+    mailbox = Mailbox(SqliteJournal(path))
+    mailbox.put(user_event(1))
+    assert len(mailbox) == 1
+    assert (tmp_path / "m.broken").read_bytes().startswith(b"no database")
+    assert "m.sqlite is corrupt (" in caplog.text
+    assert "renaming it to m.broken" in caplog.text
+
+
+def test_a_file_with_a_damaged_page_is_renamed(tmp_path: Path) -> None:
+    path = tmp_path / "m.sqlite"
+    journal = SqliteJournal(path)
+    for key in range(1, 200):
+        journal.change({key: user_event(key)})
+    journal.close()
+    content = bytearray(path.read_bytes())
+    content[3 * 4096 : 4 * 4096] = bytes(4096)
+    path.write_bytes(content)
+    journal = SqliteJournal(path)
+    assert journal.load() == {}
+    journal.change({1: user_event(1)})
+    journal.close()
+    assert kept_in(path) == [user_event(1)]
+    assert (tmp_path / "m.broken").read_bytes() == content
+
+
+def test_events_that_a_faulty_disk_hides_at_the_start_are_kept(tmp_path: Path) -> None:
+    path, now = tmp_path / "m.sqlite", Now()
+    journal = SqliteJournal(path)
+    journal.change({1: user_event(1), 2: user_event(2)})
+    journal.close()
+    journal = SqliteJournal(path, now)
+    assert journal._database is not None
+    journal._database.set_progress_handler(lambda: 1, 1)  # every statement fails
+    mailbox = Mailbox(journal)
+    assert len(mailbox) == 0
+    mailbox.put(user_event(3))
+    now.seconds = RETRY
+    mailbox.put(user_event(4))
+    mailbox.close()
+    assert kept_in(path) == [user_event(number) for number in (1, 2, 3, 4)]
+
+
+def test_an_event_that_cannot_be_read_is_removed(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    path = tmp_path / "m.sqlite"
+    journal = SqliteJournal(path)
+    for key in (1, 2, 3):
+        journal.change({key: user_event(key)})
+    journal.close()
+    with sqlite3.connect(path) as database:
+        database.execute("UPDATE letters SET body = x'93a3' WHERE key = 2")
+    database.close()
+    assert list(SqliteJournal(path).load()) == [1, 3]
+    assert "cannot be read" in caplog.text
+
+
+def test_a_failing_disk_is_logged_and_events_are_still_delivered(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    journal = SqliteJournal(tmp_path / "m.sqlite")
+    mailbox = Mailbox(journal)
+    assert journal._database is not None
+    journal._database.execute("PRAGMA max_page_count = 1")
+    for number in range(200):
+        mailbox.put(user_event(number))
+    assert "cannot be written" in caplog.text
+    assert mailbox.take().pending == user_event(0)
+
+
+@contextmanager
+def full_disk(room: int = 0) -> Iterator[None]:
+    """In this block this process cannot write to a file behind its first `room` bytes."""
+    before = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (room, before[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
+
+
+class Now:
+    """A clock that the test sets."""
+
+    seconds = 0.0
+
+    def __call__(self) -> float:
+        return self.seconds
+
+
+def kept_in(path: Path) -> list[Pending]:
+    journal = SqliteJournal(path)
+    kept = list(journal.load().values())
+    journal.close()
+    return kept
+
+
+def test_on_a_full_disk_events_are_kept_in_memory_and_written_when_there_is_room(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    path, now = tmp_path / "m.sqlite", Now()
+    with full_disk():
+        mailbox = Mailbox(SqliteJournal(path, now))
+        for number in range(300):
+            mailbox.put(user_event(number))
+        mailbox.take().done()
+        now.seconds = RETRY
+        mailbox.put(user_event(300))
+    assert caplog.text.count("cannot be written, keeping waiting events in memory") == 1
+    now.seconds = 2 * RETRY
+    mailbox.put(user_event(301))
+    mailbox.close()
+    assert kept_in(path) == [user_event(number) for number in range(1, 302)]
+
+
+def test_wherever_the_disk_becomes_full_no_event_is_lost_or_comes_twice(tmp_path: Path) -> None:
+    for room in range(0, 40_000, 3_000):
+        path = tmp_path / f"{room}.sqlite"
+        with full_disk(room):
+            mailbox = Mailbox(SqliteJournal(path, Now()))
+            for number in range(12):
+                mailbox.put(user_event(number))
+                if number % 3 == 0:
+                    mailbox.take().done()
+        mailbox.close()
+        assert kept_in(path) == [user_event(number) for number in range(4, 12)], room
+
+
+def test_waiting_events_are_read_even_on_a_full_disk(tmp_path: Path) -> None:
+    path, now = tmp_path / "m.sqlite", Now()
+    journal = SqliteJournal(path)
+    journal.change({1: user_event(1)})
+    journal.change({2: user_event(2)})
+    journal.close()
+    with full_disk():
+        mailbox = Mailbox(SqliteJournal(path, now))
+        delivery = mailbox.take()
+        assert delivery.pending == user_event(1)
+        delivery.done()
+        mailbox.put(user_event(3))
+    mailbox.close()
+    assert kept_in(path) == [user_event(2), user_event(3)]
+
+
+def test_events_that_could_not_be_read_at_the_start_come_before_later_ones(tmp_path: Path) -> None:
+    path, now = tmp_path / "m.sqlite", Now()
+    journal = SqliteJournal(path)
+    journal.change({1: user_event(1)})
+    journal.close()
+    hidden = path.rename(tmp_path / "hidden")
+    with full_disk():  # no file can be created
+        late = SqliteJournal(path, now)
+        late.change({1: user_event(2)})
+    hidden.rename(path)
+    now.seconds = RETRY
+    late.change({2: user_event(3)})
+    late.change({1: None})
+    late.close()
+    assert kept_in(path) == [user_event(1), user_event(3)]
+
+
+def test_a_disk_that_becomes_full_is_logged_once_and_events_are_written_later(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    path, now = tmp_path / "m.sqlite", Now()
+    mailbox = Mailbox(SqliteJournal(path, now))
+    mailbox.put(user_event(0))
+    with full_disk():
+        for number in range(1, 300):
+            now.seconds += 1.0
+            mailbox.put(user_event(number))
+        delivery = mailbox.take()
+        assert delivery.pending == user_event(0)
+        delivery.done()
+    assert len(caplog.records) == 1
+    mailbox.close()
+    assert kept_in(path) == [user_event(number) for number in range(1, 300)]
+
+
+def _live_until_killed(path: Path, notes: int, after: int) -> None:
+    """Put, take and handle events; be killed at step `after`, SQLite's or the plugin's."""
+    journal = SqliteJournal(path)
+    mailbox = Mailbox(journal)
+    left = after
+
+    def step() -> int:
+        nonlocal left
+        left -= 1
+        if left < 0:
+            os.kill(os.getpid(), signal.SIGKILL)
+        return 0
+
+    assert journal._database is not None
+    journal._database.set_progress_handler(step, 1)
+    for number in range(6):
+        mailbox.put(user_event(number))
+        os.write(notes, f"put {number}\n".encode())
+        if number % 2:
+            delivery = mailbox.take()
+            assert isinstance(delivery.pending, UserEvent)
+            for _ in range(3):  # what a hook does
+                step()
+            os.write(notes, f"ran {delivery.pending.ltime}\n".encode())
+            delivery.done()
+    os.write(notes, b"end\n")
+
+
+@pytest.mark.slow
+def test_a_kill_at_any_step_loses_no_event_that_was_not_handled(tmp_path: Path) -> None:
+    lives = 0
+    notes_read: list[str] = []
+    while "end" not in notes_read:
+        path = tmp_path / f"{lives}.sqlite"
+        reading, writing = os.pipe()
+        child = os.fork()
+        if not child:
+            try:
+                _live_until_killed(path, writing, after=lives * 3)
+            finally:
+                os._exit(0)
+        os.close(writing)
+        os.waitpid(child, 0)
+        with os.fdopen(reading) as notes:
+            notes_read = notes.read().splitlines()
+        put = {int(line[4:]) for line in notes_read if line.startswith("put")}
+        ran = {int(line[4:]) for line in notes_read if line.startswith("ran")}
+        journal = SqliteJournal(path)
+        waiting = {
+            pending.ltime for pending in journal.load().values() if isinstance(pending, UserEvent)
+        }
+        journal.close()
+        assert put - ran <= waiting, f"killed at step {lives * 3}"
+        assert waiting <= put | {max(put, default=-1) + 1}
+        lives += 1
+    # The kills cover every step.
+    assert lives > 20

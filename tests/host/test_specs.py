@@ -1,0 +1,27 @@
+import inspect
+
+import pluggy
+import pytest
+
+from serfd.host import specs
+
+
+def test_the_hooks_are_the_functions_that_are_marked_as_specs() -> None:
+    marked = [
+        name
+        for name, value in vars(specs).items()
+        if inspect.isfunction(value) and hasattr(value, f"{specs.PROJECT}_spec")
+    ]
+    assert list(specs.HOOKS) == marked
+
+
+@pytest.mark.parametrize("hook", specs.HOOKS)
+def test_every_hook_gets_the_agent_and_the_settings(hook: str) -> None:
+    assert {"agent", "settings"} <= set(specs.HOOKS[hook])
+
+
+@pytest.mark.parametrize("hook", specs.HOOKS)
+def test_pluggy_knows_every_hook(hook: str) -> None:
+    manager = pluggy.PluginManager(specs.PROJECT)
+    manager.add_hookspecs(specs)
+    assert getattr(manager.hook, hook).spec.argnames == specs.HOOKS[hook]

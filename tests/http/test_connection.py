@@ -1,0 +1,252 @@
+"""One HTTP client: bodies, pipelines, streams, and clients that do not read."""
+
+import os
+import socket
+from itertools import pairwise
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.internet.address import IPv4Address
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IUNIXTransport
+from twisted.internet.testing import StringTransport
+from zope.interface import implementer
+
+from serfd.http.messages import HttpAnswer, HttpRequest
+from serfd.http.server import (
+    CLOSE_TIME_MAX,
+    HEAD_MAX,
+    IDLE_TIME_MAX,
+    UNSENT_IN_ALL_MAX,
+    UNSENT_MAX,
+    HttpLimits,
+    HttpServer,
+)
+from tests.plugins.generated_files import Node, agent_of
+
+BODY_MAX = 1000
+
+
+class Client:
+    """A client of a server that echoes requests."""
+
+    def __init__(self, answer=None) -> None:
+        self.node = Node()
+        self.requests: list[HttpRequest] = []
+        server = HttpServer(
+            agent_of(self.node, "web"), answer or self._echo, HttpLimits(body=BODY_MAX)
+        )
+        self.transport = StringTransport()
+        connection = server.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
+        assert connection is not None
+        self.connection = connection
+        self.connection.makeConnection(self.transport)
+
+    def _echo(self, request) -> HttpAnswer:
+        self.requests.append(request)
+        return HttpAnswer(200, "text/plain", request.path.encode() + b" " + request.body)
+
+    def send(self, data: bytes) -> None:
+        self.connection.dataReceived(data)
+        self.node.pass_time(0)
+
+    def bodies(self) -> list[bytes]:
+        """The bodies of all answers, which are shorter than a line."""
+        answers = self.transport.value().split(b"HTTP/1.1 ")[1:]
+        return [answer.partition(b"\r\n\r\n")[2] for answer in answers]
+
+
+def post(path: bytes, body: bytes, *headers: bytes) -> bytes:
+    length = b"Content-Length: %d" % len(body)
+    return b"\r\n".join([b"POST " + path + b" HTTP/1.1", length, *headers, b"", body])
+
+
+THREE = post(b"/a", b"hello") + b"GET /b HTTP/1.1\r\n\r\n" + post(b"/c", b"x" * BODY_MAX)
+
+
+@given(st.lists(st.integers(0, len(THREE)), max_size=5))
+def test_requests_are_the_same_however_their_bytes_arrive(cuts):
+    client = Client()
+    places = [0, *sorted(cuts), len(THREE)]
+    for start, end in pairwise(places):
+        client.send(THREE[start:end])
+    assert client.bodies() == [b"/a hello", b"/b ", b"/c " + b"x" * BODY_MAX]
+
+
+def test_the_next_request_waits_for_the_answer():
+    answers: list[Deferred[HttpAnswer]] = [Deferred(), Deferred()]
+    waiting = iter(answers)
+    client = Client(lambda request: next(waiting))
+    client.send(post(b"/a", b"") * 2)
+    answers[1].callback(HttpAnswer(200, "text/plain", b"second"))
+    assert client.bodies() == []
+    client.node.pass_time(10 * IDLE_TIME_MAX)
+    assert not client.transport.disconnected, "it is not the client that is slow"
+    answers[0].callback(HttpAnswer(200, "text/plain", b"first"))
+    client.node.pass_time(0)
+    assert client.bodies() == [b"first", b"second"]
+
+
+def test_a_client_that_sends_on_and_on_without_waiting_is_disconnected():
+    client = Client(lambda request: Deferred())
+    client.send(post(b"/a", b""))
+    client.send(b"x" * (HEAD_MAX + BODY_MAX))
+    assert not client.transport.disconnected
+    client.send(b"x")
+    assert client.transport.disconnected
+
+
+def test_a_client_that_does_not_read_gets_no_further_answers():
+    client = Client()
+    client.connection.pauseProducing()
+    client.send(post(b"/a", b"") * 3)
+    assert client.bodies() == [b"/a "]
+    client.connection.resumeProducing()
+    client.node.pass_time(0)
+    assert client.bodies() == [b"/a "] * 3
+    client.connection.pauseProducing()
+    client.send(post(b"/b", b""))
+    client.node.pass_time(IDLE_TIME_MAX)
+    assert client.transport.disconnected
+
+
+def test_a_client_that_expects_100_continue_gets_it():
+    client = Client()
+    request = post(b"/a", b"hello", b"Expect: 100-continue")
+    client.send(request[:-5])
+    assert client.transport.value() == b"HTTP/1.1 100 Continue\r\n\r\n"
+    client.send(request[-5:])
+    assert client.bodies()[-1] == b"/a hello"
+
+
+@pytest.mark.parametrize("request_text", [b"GET / HTTP/1.0\r\n\r\n", b"nonsense\r\n"])
+def test_after_the_last_answer_the_connection_closes_even_if_the_client_does_not_read(request_text):
+    client = Client()
+    client.send(request_text)
+    assert b"\r\nConnection: close\r\n" in client.transport.value()
+    assert client.transport.disconnecting
+    client.node.pass_time(CLOSE_TIME_MAX - 1)
+    assert not client.transport.disconnected
+    client.node.pass_time(1)
+    assert client.transport.disconnected
+
+
+def test_a_failed_answer_is_an_error_of_the_plugin():
+    def fail(request):
+        raise ZeroDivisionError("requested")
+
+    client = Client(fail)
+    client.send(b"GET /x HTTP/1.1\r\n\r\n")
+    assert client.transport.value().startswith(b"HTTP/1.1 500 ")
+    assert client.node.failures == ["answering /x: requested"]
+
+
+# Streams
+
+
+class Streaming(Client):
+    """A client whose answer is a stream."""
+
+    def __init__(self) -> None:
+        super().__init__(lambda request: HttpAnswer(200, "text/plain", b"first ", {}, self._begin))
+        self.gone = 0
+
+    def _begin(self, stream):
+        self.stream = stream
+
+        def gone() -> None:
+            self.gone += 1
+
+        return gone
+
+
+def test_a_stream_is_written_until_it_is_closed():
+    client = Streaming()
+    client.send(b"GET / HTTP/1.1\r\n\r\n")
+    client.node.pass_time(10 * IDLE_TIME_MAX)
+    client.stream.write(b"second")
+    assert client.bodies() == [b"first second"]
+    assert not client.transport.disconnected
+    assert b"Content-Length" not in client.transport.value()
+    client.stream.close()
+    assert client.transport.disconnecting
+    client.stream.write(b"too late")
+    assert client.bodies() == [b"first second"]
+    assert client.gone == 1
+
+
+def test_the_writer_of_a_stream_is_notified_when_its_client_disconnects():
+    client = Streaming()
+    client.send(b"GET / HTTP/1.1\r\n\r\n")
+    client.connection.connectionLost()
+    assert client.gone == 1
+
+
+def test_head_does_not_begin_a_stream():
+    client = Streaming()
+    client.send(b"HEAD / HTTP/1.1\r\n\r\n")
+    assert client.bodies() == [b""]
+    assert client.transport.disconnecting
+    assert not hasattr(client, "stream")
+
+
+def test_a_slow_reader_is_disconnected_but_may_take_its_time_for_one_long_record():
+    client = Streaming()
+    client.send(b"GET / HTTP/1.1\r\n\r\n")
+    client.stream.write(b"x" * (10 * UNSENT_MAX))
+    client.connection.pauseProducing()  # as the transport does within `write`
+    client.stream.write(b"x" * UNSENT_MAX)
+    client.connection.resumeProducing()
+    client.connection.pauseProducing()
+    client.stream.write(b"x" * UNSENT_MAX)
+    assert not client.transport.disconnected
+    client.stream.write(b"x")
+    assert client.transport.disconnected
+
+
+def test_data_that_waits_for_all_clients_together_has_a_limit():
+    size = UNSENT_IN_ALL_MAX // 4
+
+    class Full(StringTransport):
+        """A transport whose other end does not read."""
+
+        def write(self, data: bytes) -> None:
+            assert self.producer is not None
+            self.producer.pauseProducing()
+
+    node = Node()
+    answers = iter([size, 2 * size, size - 1000, 1000])
+    server = HttpServer(
+        agent_of(node, "web"), lambda _: HttpAnswer(200, "text/plain", b"x" * next(answers))
+    )
+    clients = []
+    for number in range(4):
+        connection = server.buildProtocol(IPv4Address("TCP", f"10.0.0.{number}", 1))
+        assert connection is not None
+        clients.append(Full())
+        connection.makeConnection(clients[-1])
+        connection.dataReceived(b"GET / HTTP/1.1\r\n\r\n")
+    assert [client.disconnected for client in clients] == [False, True, False, False]
+
+
+@implementer(IUNIXTransport)
+class UnixTransport(StringTransport):  # type: ignore[misc]  # the methods that serfd calls
+    def __init__(self, end: socket.socket) -> None:
+        super().__init__()
+        self._end = end
+
+    def getHandle(self) -> socket.socket:
+        return self._end
+
+
+def test_the_system_identifies_the_user_of_a_unix_socket():
+    client = Client()
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        connection = client.connection
+        connection.transport = UnixTransport(ours)
+        client.send(b"GET / HTTP/1.1\r\n\r\n")
+    (request,) = client.requests
+    assert (request.peer.host, request.peer.uid) == ("", os.geteuid())
+    assert {os.getegid(), *os.getgroups()} == request.peer.groups

@@ -1,0 +1,74 @@
+"""`serfd.hooks.HttpServer`; its limits are tested with the plugin `metrics`, which uses them."""
+
+import subprocess
+import sys
+
+import pytest
+from twisted.internet.address import IPv4Address
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.testing import StringTransport
+
+from serfd.http.messages import HttpAnswer
+from serfd.http.server import HttpConnection, HttpServer, pages
+from tests.plugins.generated_files import Node, agent_of
+
+
+def connect(server: HttpServer) -> tuple[HttpConnection, StringTransport]:
+    transport = StringTransport()
+    connection = server.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
+    assert connection is not None
+    connection.makeConnection(transport)
+    return connection, transport
+
+
+def test_a_page_is_answered_with_its_code_type_and_headers_and_no_others() -> None:
+    async def page() -> HttpAnswer:
+        return HttpAnswer(202, "text/x-test", b"well", {"X-More": "1"})
+
+    node = Node()
+    connection, transport = connect(HttpServer(agent_of(node, "web"), pages({"/x": page})))
+    connection.dataReceived(b"GET /x HTTP/1.1\r\n\r\n")
+    head, _, body = transport.value().partition(b"\r\n\r\n")
+    status, *headers = head.split(b"\r\n")
+    assert status == b"HTTP/1.1 202 Accepted"
+    assert sorted(headers) == [b"Content-Length: 4", b"Content-Type: text/x-test", b"X-More: 1"]
+    assert body == b"well"
+
+
+def test_a_page_is_cancelled_when_its_client_disconnects() -> None:
+    waiting: Deferred[HttpAnswer] = Deferred()
+    cancelled: list[str] = []
+
+    async def page() -> HttpAnswer:
+        try:
+            return await waiting
+        except CancelledError:
+            cancelled.append("/x")
+            raise
+
+    node = Node()
+    connection, _ = connect(HttpServer(agent_of(node, "web"), pages({"/x": page})))
+    connection.dataReceived(b"GET /x HTTP/1.1\r\n\r\n")
+    assert not cancelled
+    connection.connectionLost()
+    assert cancelled == ["/x"]
+    assert node.failures == []
+
+
+def test_an_idle_server_has_no_timer() -> None:
+    node = Node()
+    server = HttpServer(agent_of(node, "web"), pages({}))
+    server.doStart()
+    assert node.reactor.getDelayedCalls() == []
+    server.doStop()
+
+
+@pytest.mark.slow
+def test_a_server_does_not_need_twisted_web() -> None:
+    program = (
+        "import sys, serfd.hooks\n"
+        "assert 'serfd.http.server' not in sys.modules\n"
+        "from serfd.hooks import HttpServer\n"
+        "assert 'twisted.web' not in sys.modules\n"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -1,0 +1,688 @@
+import os
+import re
+import stat
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from serfd.config.durations import Seconds
+from serfd.events import Status
+from serfd.hooks import FileSettings, GeneratedFile, RenderError
+from serfd.logs.formats import details_of
+from serfd.toolkit.generated_file import RELOAD_RETRY_MAX, RENDER_TIME_MAX, RETRY, _beside
+from tests.disk import recorded
+from tests.plugins.generated_files import Node, agent_of, exited, member
+
+CHECK = ("check", "{}")
+RELOAD = ("reload", "now")
+
+
+def names(members, me, old) -> bytes:
+    return "".join(f"{each.name}\n" for each in members).encode()
+
+
+class Generated:
+    """A generated file of member names, on a node with virtual time."""
+
+    def __init__(self, folder: Path, render=names, **settings) -> None:
+        self.target = folder / "file.conf"
+        self.node = Node()
+        self.renders = 0
+        self.render = render
+        self.settings = {"target": str(self.target), **settings}
+        self.file = self.another()
+
+    def another(self) -> GeneratedFile:
+        return GeneratedFile(agent_of(self.node, "web"), self.new_settings(), self._render)
+
+    def _render(self, members, me, old) -> bytes:
+        self.renders += 1
+        content: bytes = self.render(members, me, old)
+        return content
+
+    def new_settings(self, **changed) -> FileSettings:
+        return FileSettings(**{**self.settings, **changed})
+
+    def start(self) -> None:
+        self.file.start()
+        self.node.pass_time(0)
+
+    def change(self, *members) -> None:
+        self.node.put(*members)
+        self.file.changed()
+
+    def settle(self, *members) -> None:
+        self.change(*members)
+        self.node.pass_time(0.5)
+
+    @property
+    def content(self) -> str | None:
+        return self.target.read_text() if self.target.exists() else None
+
+    @property
+    def others(self) -> set[str]:
+        """The names of all other files in the directory."""
+        return {path.name for path in self.target.parent.iterdir()} - {self.target.name}
+
+
+@pytest.fixture
+def generated(tmp_path):
+    return lambda render=names, **settings: Generated(tmp_path, render, **settings)
+
+
+# When it is written
+
+
+def test_a_start_writes_the_file_immediately(generated):
+    one = generated()
+    one.start()
+    assert (one.content, one.renders) == ("me\n", 1)
+
+
+def test_the_file_is_written_once_changes_have_paused(generated):
+    one = generated()
+    one.start()
+    for number in range(5):
+        one.change(member(f"n{number}"))
+        one.node.pass_time(0.4)
+    assert (one.content, one.renders) == ("me\n", 1)
+    one.node.pass_time(0.1)
+    assert (one.content, one.renders) == ("me\nn0\nn1\nn2\nn3\nn4\n", 2)
+
+
+def test_continuous_changes_delay_the_file_by_at_most_wait_max(generated):
+    one = generated(wait=Seconds(1), wait_max=Seconds(3))
+    one.start()
+    for number in range(24):
+        assert one.renders == 1
+        one.change(member(f"n{number:02}"))
+        one.node.pass_time(0.125)
+    assert one.renders == 2
+    # The next wait begins with the next change.
+    one.node.pass_time(10)
+    renders = one.renders
+    one.change(member("later"))
+    one.node.pass_time(0.875)
+    assert one.renders == renders
+    one.node.pass_time(0.125)
+    assert one.renders == renders + 1
+
+
+def test_unchanged_content_is_neither_written_nor_reloaded(generated):
+    one = generated(check=CHECK, reload=RELOAD)
+    one.target.write_text("me\n")
+    before = one.target.stat()
+    one.start()
+    one.settle(member("gone", status=Status.LEFT))
+    assert one.node.programs() == []
+    assert one.target.stat() == before
+    assert one.others == set()
+
+
+def test_members_are_filtered_by_status_and_tags_and_sorted_by_name(generated):
+    one = generated(statuses=("alive", "failed"), tags={"role": "web|api"})
+    one.node.put(
+        member("b", tags={"role": "web"}, status=Status.FAILED),
+        member("a", tags={"role": "api"}),
+        member("c", tags={"role": "web"}, status=Status.LEFT),
+        member("d", tags={"role": "db"}),
+    )
+    one.start()
+    assert one.content == "a\nb\n"
+
+
+def test_a_failed_member_is_left_out_until_it_returns(generated):
+    one = generated()
+    one.start()
+    one.settle(member("n2"))
+    assert one.content == "me\nn2\n"
+    one.settle(member("n2", status=Status.FAILED))
+    assert one.content == "me\n"
+    one.settle(member("n2"))
+    assert one.content == "me\nn2\n"
+
+
+def test_without_selected_members_the_old_file_stays_and_that_is_logged_once(generated, caplog):
+    one = generated(tags={"role": "web"}, reload=RELOAD)
+    one.node.program_result = exited()
+    web = {"role": "web"}
+    one.target.write_text("old\n")
+    one.start()
+    one.settle(member("n3"))
+    assert one.content == "old\n"
+    assert caplog.text.count("no member is selected") == 1
+    one.settle(member("n2", tags=web))
+    assert one.content == "n2\n"
+    one.settle(member("n2", tags=web, status=Status.FAILED))
+    one.settle(member("n4"))
+    assert one.content == "n2\n"
+    assert caplog.text.count("no member is selected") == 2
+
+
+def test_a_file_with_content_stays_until_another_member_is_met(generated, caplog):
+    caplog.set_level("INFO")
+    one = generated(allow_empty=True)
+    one.target.write_text("me\nn2\nn3\n")
+    one.node.waiting = True
+    one.start()
+    one.settle(member("me", 1, {"role": "web"}))
+    assert one.content == "me\nn2\nn3\n"
+    assert caplog.text.count("no other member has been met yet, leaving it unchanged") == 1
+    one.node.waiting = False
+    one.settle(member("n2"), member("n3"), member("n4"))
+    assert one.content == "me\nn2\nn3\nn4\n"
+
+
+@pytest.mark.parametrize("before", [None, ""])
+def test_a_missing_or_empty_file_is_written_before_another_member_is_met(before, generated):
+    one = generated()
+    if before is not None:
+        one.target.write_text(before)
+    one.node.waiting = True
+    one.start()
+    assert one.content == "me\n"
+
+
+def test_the_file_is_written_after_a_join_that_finds_no_other_member(generated):
+    one = generated()
+    one.target.write_text("me\nold\n")
+    one.node.waiting = True
+    one.start()
+    one.node.waiting = False
+    one.node.pass_time(RETRY)
+    assert one.content == "me\n"
+
+
+def test_the_file_stays_while_no_other_member_is_alive(generated, caplog):
+    one = generated()
+    one.start()
+    one.settle(member("n2"))
+    one.node.isolated = True
+    one.settle(member("n2", status=Status.FAILED))
+    one.settle(member("n3", status=Status.FAILED))
+    assert one.content == "me\nn2\n"
+    assert caplog.text.count("no other member is alive, leaving it unchanged") == 1
+    one.node.isolated = False
+    one.settle(member("n3"))
+    assert one.content == "me\nn3\n"
+
+
+def test_with_allow_empty_a_file_is_written_while_no_other_member_is_alive(generated):
+    one = generated(allow_empty=True)
+    one.start()
+    one.settle(member("n2"))
+    one.node.isolated = True
+    one.settle(member("n2", status=Status.FAILED))
+    assert one.content == "me\n"
+
+
+@pytest.mark.parametrize("check", [(), CHECK])
+def test_with_in_place_the_file_keeps_its_inode(check, generated):
+    one = generated(in_place=True, check=check)
+    one.node.program_result = exited()
+    one.start()
+    inode = one.target.stat().st_ino
+    one.settle(member("n2"))
+    assert one.content == "me\nn2\n"
+    one.settle(member("n2", status=Status.FAILED))
+    assert one.content == "me\n"
+    assert one.target.stat().st_ino == inode
+    assert one.others == set()
+
+
+def test_a_render_error_is_reported_as_a_failure_of_the_plugin(generated):
+    def cannot(members, me, old) -> bytes:
+        raise RenderError("no such luck")
+
+    one = generated(cannot)
+    one.start()
+    assert one.node.failures == [f"{one.target}: no such luck"]
+
+
+def test_with_allow_empty_a_file_without_members_is_written(generated):
+    one = generated(tags={"role": "web"}, allow_empty=True)
+    one.target.write_text("old\n")
+    one.start()
+    assert one.content == ""
+
+
+def test_new_settings_take_effect_immediately(generated, tmp_path):
+    one = generated()
+    one.start()
+    one.file.take(one.new_settings(target=str(tmp_path / "new")), lambda *_: b"new")
+    one.node.pass_time(0)
+    assert (tmp_path / "new").read_bytes() == b"new"
+
+
+# Errors
+
+
+@pytest.mark.parametrize(
+    ("error", "logged"),
+    [
+        (RenderError("no tag"), "no tag"),
+        (OSError(5, "Input/output error"), "Input/output error"),
+        (ZeroDivisionError("by zero"), "Traceback"),
+    ],
+)
+def test_a_failed_render_keeps_the_old_file_and_is_retried(generated, caplog, error, logged):
+    broken = True
+
+    def render(members, me, old):
+        if broken:
+            raise error
+        return b"good\n"
+
+    one = generated(render)
+    one.target.write_text("old\n")
+    one.start()
+    assert one.content == "old\n"
+    assert logged in caplog.text + "".join(map(details_of, caplog.records))
+    one.node.pass_time(RETRY - 1)
+    assert one.renders == 1
+    one.node.pass_time(1)
+    assert one.renders == 2
+    broken = False
+    one.settle()
+    assert one.content == "good\n"
+    one.node.pass_time(10 * RETRY)
+    assert one.renders == 3
+
+
+def test_a_slow_render_is_abandoned_and_not_started_again_while_it_runs(generated, caplog):
+    one = generated()
+    one.node.holds_threads = True
+    one.start()
+    ((path, find_path),) = one.node.held
+    path.callback(find_path())
+    one.node.pass_time(RENDER_TIME_MAX)
+    assert "longer than 20 s" in caplog.text
+    (_, (_, render)) = one.node.held
+    one.node.holds_threads = False
+    one.settle()
+    assert "still running" in caplog.text
+    assert (one.renders, one.content) == (0, None)
+    render()  # the thread ends after all
+    one.settle()
+    assert (one.renders, one.content) == (2, "me\n")
+
+
+def test_the_check_reads_the_new_file_before_it_replaces_the_old_one(generated):
+    one = generated(check=("haproxy", "-c", "-f{}"), check_timeout=Seconds(3))
+    one.target.write_text("old\n")
+    one.start()
+    program = one.node.program()
+    path = Path(program.argv[2].removeprefix("-f"))
+    assert program.argv[:2] == ["haproxy", "-c"]
+    assert (path.parent, path.read_text()) == (one.target.parent, "me\n")
+    assert program.timeout == 3
+    assert one.content == "old\n"
+    program.done.callback(exited())
+    assert one.content == "me\n"
+    assert one.others == set()
+
+
+def test_the_temporary_file_matches_no_glob_for_configurations(generated):
+    one = generated(check=CHECK)
+    one.start()
+    (name,) = one.others
+    assert name.startswith(".")
+    assert Path(name).suffix == ".tmp"
+
+
+@pytest.mark.parametrize(
+    ("result", "logged"),
+    [
+        (
+            exited(1, b"".join(b"line %d\n" % n for n in range(25))),
+            "its check failed: exit status 1",
+        ),
+        (exited(0, timed_out=True), "its check failed: not finished after 10 s"),
+    ],
+)
+def test_a_file_that_fails_its_check_is_removed_and_the_old_one_stays(
+    generated, caplog, result, logged
+):
+    one = generated(check=CHECK, reload=RELOAD)
+    one.target.write_text("old\n")
+    one.start()
+    one.node.program().done.callback(result)
+    assert (one.content, one.others) == ("old\n", set())
+    assert logged in caplog.text
+    if result.stdout:
+        assert "(5 lines omitted)" in caplog.text
+        assert "check: line 24" in caplog.text
+        assert "line 4\n" not in caplog.text
+    # The check runs again after a while, and at the next change.
+    one.node.pass_time(RETRY)
+    one.node.program().done.callback(result)
+    one.settle(member("n2"))
+    one.node.program().done.callback(exited())
+    assert one.content == "me\nn2\n"
+    assert one.node.program().argv == list(RELOAD)
+
+
+def test_a_check_that_cannot_be_started_is_logged(generated, caplog):
+    one = generated(check=CHECK)
+    one.start()
+    one.node.program().done.errback(OSError(2, "No such file or directory"))
+    assert "No such file or directory" in caplog.text
+    assert (one.content, one.others) == (None, set())
+
+
+def test_after_a_change_the_program_is_reloaded_once(generated, caplog):
+    caplog.set_level("INFO")
+    one = generated(reload=RELOAD, reload_timeout=Seconds(7))
+    one.start()
+    program = one.node.program()
+    assert (program.argv, program.timeout) == (list(RELOAD), 7)
+    assert one.content == "me\n"
+    program.done.callback(exited())
+    one.node.pass_time(1000)
+    assert one.node.programs() == []
+    assert one.others == set()
+    assert "reloaded" in caplog.text
+
+
+def test_changes_during_a_reload_cause_one_more_reload(generated):
+    one = generated(reload=RELOAD)
+    one.start()
+    first = one.node.program()
+    for number in range(3):
+        one.settle(member(f"n{number}"))
+    assert (one.node.programs(), one.content) == ([], "me\n")
+    first.done.callback(exited())
+    one.node.pass_time(0)
+    assert one.content == "me\nn0\nn1\nn2\n"
+    one.node.program().done.callback(exited())
+    one.node.pass_time(1000)
+    assert one.node.programs() == []
+
+
+def test_a_failing_reload_is_retried_with_increasing_delays(generated, caplog):
+    one = generated(reload=RELOAD)
+    one.start()
+    waits = []
+    for _ in range(9):
+        one.node.program().done.callback(exited(1, b"unit is broken\n"))
+        start = one.node.reactor.seconds()
+        while not one.node.started:
+            one.node.pass_time(1)
+        waits.append(one.node.reactor.seconds() - start)
+    assert waits == [1, 2, 4, 8, 16, 32, RELOAD_RETRY_MAX, RELOAD_RETRY_MAX, RELOAD_RETRY_MAX]
+    assert "reload: unit is broken" in caplog.text
+    one.node.program().done.callback(exited())
+    one.node.pass_time(1000)
+    assert one.node.programs() == []
+    # The next failure starts with a short delay again.
+    one.settle(member("n2"))
+    one.node.program().done.callback(exited(1))
+    one.node.pass_time(1)
+    assert one.node.program().argv == list(RELOAD)
+
+
+def test_a_failed_reload_is_retried_even_if_the_next_file_fails_its_check(generated):
+    one = generated(check=CHECK, reload=RELOAD)
+    one.start()
+    one.node.program().done.callback(exited())
+    one.node.program().done.callback(exited(1))
+    one.settle(member("n2"))
+    one.node.program().done.callback(exited(1))  # the check
+    assert one.node.program().argv == list(RELOAD)
+
+
+def test_a_reload_interrupted_by_a_crash_is_repeated_after_the_restart(generated):
+    one = generated(reload=RELOAD)
+    one.start()
+    one.node.program()  # serfd ends before it does
+    later = one.another()
+    later.start()
+    one.node.pass_time(0)
+    one.node.program().done.callback(exited())
+    assert one.others == set()
+    last = one.another()
+    last.start()
+    one.node.pass_time(0)
+    assert one.node.programs() == []
+
+
+def test_new_settings_without_a_reload_end_its_retries(generated):
+    one = generated(reload=RELOAD)
+    one.start()
+    one.node.program().done.callback(exited(1))
+    one.file.take(one.new_settings(reload=()), names)
+    one.node.pass_time(1000)
+    assert one.node.programs() == []
+
+
+def test_a_command_as_a_string_runs_in_a_shell_with_the_path_quoted(tmp_path):
+    folder = tmp_path / "with space"
+    folder.mkdir()
+    one = Generated(folder, check="test -s {} && true", reload="kill -HUP $(cat pid)")
+    one.start()
+    check = one.node.program()
+    assert check.argv[:2] == ["/bin/sh", "-c"]
+    assert check.argv[2].startswith(f"test -s '{folder}/.file.conf.")
+    check.done.callback(exited())
+    assert one.node.program().argv == ["/bin/sh", "-c", "kill -HUP $(cat pid)"]
+
+
+# Stopping
+
+
+def test_a_stop_waits_for_the_running_program_and_starts_no_other(generated):
+    one = generated(reload=RELOAD)
+    one.start()
+    one.settle(member("n2"))
+    stopped = Deferred.fromCoroutine(one.file.stop())
+    assert not stopped.called
+    one.node.program().done.callback(exited(1))
+    assert stopped.called
+    one.node.pass_time(1000)
+    assert (one.node.programs(), one.content) == ([], "me\n")
+
+
+def test_a_stop_without_running_programs_finishes_immediately(generated):
+    one = generated()
+    one.start()
+    one.change(member("n2"))
+    assert Deferred.fromCoroutine(one.file.stop()).called
+    one.node.pass_time(1000)
+    assert one.content == "me\n"
+
+
+def test_a_cancelled_stop_ends_the_check_and_removes_the_new_file(generated, caplog):
+    one = generated(check=CHECK)
+    one.start()
+    stopped = Deferred.fromCoroutine(one.file.stop())
+    _ = stopped.addErrback(lambda _: None)
+    check = one.node.program()
+    stopped.cancel()
+    assert isinstance(check.done.result, Failure | None)
+    assert check.done.called
+    one.node.pass_time(1000)
+    assert (one.content, one.others) == (None, set())
+    assert caplog.text == ""
+
+
+# The file
+
+
+def test_a_new_file_has_the_mode_of_the_settings(generated):
+    one = generated(mode="0640")
+    one.start()
+    assert stat.S_IMODE(one.target.stat().st_mode) == 0o640
+
+
+def test_an_existing_file_keeps_its_mode_and_owner(generated):
+    one = generated()
+    one.target.write_text("old\n")
+    one.target.chmod(0o604)
+    if os.getuid() == 0:
+        os.chown(one.target, 1234, 2345)
+    before = one.target.stat()
+    one.start()
+    after = one.target.stat()
+    assert one.content == "me\n"
+    for name in ("st_mode", "st_uid", "st_gid"):
+        assert getattr(after, name) == getattr(before, name)
+    assert after.st_ino != before.st_ino
+    assert after.st_mtime_ns >= before.st_mtime_ns
+
+
+def test_a_symbolic_link_stays_and_its_target_is_replaced(generated, tmp_path):
+    one = generated()
+    (tmp_path / "real").mkdir()
+    (tmp_path / "real" / "file").write_text("old\n")
+    one.target.symlink_to("real/file")
+    one.start()
+    assert one.target.is_symlink()
+    assert (tmp_path / "real" / "file").read_text() == "me\n"
+    assert [path.name for path in (tmp_path / "real").iterdir()] == ["file"]
+
+
+def test_after_a_crash_at_any_step_the_file_is_whole_and_after_a_kill_it_is_reloaded(tmp_path):
+    before, after = tmp_path / "before", tmp_path / "after"
+    before.mkdir()
+    after.mkdir()
+    with recorded(before) as disk:
+        one = Generated(before, reload=RELOAD)
+        one.start()
+        disk.promise("reloaded")
+        one.node.program().done.callback(exited())
+        one.settle(member("n2"))
+        disk.promise("written")
+        one.node.program()
+    for crash in disk.power_failures():
+        assert crash.files.get("file.conf") in (None, b"me\n", b"me\nn2\n"), crash
+    for crash in disk.kills():
+        for path in after.iterdir():
+            path.unlink()
+        for name, content in crash.files.items():
+            (after / name).write_bytes(content)
+        two = Generated(after, reload=RELOAD)
+        two.node.put(member("n2"))
+        two.start()
+        assert two.content == "me\nn2\n"
+        assert two.node.programs(), crash  # it was not reloaded since "n2" came
+
+
+def test_a_temporary_file_left_by_a_killed_serfd_is_removed(generated):
+    one = generated()
+    left = Path(_beside(str(one.target), "web", "tmp"))
+    left.write_text("half")
+    one.start()
+    assert (one.content, one.others) == ("me\n", set())
+
+
+def test_a_file_changed_by_others_during_the_check_is_rendered_again(generated):
+    one = generated(lambda members, me, old: (old or b"") + b"more\n", check=CHECK)
+    one.target.write_text("old\n")
+    one.start()
+    one.target.write_text("new\n")
+    one.node.program().done.callback(exited())
+    assert (one.content, one.others) == ("new\n", set())
+    one.node.pass_time(5)
+    one.node.program().done.callback(exited())
+    assert one.content == "new\nmore\n"
+
+
+def test_a_missing_directory_is_logged(generated, caplog, tmp_path):
+    one = generated(target=str(tmp_path / "none" / "file"))
+    one.start()
+    assert "No such file or directory" in caplog.text
+
+
+# Shell commands after which a file cannot be replaced, only written to.
+MOUNTED_BY_ITSELF = 'mount --bind "$1/other" "$1/etc/file.conf"'
+IN_A_READ_ONLY_DIRECTORY = (
+    'mount --bind "$1/etc" "$1/etc" && mount -o remount,bind,ro "$1/etc" && ' + MOUNTED_BY_ITSELF
+)
+CHILD = """
+import os, sys, pathlib
+settings = {"check": "true {}"} if sys.argv[2] == "checked" else {}
+one = Generated(pathlib.Path(sys.argv[1]) / "etc", **settings)
+inode = one.target.stat().st_ino
+one.node.program_result = exited()
+one.start()
+assert one.target.stat().st_ino == inode
+print(one.content, one.others)
+"""
+
+
+def in_child(folder: Path, *argv: str, checked: bool = False) -> str:
+    """Generate the file in `etc` in a child process, and return what that prints."""
+    (folder / "etc").mkdir()
+    for name in ("etc/file.conf", "other"):
+        (folder / name).write_text("an old and longer content\n")
+    path = str(Path(__file__).parents[2])
+    done = subprocess.run(
+        [*argv, sys.executable, "-c", CHILD, str(folder), "checked" if checked else ""],
+        env={**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"},
+        capture_output=True, text=True, timeout=60,
+    )  # fmt: skip
+    if "unshare failed" in done.stderr:
+        pytest.skip(done.stderr)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def mounted(folder: Path, mounts: str, *, checked: bool = False) -> str:
+    script = f'{mounts} && shift && exec "$@"'
+    return in_child(
+        folder, "unshare", "-rm", "sh", "-ec", script, "sh", str(folder), checked=checked
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("checked", [False, True])
+def test_a_file_that_is_a_mount_point_is_written_in_place(tmp_path, checked):
+    assert mounted(tmp_path, MOUNTED_BY_ITSELF, checked=checked) == "me\n set()\n"
+
+
+@pytest.mark.slow
+def test_a_file_in_a_read_only_directory_is_written_in_place(tmp_path):
+    assert mounted(tmp_path, IN_A_READ_ONLY_DIRECTORY) == "me\n set()\n"
+
+
+@pytest.mark.slow
+def test_a_file_in_a_read_only_directory_stays_if_it_must_be_checked_first(tmp_path):
+    text = mounted(tmp_path, IN_A_READ_ONLY_DIRECTORY, checked=True)
+    assert text == "an old and longer content\n set()\n"
+
+
+@pytest.mark.slow
+def test_a_file_whose_owner_cannot_be_kept_is_written_in_place(tmp_path, monkeypatch):
+    nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
+    monkeypatch.chdir("/")
+    if subprocess.run([*nobody, sys.executable, "-c", "import serfd"]).returncode != 0:
+        pytest.skip("cannot change the user, or that user cannot run Python")
+    with tempfile.TemporaryDirectory() as name:  # a directory that other users can enter
+        folder = Path(name)
+        folder.chmod(0o755)
+        script = 'chmod 777 "$1/etc"; chmod 666 "$1/etc/file.conf"; shift; exec "$@"'
+        text = in_child(folder, "sh", "-ec", script, "sh", name, *nobody)
+        assert text == "me\n set()\n"
+        assert (folder / "etc/file.conf").stat().st_uid == 0
+
+
+@pytest.mark.parametrize(
+    ("changed", "error"),
+    [
+        ({"target": "file"}, "expected an absolute path"),
+        ({"tags": {"role": "("}}, "the pattern of 'role'"),
+        ({"wait": Seconds(6)}, "wait must not be longer than wait_max"),
+        ({"check_timeout": Seconds(0)}, "must be longer than 0"),
+        ({"check": ("haproxy", "-c")}, "check must contain {}"),
+        ({"check": "haproxy -c"}, "check must contain {}"),
+        ({"mode": "0999"}, "expected three octal digits"),
+    ],
+)
+def test_invalid_settings_are_rejected(changed, error):
+    with pytest.raises(ValueError, match=re.escape(error)):
+        FileSettings(**{"target": "/file", **changed})
