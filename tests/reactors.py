@@ -1,7 +1,5 @@
 """Private reactors for tests, turned by hand, with a simulated or a real clock."""
 
-import random
-import socket
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -10,6 +8,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 from serfd.net.reactor import MonotonicReactor
+from tests.system.processes import free_port
 
 LIMIT = 60.0
 """Seconds that real work may take."""
@@ -18,16 +17,7 @@ LIMIT = 60.0
 @pytest.fixture
 def port() -> int:
     """Return a free loopback port that the system assigns to nothing by itself."""
-    choice = random.SystemRandom()
-    while True:
-        port = choice.randrange(10_000, 32_000)
-        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-            try:
-                tcp.bind(("127.0.0.1", port))
-                udp.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            return port
+    return free_port()
 
 
 class HandTurned(EPollReactor):

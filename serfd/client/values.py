@@ -159,11 +159,13 @@ class Coordinate(Value):
 
     def distance(self, other: Coordinate) -> float:
         """Estimate the round-trip time in seconds between two members."""
-        between = zip(self.vector, other.vector, strict=True)
-        raw: float = sum((x - y) ** 2 for x, y in between) ** 0.5 + self.height + other.height
+        from math import dist  # few programs need it
+
+        raw = dist(self.vector, other.vector) + self.height + other.height
         adjusted = raw + self.adjustment + other.adjustment
-        # In whole nanoseconds, as Serf.
-        return int((adjusted if adjusted > 0 else raw) * 1_000_000_000) / 1_000_000_000
+        # In whole nanoseconds, and rounded as the agent does it.
+        seconds, nanos = divmod(int((adjusted if adjusted > 0 else raw) * 10**9), 10**9)
+        return seconds + nanos / 10**9
 
 
 class Plugin(Value):

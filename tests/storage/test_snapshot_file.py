@@ -6,15 +6,13 @@ import os
 import re
 import resource
 import signal
-import socket
 import stat
 import subprocess
 import sys
 import textwrap
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from itertools import cycle, islice
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -29,6 +27,7 @@ from serfd.metrics import Metrics
 from serfd.serf.snapshot import Snapshot, replay
 from serfd.storage import snapshot_file
 from serfd.storage.snapshot_file import FLUSH_WITHIN, RETRY_AFTER, SnapshotFile
+from tests.system.processes import free_port
 
 LIMIT = 30.0
 """Seconds to wait for another process."""
@@ -689,22 +688,6 @@ def test_after_a_crash_the_file_has_all_lines_that_were_written(disk: Disk, seed
 
 
 # Real agents.
-
-PORTS = cycle(Random().sample(range(24_000, 24_100), 100))
-
-
-def free_port() -> int:
-    """A port that was free a moment ago, and not the last one."""
-    for port in islice(PORTS, 100):
-        with (
-            socket.socket(socket.AF_INET, socket.SOCK_STREAM) as tcp,
-            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp,
-            suppress(OSError),
-        ):
-            tcp.bind(("127.0.0.1", port))
-            udp.bind(("127.0.0.1", port))
-            return port
-    raise AssertionError("no free port for a real agent")
 
 
 class RealAgent:

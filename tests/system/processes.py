@@ -39,7 +39,7 @@ LOG_LINES_SHOWN = 150
 BIN = Path(sys.executable).parent
 SERFD, SERFCTL = str(BIN / "serfd"), str(BIN / "serfctl")
 
-_choice = random.SystemRandom()
+_choice = random.Random(f"{BIN} {os.environ.get('PYTEST_XDIST_WORKER')}")
 _reservations: deque[socket.socket] = deque()
 
 

@@ -184,4 +184,4 @@ def test_the_distance_is_the_same_as_the_agents(a, b):
             }
         )
 
-    assert as_sent(a).distance(as_sent(b)) == pytest.approx(distance_of_agent(a, b), abs=1e-12)
+    assert as_sent(a).distance(as_sent(b)) == distance_of_agent(a, b)
