@@ -17,7 +17,7 @@ class Roster:
     def __init__(
         self, *, tags: Mapping[str, str] | None = None, status: str = "", name: str = ""
     ) -> None:
-        """Take the patterns of `serfd.client.commands.members`, in Python's dialect.
+        """Take regular expressions in Python's dialect, each for a whole value.
 
         Raises ValueError if one is not a regular expression.
         """
@@ -47,15 +47,16 @@ class Roster:
 
     def _matches(self, member: Member) -> bool:
         return (
-            (self._status is None or bool(self._status.search(member.status)))
-            and (self._name is None or bool(self._name.search(member.name)))
-            and all(wanted.search(member.tags.get(tag, "")) for tag, wanted in self._tags.items())
+            (self._status is None or bool(self._status.fullmatch(member.status)))
+            and (self._name is None or bool(self._name.fullmatch(member.name)))
+            and all(
+                wanted.fullmatch(member.tags.get(tag, "")) for tag, wanted in self._tags.items()
+            )
         )
 
 
 def _compile(what: str, pattern: str) -> re.Pattern[str]:
     try:
-        # Agents compile patterns in the same way (spec/rpc 5).
-        return re.compile(f"^{pattern}$")
+        return re.compile(pattern)
     except re.error as error:
         raise ValueError(f"{what}: {pattern!r} is not a regular expression: {error}") from None

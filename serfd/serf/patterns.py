@@ -90,27 +90,52 @@ class CompileBudget:
 
 
 def matcher(pattern: str, *, whole: bool) -> Callable[[str], bool]:
-    """Return a function that searches a string for the pattern; with `whole`, for `^pattern$`.
+    """Return a function that tests a string: all of it with `whole`, otherwise any part.
 
-    As in Go's agents, there are no brackets around the pattern: `a|b` becomes `^a|b$`. Raises
-    PatternTooLong, NoPatterns if RE2 is not installed, and ValueError for a pattern that is
+    Raises PatternTooLong, NoPatterns if RE2 is not installed, and ValueError for a pattern that is
     invalid, with RE2's reason, or that takes too long to compile.
     """
+    encoded = _checked(pattern)
+    if _is_word(pattern):
+        return pattern.__eq__ if whole else lambda value: pattern in value
+    return _test(encoded, whole=whole)
+
+
+def rpc_matcher(pattern: str) -> Callable[[str], bool]:
+    """Like `matcher`, for Serf's RPC, which anchors without brackets: `a|b` becomes `^a|b$`."""
+    encoded = _checked(pattern)
+    if _is_word(pattern):
+        return pattern.__eq__
+    try:
+        return _test(b"^" + encoded + b"$", whole=False)
+    except NoPatterns:
+        raise
+    except ValueError as error:
+        raise ValueError(str(error).replace(f"^{pattern}$", pattern)) from None
+
+
+def _checked(pattern: str) -> bytes:
     encoded = pattern.encode("utf-8", "surrogateescape")
     if len(encoded) > PATTERN_MAX:
         raise PatternTooLong(
             f"a regular expression of {len(encoded)} bytes, at most {PATTERN_MAX} are possible"
         )
-    if pattern.replace("-", "").replace("_", "").isalnum():
-        # A plain word, as nearly always. It works without RE2, which takes 2.6 MB of memory.
-        return pattern.__eq__ if whole else lambda value: pattern in value
     if price(encoded) > PRICE_MAX:
         raise ValueError("pattern too large - compile failed")  # RE2's words
-    result = compiled(b"^" + encoded + b"$" if whole else encoded)
+    return encoded
+
+
+def _is_word(pattern: str) -> bool:
+    """Nearly all patterns are plain words. They need no engine, which takes 2.6 MB of memory."""
+    return pattern.replace("-", "").replace("_", "").isalnum()
+
+
+def _test(pattern: bytes, *, whole: bool) -> Callable[[str], bool]:
+    result = compiled(pattern)
     if isinstance(result, str):
-        raise ValueError(result.replace(f"^{pattern}$", pattern))
-    search = result.search
-    return lambda value: search(value.encode("utf-8", "surrogateescape")) is not None
+        raise ValueError(result)
+    find = result.fullmatch if whole else result.search
+    return lambda value: find(value.encode("utf-8", "surrogateescape")) is not None
 
 
 @lru_cache(KEPT_MAX)

@@ -32,7 +32,13 @@ def test_events_change_the_list_only_if_they_concern_it() -> None:
 
 @pytest.mark.parametrize(
     ("pattern", "found"),
-    [("n1", {"n1"}), ("n", set()), ("n.*", {"n1", "n12"}), ("n1|n12", {"n1", "n12"})],
+    [
+        ("n1", {"n1"}),
+        ("n", set()),
+        ("n.*", {"n1", "n12"}),
+        ("n1|n12", {"n1", "n12"}),
+        ("n1|2", {"n1"}),
+    ],
 )
 def test_patterns_are_for_the_complete_value(pattern: str, found: set[str]) -> None:
     roster = Roster(name=pattern)

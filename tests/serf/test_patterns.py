@@ -15,6 +15,7 @@ from serfd.serf.patterns import (
     compiled,
     matcher,
     price,
+    rpc_matcher,
 )
 from serfd.serf.query_values import QueryParams, check_patterns, encode_filters, is_meant
 
@@ -28,7 +29,11 @@ from serfd.serf.query_values import QueryParams, check_patterns, encode_filters,
         ("w.b.*", "web-1", True, True),
         ("", "", True, True),
         ("", "web", True, False),
-        ("a|b", "ax", True, True),  # ^a|b$, as Go's agents have it
+        ("staging|prod", "staging/../../x", True, False),
+        ("staging|prod", "--force=prod", True, False),
+        ("web|webmail", "webmail", True, True),
+        ("web|db", "web\n", True, False),
+        ("(?m)^web$", "web\nx", True, False),
         ("a|b", "xa", True, False),
         (r"\d+$", "é1", False, True),
         ("x$", "\udcffx", False, True),  # bytes from the network that are not valid UTF-8
@@ -38,6 +43,11 @@ def test_a_pattern_is_found_anywhere_or_matches_the_whole_string(
     pattern: str, value: str, whole: bool, found: bool
 ) -> None:
     assert matcher(pattern, whole=whole)(value) is found
+
+
+def test_serfs_rpc_anchors_only_the_first_and_the_last_alternative():
+    values = ["web", "webmail", "mongodb", "cobweb", "dbus"]
+    assert list(filter(rpc_matcher("web|db"), values)) == ["web", "webmail", "mongodb"]
 
 
 def test_a_pattern_takes_linear_time() -> None:
