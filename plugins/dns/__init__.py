@@ -11,7 +11,6 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from ipaddress import ip_network
-from random import Random
 from typing import Annotated, Literal
 
 from serfd.hooks import (
@@ -137,7 +136,7 @@ class Plugin:
             options(settings),
             is_sorted=settings.sort == "rtt",
             fails_if_isolated=settings.when_isolated == "fail",
-            rng=Random(),
+            rng=self._agent.random,
         )
         self.server = Server(self._agent, responder, networks(settings.allow))
         address = self.server.listen(settings.listen)

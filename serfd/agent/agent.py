@@ -3,6 +3,7 @@
 import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
+from random import Random
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from msgspec import Struct
@@ -128,6 +129,8 @@ class Agent:
         self.started_at = reactor.seconds()
         """When the daemon started, on the reactor's clock."""
         self._started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        self.random = Random()
+        """The plugins' source of randomness; a simulated node seeds it."""
         self._event_lines = event_lines(_log)
         self._listeners: list[Callable[[Event], None]] = []
         self._has_met = False
@@ -157,6 +160,10 @@ class Agent:
     def metrics(self) -> Metrics:
         """The node's counters and measurements; plugins may add their own."""
         return self._node.metrics
+
+    def wall_clock(self) -> float:
+        """Return the seconds since 1970."""
+        return time.time()  # noqa: TID251 - a date, not a duration
 
     def members(self) -> list[Member]:
         """Return all known members: alive, leaving, left and failed, including this node."""

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
+from random import Random
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredSemaphore
@@ -80,6 +81,15 @@ class PluginAgent(ClusterAgent):
     def uptime(self) -> Seconds:
         """How long the daemon has been running."""
         return Seconds(self._agent.reactor.seconds() - self._agent.started_at)
+
+    def wall_clock(self) -> float:
+        """Return the seconds since 1970; in the testing kit, they follow virtual time."""
+        return self._agent.wall_clock()
+
+    @property
+    def random(self) -> Random:
+        """A source of randomness that the testing kit seeds. It is not fit for secrets."""
+        return self._agent.random
 
     def stats(self) -> dict[str, dict[str, str]]:
         """Return what `serfctl info` shows: sections (`serf`, `runtime` …) of names and strings."""

@@ -72,7 +72,7 @@ class Cluster:
         self.network = Network(Random(f"{seed} network"), latency=latency, jitter=jitter, loss=loss)
         self.started: list[Process] = []
         """Every process of the run, in the order in which they started."""
-        self._seed = seed
+        self.seed = seed
         self._rng = Random(f"{seed} cluster")
         self._has_snapshots = snapshots
         self._was_faulty = loss > 0
@@ -248,8 +248,8 @@ class Cluster:
         assert key not in self.processes or not self.processes[key].is_running, f"{key} runs"
         number = len(self.started)
         addr = address_of.addr if address_of is not None else address_bytes(number)
-        rng = Random(f"{self._seed} {key} {number}")
-        nonces = Random(f"{self._seed} {key} {number} nonces")
+        rng = Random(f"{self.seed} {key} {number}")
+        nonces = Random(f"{self.seed} {key} {number} nonces")
         snapshots = self.interpreter.snapshots
         node = Node(
             self.config,

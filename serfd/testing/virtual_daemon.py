@@ -38,6 +38,8 @@ from serfd.testing.virtual_ports import VirtualOpener
 P = ParamSpec("P")
 T = TypeVar("T")
 
+EPOCH = 1_767_225_600.0
+"""The date at which every simulated cluster starts: 2026-01-01, 00:00 UTC."""
 THREADS = 7
 """Threads that take turns. The number is odd, so that two alternating calls change threads."""
 POLL_INTERVAL = 0.01
@@ -223,6 +225,7 @@ class VirtualAgent(Agent):
             shut_down=shut_down,
         )
         self.started_at = process.started_at
+        self.random.seed(f"{cluster.seed} {process.key} {process.number} plugins")
         self._away = 0.0
         # The threads stay alive: a new thread may get the identity of one that has ended.
         self._threads = [ThreadPoolExecutor(1) for _ in range(THREADS)]
@@ -232,6 +235,10 @@ class VirtualAgent(Agent):
         """End the threads that `in_thread` uses."""
         for thread in self._threads:
             thread.shutdown()
+
+    def wall_clock(self) -> float:
+        """Return the virtual seconds since 1970, which are the same on all nodes."""
+        return EPOCH + float(self.reactor.seconds())
 
     def own_seconds(self) -> float:
         """Real seconds, without the time that threads and programs took."""
