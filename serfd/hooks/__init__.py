@@ -21,7 +21,13 @@ from serfd.serf.patterns import matcher
 from serfd.storage.atomic_file import write_atomically
 from serfd.subprocesses.process import ProcessResult, inherited_environment, last_lines
 from serfd.text import readable
-from serfd.toolkit.generated_file import FileSettings, GeneratedFile, RenderError
+from serfd.toolkit.generated_file import (
+    CannotMake,
+    FileSettings,
+    FollowedFile,
+    GeneratedFile,
+    RenderError,
+)
 from serfd.toolkit.selection import NOT_WELL, lacks_tags
 
 if TYPE_CHECKING:
@@ -63,6 +69,8 @@ __all__ = [
     "GeneratedFile",
     "FileSettings",
     "RenderError",
+    "FollowedFile",
+    "CannotMake",
     "HttpServer",
     "HttpLimits",
     "HttpRequest",

@@ -24,6 +24,7 @@ from serfd.host.plugin_agent import PluginAgent
 from serfd.serf.patterns import matcher
 from serfd.storage import atomic_file
 from serfd.subprocesses.process import last_lines
+from serfd.toolkit.common_settings import common_settings
 from serfd.toolkit.selection import NOT_WELL, lacks_tags
 
 RENDER_TIME_MAX = Seconds(20.0)
@@ -96,6 +97,9 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
 
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
+        if type(self) is not FileSettings:
+            _common(self).__post_init__()
+            return
         if not os.path.isabs(self.target):
             raise ValueError(f"target is {self.target!r}, expected an absolute path")
         for tag, pattern in self.tags.items():
@@ -114,6 +118,22 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
             raise ValueError(f"mode is {self.mode!r}, expected three octal digits like '0644'")
 
 
+def _common(settings: FileSettings) -> FileSettings:
+    """Return the settings without those that are a plugin's own."""
+    # The settings of 0.1.0. This list never grows.
+    shared = [
+        "target", "tags", "statuses", "wait", "wait_max", "check", "check_timeout", "reload",
+        "reload_timeout", "allow_empty", "mode",
+    ]  # fmt: skip
+    # 0.2.0 shared these two as well, so they stay shared for the values that it understood.
+    with suppress(ValueError, TypeError, AttributeError):
+        lacks_tags(settings.exclude)
+        shared.append("exclude")
+    if isinstance(settings.in_place, bool):
+        shared.append("in_place")
+    return common_settings(settings, FileSettings(target="/", exclude=()), shared)
+
+
 class _Work(Enum):
     """The state of the work on a file."""
 
@@ -130,7 +150,7 @@ class GeneratedFile:
 
     def __init__(self, agent: PluginAgent, settings: FileSettings, render: Render) -> None:
         self._agent = agent
-        self._settings = settings
+        self._settings = _common(settings)
         self._render = render
         self._stop_timer: Callable[[], None] | None = None
         self._changed_since: float | None = None
@@ -160,7 +180,7 @@ class GeneratedFile:
 
     def take(self, settings: FileSettings, render: Render) -> None:
         """Use new settings immediately."""
-        self._settings = settings
+        self._settings = _common(settings)
         self._render = render
         self._schedule(0)
 
@@ -371,6 +391,21 @@ class GeneratedFile:
             self._agent.logger.error("%s: %s: %s", self._settings.target, what, line)
         how = f"not finished after {timeout:g} s" if result.timed_out else result.status_text
         raise RenderError(f"its {what} failed: {how}")
+
+
+class FollowedFile(GeneratedFile):
+    """`GeneratedFile` as 0.1.0 named it, with `make` for `render`."""
+
+    def __init__(self, agent: PluginAgent, settings: FileSettings, make: Render) -> None:
+        super().__init__(agent, settings, make)
+
+    def take(self, settings: FileSettings, make: Render) -> None:
+        """Use new settings immediately."""
+        super().take(settings, make)
+
+
+CannotMake = RenderError
+"""The name in 0.1.0."""
 
 
 def argv_of(command: Command, path: str = _PLACE) -> Sequence[str]:
