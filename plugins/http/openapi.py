@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from .access import Right
-from .models import Problem
+from .models import Problem, Readiness
 from .router import BODY_TYPES, Route
 
 ERRORS = {
@@ -15,13 +15,14 @@ ERRORS = {
     403: "The token has too few rights, or the request comes from a foreign web page.",
     404: "The path or the member does not exist.",
     409: "The cluster refuses the command.",
+    413: "The body is too long.",
     415: "The body is not JSON.",
     421: "The header Host names another server.",
     429: "Too many requests wait for a change, or too many streams are open.",
     503: "This node sees no other member.",
 }
 READ_ERRORS = (400, 401, 403, 404, 421, 429, 503)
-WRITE_ERRORS = (400, 401, 403, 404, 409, 415, 421, 429)
+WRITE_ERRORS = (400, 401, 403, 404, 409, 413, 415, 421, 429)
 
 
 def describe(routes: Iterable[Route], version: str) -> Mapping[str, Any]:
@@ -74,12 +75,25 @@ def _operation(route: Route, schemas: Mapping[str, Any]) -> Mapping[str, Any]:
         },
         "x-right": route.right.text,
     }
+    if route.returns is Readiness:
+        content = {media: schema for media in route.media}
+        described["responses"]["503"] = {"description": "Not ready.", "content": content}
     if route.right is not Right.NONE:
         described["security"] = [{"token": []}] + [{}] * (route.right is Right.READ)
     if route.body is not None:
-        content = {"schema": schemas[repr(route.body)]}
-        described["requestBody"] = {"content": {BODY_TYPES[0]: content}}
+        described["requestBody"] = {
+            "required": _has_required_fields(route.body),
+            "content": {BODY_TYPES[0]: {"schema": schemas[repr(route.body)]}},
+        }
     return described
+
+
+def _has_required_fields(body: Any) -> bool:
+    try:
+        msgspec.convert({}, body)
+    except msgspec.ValidationError:
+        return True
+    return False
 
 
 def _parameter(place: str, name: str, text: str) -> Mapping[str, Any]:

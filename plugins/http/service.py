@@ -15,7 +15,7 @@ OPEN = ("/health", "/ready")
 """Paths of health checks, which need not name this server in the header `Host`."""
 
 _ASK_TOKEN = {"WWW-Authenticate": "Bearer"}
-_NOTHING = Refused(404, "there is nothing at this path", hint="/openapi.json lists all paths")
+_NOTHING = problem(404, "there is nothing at this path", hint="/openapi.json lists all paths")
 
 
 class Service:
@@ -65,13 +65,13 @@ class Service:
         """Pass a request for `/v1/NAME/...` to the plugin of that name."""
         top, version, name, *_ = (*request.path.split("/"), "", "")
         if (top, version) != ("", "v1") or not name:
-            raise _NOTHING
+            return _NOTHING
         if request.method == "OPTIONS":
             # A browser asks this before it lets a page of `origins` send its request.
             return HttpAnswer(204, "", b"")
         caller = self._check(request, Right.READ if request.method in READING else Right.WRITE)
         asked = self._agent.ask_plugin(decoded(name), request._replace(user=caller.user))
-        return asked.addCallback(_unless_none)
+        return asked.addCallback(lambda answer: _NOTHING if answer is None else answer)
 
     def _check(self, request: HttpRequest, needed: Right) -> Caller:
         """Return the client. Raises Refused if it lacks the right, or the body has another type."""
@@ -85,16 +85,10 @@ class Service:
             why = f"this needs a token with the right {needed.text!r}"
             raise Refused(401, why, headers=_ASK_TOKEN)
         media = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-        if request.method not in READING and media not in BODY_TYPES:
+        if request.method not in READING and (media or request.body) and media not in BODY_TYPES:
             # A browser lets foreign pages send this type only after a preflight request.
             raise Refused(415, "the header Content-Type must be application/json")
         return caller
-
-
-def _unless_none(answer: HttpAnswer | None) -> HttpAnswer:
-    if answer is None:
-        raise _NOTHING
-    return answer
 
 
 def _refusal(error: BaseException | None) -> HttpAnswer:

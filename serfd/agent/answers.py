@@ -43,7 +43,7 @@ class Arrivals(ABC, Generic[T]):
     async def __anext__(self) -> T:
         while (found := self._take()) is None:
             if self._end is not None:
-                raise self._end
+                raise self._end.with_traceback(None)  # or each raise would lengthen it
             if self._next is not None and not self._next.called:
                 raise RuntimeError("another coroutine is already reading here")
             self._next = Deferred()

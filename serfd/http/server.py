@@ -26,10 +26,12 @@ from zope.interface import implementer
 from serfd.http.messages import (
     TEXT,
     BadRequest,
+    ChunkedBody,
     Head,
     HttpAnswer,
     HttpPeer,
     HttpRequest,
+    allows_body,
     check_beginning,
     encode_head,
     parse_head,
@@ -145,6 +147,7 @@ class HttpServer(Factory):
 
     def log_failure(self, target: str, failure: Failure) -> None:
         """Log that answering a request failed."""
+        target = target.partition("?")[0]  # the options may contain a token
         self.agent.failed(f"answering {target}: {failure.getErrorMessage()}")
         self.agent.logger.error("Answering %s failed", target, extra={"details": failure})
 
@@ -199,6 +202,7 @@ class HttpConnection(Protocol):
         self._buffer = b""
         self._head: Head | None = None
         """The head of the request whose body is still to come."""
+        self._chunks: ChunkedBody | None = None
         self._is_idle = False
         """Whether the client was answered and has not started another request."""
         self._is_full = False
@@ -331,15 +335,27 @@ class HttpConnection(Protocol):
             head = parse_head(self._buffer[:end], body_max=self._server.limits.body)
             self._head = head
             self._buffer = self._buffer[end + 4 :]
-            if len(self._buffer) < head.length and "expect" in head.headers:
+            if "expect" in head.headers and head.length != 0 and not self._buffer:
                 self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-        if len(self._buffer) < head.length:
+        body = self._next_body(head.length)
+        if body is None:
             return None
-        body, self._buffer = self._buffer[: head.length], self._buffer[head.length :]
         path, _, query = head.target.partition("?")
         if self._peer is None:
             self._peer = _peer(self.source, self.transport)
         return HttpRequest(head.method, path, query, head.headers, body, self._peer)
+
+    def _next_body(self, length: int | None) -> bytes | None:
+        """Take the body out of the buffer; None if it is incomplete. Raises BadRequest."""
+        if length is None:
+            chunks = self._chunks or ChunkedBody(self._server.limits.body)
+            self._buffer = chunks.read(self._buffer)
+            self._chunks = None if chunks.is_complete else chunks
+            return bytes(chunks.content) if chunks.is_complete else None
+        if len(self._buffer) < length:
+            return None
+        body, self._buffer = self._buffer[:length], self._buffer[length:]
+        return body
 
     def _await(self, answer: Awaitable[HttpAnswer], head: Head) -> None:
         self._set_alarm(None)
@@ -362,7 +378,7 @@ class HttpConnection(Protocol):
         if self._phase is not Phase.ANSWERING:
             return
         is_persistent = head is not None and head.is_persistent and answer.stream is None
-        has_body = head is None or head.method != "HEAD"
+        has_body = head is None or (head.method != "HEAD" and allows_body(answer.code))
         try:
             first = encode_head(answer, is_persistent=is_persistent)
         except ValueError:  # a plugin's header has a line break, or characters outside of Latin-1

@@ -2,6 +2,7 @@
 
 import os
 import socket
+import time
 from itertools import pairwise
 
 import pytest
@@ -62,7 +63,9 @@ def post(path: bytes, body: bytes, *headers: bytes) -> bytes:
     return b"\r\n".join([b"POST " + path + b" HTTP/1.1", length, *headers, b"", body])
 
 
-THREE = post(b"/a", b"hello") + b"GET /b HTTP/1.1\r\n\r\n" + post(b"/c", b"x" * BODY_MAX)
+CHUNKED = b"POST /a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: Chunked\r\n\r\n"
+HELLO = b"2;x=y\r\nhe\r\n03\r\nllo\r\n0\r\nSum: 1\r\n\r\n"
+THREE = CHUNKED + HELLO + b"GET /b HTTP/1.1\r\n\r\n" + post(b"/c", b"x" * BODY_MAX)
 
 
 @given(st.lists(st.integers(0, len(THREE)), max_size=5))
@@ -72,6 +75,38 @@ def test_requests_are_the_same_however_their_bytes_arrive(cuts):
     for start, end in pairwise(places):
         client.send(THREE[start:end])
     assert client.bodies() == [b"/a hello", b"/b ", b"/c " + b"x" * BODY_MAX]
+
+
+def test_chunks_may_arrive_byte_by_byte():
+    client = Client()
+    for byte in (CHUNKED + HELLO) * 2:
+        client.send(bytes([byte]))
+    assert client.bodies() == [b"/a hello"] * 2
+
+
+@pytest.mark.parametrize(
+    ("chunks", "status"),
+    [
+        (b"2\nhe\n", 400), (b"2\r\nhello\r\n", 400), (b"0x2\r\n", 400), (b"-1\r\n", 400),
+        (b"2;a\nb\r\n", 400), (b"0\r\nGET / HTTP/1.1\r\n", 400), (b"0" * 9000, 400),
+        (b"0\r\n" + b"A: b\r\n" * 3000, 400), (b"ffff\r\n", 413), (b"1\r\nx\r\n" * 1001, 413),
+    ],
+    ids=lambda value: str(value)[:20],
+)  # fmt: skip
+def test_malformed_or_endless_chunks_are_refused(chunks, status):
+    client = Client()
+    client.send(CHUNKED + chunks)
+    assert client.transport.value().startswith(b"HTTP/1.1 %d " % status)
+    assert client.transport.disconnecting
+
+
+def test_an_answer_has_a_date_and_204_has_neither_length_nor_body(monkeypatch):
+    monkeypatch.setattr(time, "time", lambda: 784111777.5)
+    client = Client(lambda request: HttpAnswer(204, "", b"stray"))
+    client.send(b"GET / HTTP/1.1\r\n\r\n")
+    assert client.transport.value() == (
+        b"HTTP/1.1 204 No Content\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\n\r\n"
+    )
 
 
 def test_the_next_request_waits_for_the_answer():

@@ -66,9 +66,9 @@ SMUGGLED = {
     "a length of many digits": (b"Content-Length: " + b"0" * 4000 + b"5", 400),
     "chunks and a length": (b"Transfer-Encoding: chunked\r\nContent-Length: 5", 400),
     "a length and chunks": (b"Content-Length: 5\r\nTransfer-Encoding: chunked", 400),
-    "chunks": (b"Transfer-Encoding: chunked", 411),
-    "chunks in disguise": (b"Transfer-Encoding: xchunked", 411),
-    "identity": (b"Transfer-Encoding: identity", 411),
+    "compressed chunks": (b"Transfer-Encoding: gzip, chunked", 501),
+    "chunks in disguise": (b"Transfer-Encoding: xchunked", 400),
+    "identity": (b"Transfer-Encoding: identity", 400),
     "a space before the colon": (b"Transfer-Encoding : chunked", 400),
     "a tab before the colon": (b"Content-Length\t: 5", 400),
     "a folded header": (b"X: a\r\n Content-Length: 5", 400),
@@ -96,7 +96,7 @@ def test_a_request_that_could_smuggle_another_one_is_refused(headers, status):
         b"", b"GET", b"GET /", b"GET  / HTTP/1.1", b"GET / HTTP/1.1 ", b" GET / HTTP/1.1",
         b"GET\t/\tHTTP/1.1", b"GET / HTTP/2.0", b"GET / HTTP/1.2", b"GET / http/1.1",
         b"G(T / HTTP/1.1", b"GET /a b HTTP/1.1", b"GET /\0 HTTP/1.1", b"GET /\r HTTP/1.1",
-        b"GET x HTTP/1.1", b"GET * HTTP/1.1", b"GET http://web1/ HTTP/1.1",
+        b"GET x HTTP/1.1", b"GET * HTTP/1.1", b"GET http://me@web1/ HTTP/1.1",
         b"CONNECT web1:80 HTTP/1.1", b"PRI * HTTP/2.0",
     ],
 )  # fmt: skip
@@ -104,6 +104,15 @@ def test_other_request_lines_are_refused(line):
     with pytest.raises(BadRequest) as refused:
         parse(line, b"Host: web1")
     assert refused.value.status == 400
+
+
+@pytest.mark.parametrize(
+    ("url", "target"),
+    [(b"http://web2:1/a?b", "/a?b"), (b"HTTPS://web2:1", "/"), (b"http://web2:1?b", "/?b")],
+)
+def test_a_url_as_the_target_replaces_the_host(url, target):
+    head = parse(b"GET " + url + b" HTTP/1.1", b"Host: web1")
+    assert (head.target, head.headers["host"]) == (target, "web2:1")
 
 
 def test_a_body_has_a_limit():

@@ -31,6 +31,7 @@ def test_a_page_is_answered_with_its_code_type_and_headers_and_no_others() -> No
     head, _, body = transport.value().partition(b"\r\n\r\n")
     status, *headers = head.split(b"\r\n")
     assert status == b"HTTP/1.1 202 Accepted"
+    assert headers.pop().startswith(b"Date: ")
     assert sorted(headers) == [b"Content-Length: 4", b"Content-Type: text/x-test", b"X-More: 1"]
     assert body == b"well"
 

@@ -53,7 +53,10 @@ RIGHTS = ("", "read", "write", "admin")
 def test_a_path_answers_as_it_is_described(cluster, route):
     described = get(cluster, "/openapi.json")["paths"][route.path][route.method.lower()]
     path, body = EXAMPLES.get(f"{route.method} {route.path}", (route.path, None))
-    reply = ask(cluster, route.method, path, body, token="admin")
+    if described.get("requestBody", {}).get("required"):
+        assert ask(cluster, route.method, path, token="admin").status == 400
+    sent, media = (body, "application/json") if "requestBody" in described else (None, "")
+    reply = ask(cluster, route.method, path, sent, token="admin", content_type=media)
     assert reply.status == route.code
     (media, content), *_ = described["responses"][str(route.code)]["content"].items()
     assert reply.headers["Content-Type"] == media
@@ -71,6 +74,16 @@ def test_a_path_answers_as_it_is_described(cluster, route):
             reply = ask(cluster, method, path, token="admin")
             assert reply.status == 405
             assert route.method in reply.headers["Allow"]
+
+
+def test_not_being_ready_is_described(cluster):
+    described = get(cluster, "/openapi.json")["paths"]["/ready"]["get"]["responses"]["503"]
+    with cluster.partition("n1"):
+        reply = ask(cluster, "GET", "/ready")
+    assert reply.status == 503
+    assert described["content"][reply.headers["Content-Type"]]["schema"] == {
+        "$ref": "#/components/schemas/Readiness"
+    }
 
 
 def test_the_description_is_complete(cluster):
