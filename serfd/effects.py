@@ -77,6 +77,12 @@ class Emit(NamedTuple):
     event: Event
 
 
+class Notify(NamedTuple):
+    """Call a function of the node's owner, which has asked for that."""
+
+    listener: Callable[[], None]
+
+
 class Finish(NamedTuple, Generic[T]):
     """Report the result of a command to the node's owner."""
 
@@ -123,6 +129,7 @@ Effect: TypeAlias = (
     | Write
     | Close
     | Emit
+    | Notify
     | Finish[Any]
     | Answer
     | SaveKeyring

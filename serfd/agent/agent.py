@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.threads import deferToThreadPool
 
 from serfd import __version__
+from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.effects import Address, Command
@@ -141,6 +142,7 @@ class Agent:
         """Lets the plugins prepare for this node's leave; never fails. Set by the daemon too."""
         self.reload: Callable[[], None] = lambda: None
         """Reads the configuration again, as SIGHUP does. Set by the daemon too."""
+        self.watches = Watches(node, lambda: not (self.is_isolated or self.awaits_others))
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None

@@ -1,17 +1,23 @@
 """`ClusterView`: the cluster as this node sees it, and what others answer."""
 
-from collections.abc import Collection, Mapping, Sequence
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
 from serfd.agent.answers import Answers, Wait, as_deferred
+from serfd.agent.selection import Selection
+from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.events import Member, Query, Status
 from serfd.serf.coordinates import Coordinate, distance
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
-from serfd.serf.patterns import matcher
 from serfd.serf.query_values import QueryParams
+
+_log = logging.getLogger("serfd.agent")
 
 
 class ClusterView:
@@ -47,14 +53,44 @@ class ClusterView:
         A pattern in `tags` is a regular expression in Go's dialect for the whole value; a tag that
         a member lacks counts as empty. Raises ValueError if a pattern is invalid.
         """
-        found = self._agent.members()
-        if status is not None:
-            wanted = {status} if isinstance(status, Status) else set(status)
-            found = [member for member in found if member.status in wanted]
-        for tag, pattern in tags.items():
-            matches = matcher(pattern, whole=True)
-            found = [member for member in found if matches(member.tags.get(tag, ""))]
+        statuses = list(Status) if status is None else status
+        wanted = Selection(
+            statuses=[statuses] if isinstance(statuses, Status) else statuses, tags=tags
+        )
+        found = filter(wanted, self._agent.members() if statuses else ())
         return sorted(found, key=lambda member: member.name)
+
+    def watch(
+        self,
+        selection: Callable[[Member], bool],
+        on_change: Callable[[Watch], object] | None = None,
+        *,
+        trusted: bool = True,
+    ) -> Watch:
+        """Return the members of a `Selection`, kept up to date until the watch is closed.
+
+        `on_change(watch)` is called once at first and after each change of the result, but not
+        again before it has ended. With `trusted`, the last trusted list stays while this node
+        distrusts its view, and a change of trust is reported too.
+        """
+        watch = Watch(self._agent.watches, selection, trusted=trusted)
+
+        def call() -> "Deferred[object] | None":
+            assert on_change is not None
+            return self._call_back(on_change, watch) if watch.take_due() else None
+
+        notify = None if on_change is None else partial(deferLater, self._agent.reactor, 0, call)
+        watch.close = self._while_running(partial(watch.start, notify))
+        return watch
+
+    def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
+        """Begin a subscription, and return the function that ends it."""
+        return begin()
+
+    def _call_back(self, function: Callable[[Watch], object], watch: Watch) -> "Deferred[object]":
+        return maybeDeferred(function, watch).addErrback(
+            lambda why: _log.error("on_change failed", extra={"details": why})
+        )
 
     def member(self, name: str) -> Member | None:
         """Return the member of this name, or None."""

@@ -87,8 +87,8 @@ class MemberTable:
         """This node has announced that it leaves; rumours that it is alive are ignored."""
         self.has_leapt = False
         """Whether a member was ever believed to be above `LEAP_MAX`."""
-        self.upgrades = 0
-        """How often a present member announced other versions; the Serf layer is not notified."""
+        self.upgraded: Callable[[str], None] = lambda name: None
+        """Called when a member announces other versions, which is not an event."""
 
     # Entries.
 
@@ -368,7 +368,7 @@ class MemberTable:
         peer.meta = rumour.meta
         if rumour.vsn != peer.versions:
             peer.versions = rumour.vsn
-            self.upgrades += 1
+            self.upgraded(peer.name)
         if peer.state is not State.ALIVE:
             self._enter(peer, State.ALIVE, now)
         return Revived(peer, joined, before)

@@ -7,6 +7,8 @@ from msgspec import Meta, Struct
 
 from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
+from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
+from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.settings import TlsFiles
 from serfd.effects import Address
@@ -28,7 +30,6 @@ from serfd.toolkit.generated_file import (
     GeneratedFile,
     RenderError,
 )
-from serfd.toolkit.selection import NOT_WELL, lacks_tags
 
 if TYPE_CHECKING:
     from serfd.http.client import HttpPost, HttpReply, HttpTarget
@@ -62,6 +63,8 @@ __all__ = [
     "inherited_environment",
     "last_lines",
     "matcher",
+    "Selection",
+    "Watch",
     "lacks_tags",
     "NOT_WELL",
     "readable",
@@ -131,6 +134,10 @@ _HOMES = {
     "QueuedRun": "toolkit.run_queues",
     "RunLimits": "toolkit.run_queues",
 }
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
 
 
 def __getattr__(name: str) -> object:

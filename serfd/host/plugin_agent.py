@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, wraps
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 from serfd import __version__
 from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.cluster_view import ClusterAgent
+from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
@@ -57,8 +58,8 @@ class PluginAgent(ClusterAgent):
         self._caller: Caller | None = None
         self._timers = PluginTimers()
         self._followers = LogFollowers(agent)
-        self._listeners: dict[Callable[[Event], None], Callable[[], None] | None] = {}
-        """With each listener the function that ends its subscription, while the plugin runs."""
+        self._subscriptions: dict[Callable[[], Callable[[], None]], Callable[[], None] | None] = {}
+        """The function that begins each, with the one that ends it while the plugin runs."""
         self._threads = PluginThreads(agent)
         self._ports: PluginPorts
         self.plugin = plugin
@@ -266,14 +267,20 @@ class PluginAgent(ClusterAgent):
 
         Return a function that ends the calls.
         """
-        runs = self._caller is not None
-        self._listeners[listener] = self._agent.subscribe(listener) if runs else None
+        return self._while_running(lambda: self._agent.subscribe(listener))
+
+    def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
+        self._subscriptions[begin] = None if self._caller is None else begin()
 
         def end() -> None:
-            if unsubscribe := self._listeners.pop(listener, None):
+            if unsubscribe := self._subscriptions.pop(begin, None):
                 unsubscribe()
 
         return end
+
+    def _call_back(self, function: Callable[[Watch], object], watch: Watch) -> "Deferred[object]":
+        assert self._caller is not None
+        return self._caller.call(wraps(function)(lambda: function(watch)))
 
     ask_plugin: "Callable[[str, HttpRequest], Deferred[HttpAnswer | None]]"
     """Passes a request to the hook `http_request` of the plugin of this name, for `http`."""
@@ -285,10 +292,10 @@ class PluginAgent(ClusterAgent):
     def serve(self, caller: Caller | None) -> None:
         """Start timers, listeners and log followers, which `caller` calls; with None, stop them."""
         self._caller = caller
-        for listener, unsubscribe in self._listeners.items():
+        for begin, unsubscribe in self._subscriptions.items():
             if unsubscribe is not None:
                 unsubscribe()
-            self._listeners[listener] = self._agent.subscribe(listener) if caller else None
+            self._subscriptions[begin] = begin() if caller else None
         if caller is None:
             self._timers.stop()
             self._followers.stop()

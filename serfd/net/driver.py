@@ -26,6 +26,7 @@ from serfd.effects import (
     Effect,
     Emit,
     Finish,
+    Notify,
     SaveKeyring,
     SendPacket,
     Stop,
@@ -307,7 +308,16 @@ class Driver:
                 self._feed(self._node.packet_unsent, to)
             case SaveKeyring():
                 self._feed(self._node.keyring_saved, "internal error, see the log")
-            case Emit() | Finish() | Answer() | WriteSnapshot() | Stop() | Write() | Close():
+            case (
+                Emit()
+                | Notify()
+                | Finish()
+                | Answer()
+                | WriteSnapshot()
+                | Stop()
+                | Write()
+                | Close()
+            ):
                 pass
 
     def _do(self, effect: Effect) -> None:
@@ -316,6 +326,8 @@ class Driver:
                 self._send(data, to)
             case Emit(event):
                 self._publish(event)
+            case Notify(listener):
+                listener()
             case Finish(command, result):
                 self._finish(command, result)
             case Answer(command, answer):

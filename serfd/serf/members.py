@@ -1,6 +1,7 @@
 """The members and their statuses, which follow from gossip and intents (spec/serf 6)."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sized
 from functools import lru_cache
 from types import MappingProxyType
 from typing import NamedTuple
@@ -112,6 +113,8 @@ class Members:
         self._names_size = 0
         self.version = 0
         """Grows with every change of what `Record.snapshot` returns, for any member."""
+        self.changed: dict[str, None] | None = None
+        """The names of the members with such a change; None while nobody collects them."""
 
     def __len__(self) -> int:
         """Return the number of members in any status."""
@@ -125,6 +128,13 @@ class Members:
         """Return the member of that name."""
         return self._records.get(name)
 
+    def status_counts(self) -> Counter[Status]:
+        """Return the number of members in each status."""
+        kinds: dict[Status, Sized]
+        kinds = {Status.LEAVING: self._leaving, Status.LEFT: self.left, Status.FAILED: self.failed}
+        counts = Counter({status: len(each) for status, each in kinds.items()})
+        return Counter({Status.ALIVE: len(self) - counts.total()}) + counts
+
     # What gossip reports.
 
     def joined(self, peer: Peer, *, is_news: bool = True) -> Record:
@@ -133,7 +143,7 @@ class Members:
         Without `is_news`, the member was alive before this node met the cluster.
         """
         record = self._records.get(peer.name)
-        self.version += 1
+        self.updated(peer.name)
         if record is None:
             record = self._records[peer.name] = Record(peer, self._date() if is_news else None)
             self._names_size += _cost(peer.name)
@@ -169,9 +179,11 @@ class Members:
             return record, MemberEventKind.FAILED
         return None
 
-    def updated(self) -> None:
-        """The `Peer` of a member changed: its tags, its address or its versions."""
+    def updated(self, name: str) -> None:
+        """What `Record.snapshot` returns for a member has changed."""
         self.version += 1
+        if self.changed is not None:
+            self.changed[name] = None
 
     # Intents.
 
@@ -249,7 +261,7 @@ class Members:
         """Forget a member."""
         name = record.peer.name
         self._names_size -= _cost(name)
-        self.version += 1
+        self.updated(name)
         del self._records[name]
         self._leaving.pop(name, None)
         self.failed.pop(name, None)
@@ -269,7 +281,7 @@ class Members:
 
     def _enter(self, record: Record, status: Status) -> None:
         name = record.peer.name
-        self.version += 1
+        self.updated(name)
         self.failed.pop(name, None)
         self.left.pop(name, None)
         self._leaving.pop(name, None)

@@ -94,7 +94,7 @@ class Membership:
 
     def updated(self, record: Record, before: Peer) -> None:
         """A member's tags or address changed; `before` is how it was."""
-        self._members.updated()
+        self._members.updated(record.peer.name)
         self._metrics.count("serf.member.update")
         self._log.member("update", "EventMemberUpdate: %s", record.peer.name)
         self._emit(MemberEventKind.UPDATE, record, before)

@@ -5,12 +5,12 @@ wants done goes out as effects (see `serfd.effects`).
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any
 
 from serfd.config.settings import Config
-from serfd.effects import Address, Command, Effect, Finish, NonceSource, StreamId
+from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify, StreamId
 from serfd.errors import CommandError
 from serfd.events import Member, Query, QueryDone, Status
 from serfd.gossip.memberlist import Memberlist
@@ -80,6 +80,8 @@ class Node:
         )
         self._memberlist = layer.memberlist
         self._members = layer.members
+        self._memberlist.table.upgraded = self._members.updated
+        self._notify: Callable[[], None] | None = None
         self._timers.set(Due.REAP, now + REAP_INTERVAL)
 
     # Inputs. `now` is monotonic seconds.
@@ -256,6 +258,8 @@ class Node:
         """Return the effects to carry out now, in order."""
         effects = self._effects[:]
         self._effects.clear()
+        if self._notify is not None and self._members.changed:
+            effects.append(Notify(self._notify))
         if self.layer.snapshot is not None:
             note = self.layer.snapshot.note(
                 member=self.layer.membership.clock.time,
@@ -306,12 +310,18 @@ class Node:
 
     def status_counts(self) -> Counter[Status]:
         """Return the number of members in each status."""
-        return Counter(record.status for record in self._members)
+        return self._members.status_counts()
 
     @property
     def members_version(self) -> int:
         """A number that changes whenever the result of `members` does."""
-        return self._members.version + self._memberlist.table.upgrades
+        return self._members.version
+
+    def take_changed(self, notify: Callable[[], None]) -> Iterable[str]:
+        """Return the members changed since the last call; a `Notify` announces the next change."""
+        changed, self._members.changed = self._members.changed, {}
+        self._notify = notify
+        return changed or ()
 
     def member(self, name: str) -> Member | None:
         """Return the member of that name, in any status."""

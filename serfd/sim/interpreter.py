@@ -16,6 +16,7 @@ from serfd.effects import (
     Effect,
     Emit,
     Finish,
+    Notify,
     SaveKeyring,
     SendPacket,
     Stop,
@@ -198,6 +199,8 @@ class Interpreter:
             case Emit(event):
                 record.effect(process, b"e", repr(event).encode())
                 self._emit(process, event)
+            case Notify(listener):
+                listener()
             case Finish(command, result):
                 record.effect(process, b"f", f"{command!r} {result!r}".encode())
                 self._finish(process, command, result)

@@ -18,6 +18,7 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.python.failure import Failure
 
+from serfd.agent.selection import NOT_WELL, lacks_tags
 from serfd.config.durations import Seconds
 from serfd.events import Member, Status
 from serfd.host.plugin_agent import PluginAgent
@@ -25,7 +26,6 @@ from serfd.serf.patterns import matcher
 from serfd.storage import atomic_file
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
-from serfd.toolkit.selection import NOT_WELL, lacks_tags
 
 RENDER_TIME_MAX = Seconds(20.0)
 """Rendering is given up after this long."""

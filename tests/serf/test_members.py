@@ -193,7 +193,7 @@ def test_the_version_grows_with_every_visible_change_and_no_other() -> None:
     assert changed()
     members.joined(peer())
     assert changed()
-    members.updated()
+    members.updated("n2")
     assert changed()
     members.gone(peer(), 0.0)
     members.leave_intent("n", 8, 0.0, own_leave=False)

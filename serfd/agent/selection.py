@@ -1,0 +1,77 @@
+"""`Selection`: which members are meant."""
+
+from collections.abc import Callable, Iterable, Mapping
+
+from serfd.events import Member, Status
+from serfd.serf.patterns import matcher
+
+NOT_WELL = ("health=critical", "health=maint")
+"""The tags of unhealthy members; the `health` plugin sets them."""
+
+_STATUSES = {each.text: each for each in Status if each is not Status.NONE}
+
+
+class Selection:
+    """A hashable value; `selection(member)` says whether a member meets all of its conditions."""
+
+    def __init__(
+        self,
+        *,
+        name: str = "",
+        statuses: Iterable[Status | str] = (),
+        tags: Mapping[str, str] | Iterable[tuple[str, str]] = (),
+        exclude: Iterable[str] = (),
+    ) -> None:
+        """An empty condition is always met. Raises ValueError if one is invalid.
+
+        `name` and `tags` are patterns for whole values, and a missing tag counts as empty.
+        `exclude` has tags that a member must not have, each `TAG=VALUE`.
+        """
+        pairs = frozenset(tags.items() if isinstance(tags, Mapping) else tags)
+        self._name = _matcher("name", name) if name else None
+        self._statuses = frozenset(map(_status, statuses))
+        self._tags = [(tag, _matcher(f"tags: the pattern of {tag!r}", each)) for tag, each in pairs]
+        self._exclude = frozenset(map(_excluded, exclude))
+        self._key = name, self._statuses, pairs, self._exclude
+
+    def __call__(self, member: Member) -> bool:
+        if self._statuses and member.status not in self._statuses:
+            return False
+        for tag, matches in self._tags:
+            if not matches(member.tags.get(tag, "")):
+                return False
+        for tag, value in self._exclude:
+            if member.tags.get(tag) == value:
+                return False
+        return self._name is None or self._name(member.name)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Selection) and self._key == other._key
+
+    def __hash__(self) -> int:
+        return hash(self._key)
+
+
+def lacks_tags(tags: Iterable[str]) -> Selection:
+    """Return the selection of the members with none of these tags."""
+    return Selection(exclude=tags)
+
+
+def _matcher(what: str, pattern: str) -> Callable[[str], bool]:
+    try:
+        return matcher(pattern, whole=True)
+    except ValueError as error:
+        raise ValueError(f"{what}: {error}") from None
+
+
+def _status(status: Status | str) -> Status:
+    if not isinstance(status, int) and status not in _STATUSES:
+        raise ValueError(f"status {status!r}, expected {', '.join(_STATUSES)}")
+    return _STATUSES[status] if isinstance(status, str) else status
+
+
+def _excluded(text: str) -> tuple[str, str]:
+    tag, equals, value = text.partition("=")
+    if not equals:
+        raise ValueError(f"exclude has {text!r}, expected a tag like 'health=critical'")
+    return tag, value

@@ -1,0 +1,174 @@
+"""`Watch`: selected members, kept up to date at a cost that depends only on what changes."""
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from typing import Protocol, TypeAlias
+
+from twisted.internet.defer import Deferred
+
+from serfd.events import Member
+
+Changes: TypeAlias = dict[str, tuple[Member | None, Member | None]]
+"""By name, a member before and after; None while it is not selected."""
+
+
+class MemberSource(Protocol):
+    """The node, or a copy of its members."""
+
+    def members(self) -> list[Member]:
+        """Return all members."""
+
+    def member(self, name: str) -> Member | None:
+        """Return one member."""
+
+    def take_changed(self, notify: Callable[[], None]) -> Iterable[str]:
+        """Return the names changed since the last call, and call `notify` when there are more."""
+
+
+class Watches:
+    """Passes each change of a member to the open watches of one node."""
+
+    def __init__(self, source: MemberSource, trust: Callable[[], object]) -> None:
+        """`update` must be called when the result of `trust` has changed."""
+        self.source = source
+        self.trust = trust
+        self.open: dict[Watch, None] = {}
+        self._trust: object = None
+
+    def update(self) -> None:
+        """Bring all open watches up to date."""
+        names, trust = self.source.take_changed(self.update), self.trust()
+        if names or trust != self._trust:
+            self._trust = trust
+            changed = {name: self.source.member(name) for name in names}
+            for watch in tuple(self.open):
+                try:
+                    watch.apply(changed, trust)
+                except Exception:  # in a plugin's own function, which must not affect the others
+                    logging.getLogger("serfd.agent").exception("A selection failed, closing it")
+                    watch.stop()
+
+
+class Watch:
+    """The members of a selection. Every read is current; see `ClusterView.watch`."""
+
+    def __init__(
+        self, watches: Watches, selection: Callable[[Member], bool], *, trusted: bool
+    ) -> None:
+        self._watches = watches
+        self._selection = selection
+        self._needs_trust = trusted
+        self._trust: object = None
+        self._was_trusted = False
+        self._is_behind = True
+        """Whether changes were missed, so that all members must be read again."""
+        self._by_name: dict[str, Member] = {}
+        self._sorted: tuple[Member, ...] | None = None
+        self._changes: Changes | None = None
+        self._version = 0
+        self._notify: Callable[[], Deferred[object]] | None = None
+        self._is_notifying = self._is_due = False
+        self.close: Callable[[], None] = self.stop
+        """Ends the calls of `on_change`."""
+
+    @property
+    def by_name(self) -> Mapping[str, Member]:
+        """The selected members, in no order. The mapping changes with them."""
+        self._update()
+        return self._by_name
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        """The selected members, sorted by name."""
+        by_name = self.by_name
+        if self._sorted is None:
+            self._sorted = tuple(map(by_name.__getitem__, sorted(by_name)))
+        return self._sorted
+
+    @property
+    def version(self) -> int:
+        """A number that grows whenever `members` changes."""
+        self._update()
+        return self._version
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether `members` is a trusted list: the current one, or the last."""
+        self._update()
+        return bool(self._trust) or (self._was_trusted and self._needs_trust)
+
+    def changes(self) -> Changes:
+        """Return what has changed since the last call; at the first call, all members."""
+        by_name = self.by_name
+        changes, self._changes = self._changes, {}
+        return {name: (None, by_name[name]) for name in by_name} if changes is None else changes
+
+    # For the agent.
+
+    def start(self, notify: "Callable[[], Deferred[object]] | None") -> Callable[[], None]:
+        """Follow the members, and return `stop`. `notify` runs `on_change` in a later turn."""
+        self._update()
+        self._watches.open[self] = None
+        self._notify = notify
+        self._changed()
+        return self.stop
+
+    def stop(self) -> None:
+        """Stop following; from now on each read looks at all members."""
+        self._watches.open.pop(self, None)
+        self._notify = None
+
+    def take_due(self) -> bool:
+        """Return whether `on_change` is to be called now."""
+        is_due, self._is_due = self._is_due, False
+        return is_due and self._notify is not None
+
+    def apply(self, changed: Mapping[str, Member | None], trust: object) -> None:
+        """Take over changed members, unless the last trusted list must be kept."""
+        if trust != self._trust and self._needs_trust:
+            self._changed()
+        self._trust = trust
+        self._was_trusted |= bool(trust)
+        if self._needs_trust and self._was_trusted and not trust:
+            self._is_behind = True
+            return
+        if self._is_behind:
+            self._is_behind = False
+            everybody = {each.name: each for each in self._watches.source.members()}
+            changed = dict.fromkeys(self._by_name) | everybody
+        version = self._version
+        for name, member in changed.items():
+            new = member if member is not None and self._selection(member) else None
+            if (old := self._by_name.get(name)) != new:
+                self._replace(name, old, new)
+        if self._version != version:
+            self._changed()
+
+    def _update(self) -> None:
+        self._watches.update()
+        if self not in self._watches.open:
+            self._is_behind = True
+            self.apply({}, self._watches.trust())
+
+    def _replace(self, name: str, old: Member | None, new: Member | None) -> None:
+        if new is None:
+            del self._by_name[name]
+        else:
+            self._by_name[name] = new
+        self._version += 1
+        self._sorted = None
+        if self._changes is not None:
+            first, _ = self._changes.pop(name, (old, None))
+            if first != new:
+                self._changes[name] = first, new
+
+    def _changed(self) -> None:
+        self._is_due = True
+        if self._notify is not None and not self._is_notifying:
+            self._is_notifying = True
+            _ = self._notify().addCallback(self._notified)
+
+    def _notified(self, _: object) -> None:
+        self._is_notifying = False
+        if self._is_due:
+            self._changed()
