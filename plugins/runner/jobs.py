@@ -13,6 +13,15 @@ from .messages import Refused
 _PLACE = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")
 _IN_UNIT = re.compile(r"[A-Za-z0-9:_.-]*")
 """Characters of an argument in a unit's name: systemctl gives others a meaning, like `*`."""
+_NICKNAMES = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
 
 
 class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -59,9 +68,11 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """Check the values that types cannot describe."""
         if bool(self.command) == bool(self.unit):
             raise ValueError("a job needs either `command` or `unit`")
-        if self.command and _PLACE.search(self.command[0]):
+        if self.arguments and self.command and _PLACE.search(self.command[0]):
             raise ValueError("the program itself, the first word of `command`, must be fixed")
-        for name in _PLACE.findall(" ".join((*self.command, self.unit))):
+        # Without arguments, braces in a command belong to its program: `awk '{print}'`.
+        words = self.command if self.arguments else ()
+        for name in _PLACE.findall(" ".join((*words, self.unit))):
             if name not in self.arguments:
                 raise ValueError(f"{{{name}}} is used, but `arguments` has no pattern for {name!r}")
         for what, patterns in (("arguments", self.arguments), ("tags", self.tags)):
@@ -107,10 +118,13 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         except (LookupError, OSError, ValueError):
             unknown = f"there is no time zone {self.timezone!r} on this machine"
             raise ValueError(f"timezone: {unknown}") from None
+        entry = _NICKNAMES.get(self.cron.strip().lower(), self.cron)
         try:
-            return next(CronSim(self.cron, datetime.fromtimestamp(after, zone))).timestamp()
+            times = CronSim(entry, datetime.fromtimestamp(after, zone))
+            # In the hour that is repeated when summer time ends, CronSim yields its first pass.
+            return next(at for at in map(datetime.timestamp, times) if at > after)
         except (CronSimError, StopIteration):
-            expected = "expected five fields like '30 3 * * 1-5'"
+            expected = f"expected five fields like '30 3 * * 1-5', or {', '.join(_NICKNAMES)}"
             raise ValueError(f"cron is {self.cron!r}, {expected}") from None
 
     def argv(self, values: Mapping[str, str]) -> list[str]:
@@ -123,4 +137,4 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             if not allowed or (self.unit and not _IN_UNIT.fullmatch(values[name])):
                 raise Refused(f"the value of the argument {name!r} is not allowed")
         words = self.command or ("systemctl", "start", "--", self.unit)
-        return [_PLACE.sub(lambda place: values[place[1]], word) for word in words]
+        return [_PLACE.sub(lambda place: values.get(place[1], place[0]), word) for word in words]

@@ -5,6 +5,8 @@ import json
 import os
 from datetime import UTC, datetime
 from itertools import count
+from random import Random
+from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
 
@@ -380,6 +382,41 @@ def test_a_crontab_entry_follows_the_clocks_of_its_time_zone():
     assert found == ["Fri 01:30", "Mon 02:30", "Tue 02:30"]  # summer time ends on Sunday
 
 
+def test_the_next_run_is_in_the_future_around_every_change_of_the_clocks():
+    rng, first = Random(1), int(datetime(2026, 1, 1, tzinfo=UTC).timestamp())
+
+    def changes(name, times):
+        offsets = [datetime.fromtimestamp(at, ZoneInfo(name)).utcoffset() for at in times]
+        return [at for at, a, b in zip(times, offsets, offsets[1:], strict=False) if a != b]
+
+    day, checked = 86_400, 0
+    for name in sorted(available_timezones()):
+        for week in changes(name, range(first, first + 371 * day, 7 * day)):
+            (hour,) = changes(name, range(week, week + 7 * day + 1, 3600))
+            for cron in ("50 0-23 * * *", "*/7 * * * *", "10,40 0-3 * * *", "@daily"):
+                now = hour + rng.uniform(0, 7200)
+                at = Job(command=("a",), cron=cron, timezone=name).next_time(now)
+                assert now < at <= now + day + 7200, (name, cron, now)
+                checked += 1
+    assert checked > 400
+
+
+@pytest.mark.parametrize(("cron", "expected"), [
+    ("@hourly", "2026-10-22 13"), ("@daily", "2026-10-23 00"), ("@midnight", "2026-10-23 00"),
+    ("@weekly", "2026-10-25 00"), ("@monthly", "2026-11-01 00"), ("@yearly", "2027-01-01 00"),
+    ("@annually", "2027-01-01 00"),
+])  # fmt: skip
+def test_the_nicknames_of_crontab_are_understood(cron, expected):
+    now = datetime(2026, 10, 22, 12, tzinfo=UTC).timestamp()
+    at = Job(command=("a",), cron=cron).next_time(now)
+    assert f"{datetime.fromtimestamp(at, UTC):%F %H:%M}" == f"{expected}:00"
+
+
+def test_braces_in_a_job_without_arguments_are_text():
+    command = ["sh", "-c", "ls ${HOME} | awk '{print}'"]
+    assert Job(command=tuple(command)).argv({}) == command
+
+
 def test_a_timer_follows_a_clock_that_is_set(serf_cluster):
     cluster = serf_cluster(1)
     (runner,) = load(cluster, cron="0 * * * *")
@@ -401,7 +438,7 @@ def test_a_short_secret_is_refused_without_being_shown(serf_cluster):
     ("job", "message"),
     [
         ({}, "either `command` or `unit`"),
-        ({"command": ["echo", "{x}"]}, "no pattern for 'x'"),
+        ({"command": ["echo", "{x}"], "arguments": {"y": "a"}}, "no pattern for 'x'"),
         ({"command": ["{x}"], "arguments": {"x": "a"}}, "must be fixed"),
         ({"command": ["a"], "arguments": {"x": "("}}, "the pattern of 'x'"),
         ({"command": ["a"], "arguments": {"x": "a"}, "every": "1h"}, "cannot have arguments"),
@@ -409,7 +446,7 @@ def test_a_short_secret_is_refused_without_being_shown(serf_cluster):
         ({"command": ["a"], "every": "1h", "cron": "* * * * *"}, "either `every` or `cron`"),
         ({"command": ["a"], "cron": "61 * * * *"}, "expected five fields"),
         ({"command": ["a"], "cron": "0 0 30 2 *"}, "expected five fields"),
-        ({"command": ["a"], "cron": "@daily"}, "expected five fields"),
+        ({"command": ["a"], "cron": "@often"}, "expected five fields .* @hourly"),
         ({"command": ["a"], "cron": "* * * * *", "timezone": "Mars"}, "no time zone 'Mars'"),
         ({"command": ["a"], "once": True, "at_once": 1}, "either `once` or `at_once`"),
         ({"command": ["a"], "stop_on_failure": True}, "needs at_once"),
