@@ -5,7 +5,6 @@ PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3; 
 	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
 BIN := .venv/bin
 NEWEST ?= python3.14
-SEEDS ?= 200
 # Where the Debian package gets its Python libraries: `own` or `debian`.
 LIBRARIES ?= own
 VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
@@ -18,7 +17,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-systemd check lowest newest lock format docs man sim sim-nightly \
-	experiments mutants storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
+	sweep experiments mutants storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	formatted lint types
 
 # Files that are built from the same commit are equal.
@@ -68,11 +67,14 @@ man: .venv/dev  ## build the man pages, build/man
 	$(SPHINX) -b man . build/man
 
 sim: .venv/dev  ## run SEEDS=200 simulated clusters and 10 drills, or repeat one cluster with SEED=4711
-	$(BIN)/python -m serfd.sim $(if $(SEED),--seed $(SEED),--seeds $(SEEDS))
+	$(BIN)/python -m serfd.sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200))
 	$(if $(SEED),,$(BIN)/python -m serfd.sim --trial drill --seeds 10)
 
 sim-nightly:  ## run 10,000 simulated clusters; takes over an hour of CPU
 	@$(MAKE) sim SEEDS=10000
+
+sweep: .venv/dev  ## the bundled plugins in SEEDS=100 (or 1-5000) simulated clusters; SEED=4711 tells one story
+	$(BIN)/python -m tests.sweep $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),100))
 
 experiments: .venv/dev  ## repeat the experiments of the papers on gossip, for docs/experiments.md
 	$(BIN)/python -m scripts.experiments

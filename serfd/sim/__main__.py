@@ -87,14 +87,14 @@ def _options() -> argparse.ArgumentParser:
         "--seed", type=int, help=f"the seed of all randomness; {SEED_DEFAULT} by default"
     )
     which.add_argument(
-        "--seeds", type=_seeds, metavar="A-B|COUNT", help="one short run for each of these"
+        "--seeds", type=parse_seeds, metavar="A-B|COUNT", help="one short run for each of these"
     )
     parser.add_argument(
         "--trial", choices=sorted(TRIALS), help="one difficult moment instead of random faults"
     )
     parser.add_argument(
         "--only",
-        type=_numbers,
+        type=parse_numbers,
         metavar="N,N",
         help="with --seed: inflict only the faults with these numbers, counted from 0; or `none`",
     )
@@ -209,7 +209,7 @@ def _line(seed: int, outcome: Outcome, cpu: float) -> str:
     )
 
 
-def _seeds(given: str) -> range:
+def parse_seeds(given: str) -> range:
     first, dash, last = given.partition("-")
     try:
         seeds = range(int(first), int(last) + 1) if dash else range(1, int(first) + 1)
@@ -220,7 +220,7 @@ def _seeds(given: str) -> range:
     return seeds
 
 
-def _numbers(given: str) -> list[int]:
+def parse_numbers(given: str) -> list[int]:
     return [] if given == "none" else [int(number) for number in given.split(",")]
 
 

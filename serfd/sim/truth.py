@@ -1,0 +1,115 @@
+"""What was really wrong with the nodes of a run, and how much of a run a check has judged."""
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from math import inf
+
+from serfd.sim.faults import Kind
+from serfd.sim.process import STARTS, End, Happening
+
+JUDGED_MIN = 0.5
+"""A check that exempts more than the rest of its cases proves too little, and fails."""
+SEEDS_MIN = 50
+"""Fewer runs than these say too little about that share."""
+SHUTS_DOWN = "shuts down"
+"""In a history: a daemon begins to stop its plugins, and will end without leaving."""
+
+DOWN = frozenset({Kind.CRASH, Kind.BOUNCE, Kind.LEAVE})
+"""The kinds of spells without a process: after a crash, an orderly stop, and a leave."""
+CUTS = frozenset({Kind.PARTITION, Kind.DEAF, Kind.MUTE})
+SILENT = DOWN | CUTS | {Kind.PAUSE}
+"""The kinds of spells in which a node cannot answer some others at all."""
+ALL = frozenset(Kind)
+
+_BEGINS = {kind.value: kind for kind in Kind} | {
+    End.CRASHED.value: Kind.CRASH,
+    End.STOPPED.value: Kind.CRASH,
+    SHUTS_DOWN: Kind.BOUNCE,
+}
+_ENDS = {f"no longer {kind.value}": frozenset({kind}) for kind in Kind} | {
+    STARTS: DOWN | {Kind.PAUSE},
+    "goes on": frozenset({Kind.PAUSE}),
+}
+
+
+@dataclass(slots=True)
+class Spell:
+    """The time for which a fault lasted."""
+
+    kind: Kind
+    who: tuple[str, ...]
+    """The places that had it; empty for the whole network."""
+    since: float
+    until: float = inf
+
+    def __str__(self) -> str:
+        return f"{' '.join(self.who)} {self.kind.value}".strip()
+
+    def separates(self, one: str, other: str) -> bool:
+        """Whether it stood between two places. A partition does not if they are on one side."""
+        if self.kind is Kind.PARTITION:
+            return (one in self.who) != (other in self.who)
+        return one in self.who or other in self.who
+
+
+class Truth:
+    """The faults of a run, whatever the nodes made of them."""
+
+    def __init__(self, history: Iterable[Happening]) -> None:
+        self.spells: list[Spell] = []
+        for time, places, what, _ in history:
+            if what not in _BEGINS and what not in _ENDS:
+                continue
+            who = tuple(places.split())
+            current = [one for one in self.spells if one.until == inf and one.who == who]
+            if what in _ENDS:
+                ended = [one for one in current if one.kind in _ENDS[what]]
+                for spell in ended if who else ended[:1]:
+                    spell.until = time
+            elif _BEGINS[what] not in DOWN or not any(one.kind in DOWN for one in current):
+                self.spells.append(Spell(_BEGINS[what], who, time))
+
+    def during(self, since: float, until: float, kinds: Collection[Kind] = ALL) -> list[Spell]:
+        """Return the spells of these kinds that touch this time."""
+        return [
+            one for one in self.spells
+            if one.since <= until and since <= one.until and one.kind in kinds
+        ]  # fmt: skip
+
+    def ailing(self, since: float, until: float, kinds: Collection[Kind] = ALL) -> set[str]:
+        """Return the places that had a fault of these kinds at any moment of this time."""
+        return {key for spell in self.during(since, until, kinds) for key in spell.who}
+
+
+@dataclass(slots=True)
+class Shares:
+    """For each check, how many cases there were, and how many of them it did not exempt."""
+
+    cases: Counter[str] = field(default_factory=Counter)
+    judged: Counter[str] = field(default_factory=Counter)
+
+    def judges(self, check: str, condition: object, cases: int = 1) -> bool:
+        """Count cases, which are exempt unless the condition is true; return the condition."""
+        self.cases[check] += cases
+        if condition:
+            self.judged[check] += cases
+        return bool(condition)
+
+    def add(self, other: "Shares") -> None:
+        """Count the cases of another run as well."""
+        self.cases.update(other.cases)
+        self.judged.update(other.judged)
+
+    @property
+    def too_low(self) -> list[str]:
+        """The checks that judged less than `JUDGED_MIN` of their cases."""
+        return [name for name, n in self.cases.items() if self.judged[name] < JUDGED_MIN * n]
+
+    def __str__(self) -> str:
+        return "\n".join(
+            f"judged {self.judged[name] / cases:6.1%} of {cases:9,}: {name}"
+            + " (TOO FEW)" * (name in self.too_low)
+            for name, cases in sorted(self.cases.items())
+            if cases
+        )

@@ -1,0 +1,100 @@
+"""`make sweep`: the bundled plugins on every node of simulated clusters with random faults."""
+
+import argparse
+import gc
+import logging
+import os
+import sys
+import time
+from collections import Counter
+from contextlib import nullcontext
+from functools import partial
+from multiprocessing import get_context
+
+from serfd.sim.__main__ import parse_numbers, parse_seeds
+from serfd.sim.scenario import fewest_faults
+from serfd.sim.story import Story
+from serfd.sim.truth import SEEDS_MIN, Shares
+from tests.sweep.plan import Plan
+from tests.sweep.run import Run
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.sweep", description=__doc__)
+    add = parser.add_argument
+    add("--seeds", type=parse_seeds, default=range(1, 101), metavar="A-B|COUNT")
+    add("--seed", type=int, help="tell the story of this seed, with as few steps as still fail")
+    add("--only", type=parse_numbers, metavar="N,N", help="with --seed: these steps, or `none`")
+    add("--log", action="store_true", help="with --seed: show what the daemons log")
+    add("--about", default="", metavar="WORD", help="only complaints that contain this word")
+    add("--nodes", type=int, help="by default 3 to 50, by the seed")
+    add("--jobs", type=int, default=os.cpu_count())
+    add("--until-failure", action="store_true")
+    options = parser.parse_args()
+    logging.getLogger("serfd").setLevel(logging.INFO if options.log else logging.ERROR)
+    logging.getLogger("serfd.plugins.runner").setLevel(logging.INFO)
+    # The coroutines of daemons that were killed complain when they are collected.
+    sys.unraisablehook = lambda _: None
+    gc.disable()
+    gc.freeze()
+    return sweep(options) if options.seed is None else tell(options)
+
+
+def sweep(options):
+    shares, kinds, failed, cpu, done = Shares(), Counter(), 0, 0.0, 0
+    with get_context("fork").Pool(options.jobs) if options.jobs > 1 else nullcontext() as pool:
+        results = (pool.imap if pool else map)(partial(_one_of_many, options), options.seeds)
+        for seed, (complaints, judged, seconds) in zip(options.seeds, results, strict=True):
+            for at, what in complaints.values():
+                print(f"seed {seed} FAILED: {what}; at {at:.1f} s of its story", flush=True)
+            shares.add(judged)
+            kinds.update(complaints.keys())
+            failed, cpu, done = failed + bool(complaints), cpu + seconds, done + 1
+            if failed and options.until_failure:
+                break
+    print(f"{shares}\n{done} seeds, {failed} failed, {cpu:.0f} s of CPU")
+    if failed:
+        print(", ".join(f"{kind}: {count}" for kind, count in kinds.most_common()))
+        print("the story of one: make sweep SEED=...")
+    return bool(failed or (shares.too_low and done >= SEEDS_MIN))
+
+
+def tell(options):
+    plan, only = Plan(options.seed, options.nodes), options.only
+    run = Run(plan, only)
+    if only is None and (kind := next(iter(_by_kind(run, options)), None)):
+        only = fewest_faults(len(plan.steps), lambda few: kind in _by_kind(Run(plan, few), options))
+        run = Run(plan, only)
+    complaints = _by_kind(run, options).values()
+    lines = Story.of(run.fleet.history).lines
+    if options.log:
+        lines += [(at, f"    {one.name}: {one.getMessage()}") for at, one in run.fleet.log]
+    lines += [(at, f"FAILED: {what}") for at, what in complaints]
+    print(plan, end="\n\n")
+    for at, line in sorted(lines, key=lambda line: line[0]):
+        print(f"{at:9.3f}  {line}")
+    steps = f"--seed {plan.seed} --only {','.join(map(str, only or ())) or 'none'}"
+    print(f"again: python -m tests.sweep {steps} --log" if complaints else "all checks hold")
+    return bool(complaints)
+
+
+def _one_of_many(options, seed):
+    started_at = time.process_time()
+    gc.collect(1)
+    run = Run(Plan(seed, options.nodes))
+    return _by_kind(run, options), run.shares, time.process_time() - started_at
+
+
+def _by_kind(run, options):
+    """Return the first complaint of each kind."""
+    first = {}
+    for complaint in run.complaints:
+        if options.about in complaint.what:
+            first.setdefault(complaint.what.partition(":")[0], complaint)
+    return first
+
+
+if __name__ == "__main__":
+    if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a plugin's sets is part of a run
+        os.execve(sys.executable, sys.orig_argv, {**os.environ, "PYTHONHASHSEED": "0"})
+    sys.exit(main())

@@ -1,0 +1,172 @@
+"""Compares what plugins did with what really happened; for the sweep and for the nemesis.
+
+No audit asks a node for its opinion. Each yields complaints, and counts what it exempts.
+"""
+
+from dataclasses import dataclass
+from itertools import combinations
+from math import inf
+from typing import NamedTuple
+
+from serfd.sim.faults import Kind
+from serfd.sim.truth import ALL, DOWN, SILENT, Shares
+
+REACTION = 1.0
+"""Seconds that count as "at once"."""
+STARTUP = 12.0
+"""Seconds in which a daemon that starts has joined, has run its checks, and is listed."""
+AFTERMATH = 30.0
+"""Seconds after a node's fault in which a suspicion from that time may still end as a failure."""
+RECOVERY = 60.0
+"""Seconds in which healthy nodes have found each other again, and have noticed a crash."""
+ORDERLY = frozenset({Kind.LEAVE, Kind.BOUNCE})
+"""A leave and a restart: the network is healthy, and the plugins are stopped."""
+
+
+class Complaint(NamedTuple):
+    """Something that must not happen."""
+
+    at: float
+    what: str
+
+
+@dataclass
+class Span:
+    """The time for which a machine ran a program, or held a thing."""
+
+    who: str
+    what: str
+    since: float
+    until: float = inf
+
+
+class Audit:
+    def __init__(self, truth, end, shares=None):
+        self.truth, self.end = truth, end
+        self.shares = shares or Shares()
+
+    def two_holders(self, holdings, *, has_quorum, programs):
+        """No two machines hold at once; without a quorum, only on a healthy network.
+
+        A holder is exempt from the moment its daemon freezes or dies, until the daemon has had the
+        time to release: `programs` is how long `gained` and `lost` take together.
+        """
+        judged = []
+        for held in holdings:
+            until = min(held.until, self.end)
+            if has_quorum:
+                spells = self.truth.during(held.since, until, {Kind.PAUSE, Kind.CRASH})
+                spells, after = [one for one in spells if held.who in one.who], programs + REACTION
+            else:
+                spells, after = self.truth.during(0, until, ALL - ORDERLY), RECOVERY
+            parts = _without((held.since, until), [(s.since, s.until + after) for s in spells])
+            judged += [Span(held.who, held.what, *part) for part in parts]
+            check = f"seconds of holding, {'with' if has_quorum else 'without'} a quorum: alone"
+            self._count(check, parts, until - held.since)
+        for one, other in combinations(judged, 2):
+            since, until = max(one.since, other.since), min(one.until, other.until)
+            if since < until:
+                both = f"{one.who} and {other.who} hold {one.what} for {until - since:.2f} s"
+                yield Complaint(since, f"two holders{' (no quorum)' * (not has_quorum)}: {both}")
+
+    def no_holder(self, holdings, candidates, quorum):
+        """A quorum of candidates that are well is not without a holder for `RECOVERY` seconds.
+
+        A holder that is down, frozen or cut off from that quorum does not count.
+        """
+        well = []
+        for group in combinations(candidates, quorum):
+            spells = [one for one in self.truth.spells if set(one.who) & set(group)]
+            served = [
+                part
+                for held in holdings
+                for part in _without((held.since, held.until), self._times(held.who, SILENT))
+            ]
+            for part in _without((0, self.end), [(one.since, one.until) for one in spells]):
+                well.append(part)
+                for since, until in _without(part, served):
+                    if until - since > RECOVERY:
+                        why = f"for {until - since:.0f} s, though {' '.join(group)} are well"
+                        yield Complaint(since, f"no holder: {why}")
+        whole = 0, self.end
+        self._count("seconds: there is a holder", _without(whole, _without(whole, well)), self.end)
+
+    def backends(self, listings, backends, members, exempt=lambda reader, now: False):
+        """No healthy backend is missing from a file or an answer, and no dead one stays in it.
+
+        A reader that loses its network or restarts must keep its list, or answer with an error.
+        Only one that is cut off together with others may drop the backends of the other side.
+        """
+        truth, judges, had = self.truth, self.shares.judges, {}
+        for now, lists in listings:
+            unsettled = truth.ailing(now - RECOVERY, now)
+            recent = truth.during(now - AFTERMATH, now, SILENT | {Kind.SLOW})
+            dead = {
+                one.who[0] for one in truth.during(now, now, DOWN) if one.since < now - RECOVERY
+            }
+            for reader, listed in lists.items():
+                is_judged = not exempt(reader, now)
+                has_company = any(one != reader and one not in unsettled for one in members)
+                is_well = is_judged and now > STARTUP and reader not in unsettled and has_company
+                if is_well and listed is None:
+                    yield Complaint(now, f"no answer: {reader} is well, but lists no backends")
+                # A file is never emptied.
+                if is_well and listed and listed & dead and set(backends) - unsettled:
+                    yield Complaint(now, f"dead backend: {reader} lists {min(listed & dead)}")
+                for backend in backends:
+                    if backend in dead:
+                        judges("dead backends are not listed", is_well)
+                    own = [one for one in recent if backend in one.who]
+                    if any(one.until > now for one in own):
+                        continue
+                    apart = any(reader in one.who and one.who[1:] for one in recent)
+                    is_kept = backend in had.get(reader, ()) and not own and not apart
+                    is_due = is_judged and (is_kept or (is_well and backend not in unsettled))
+                    judges("healthy backends are listed", is_due)
+                    if is_due and listed is not None and backend not in listed:
+                        yield Complaint(now, f"missing backend: {reader} does not list {backend}")
+                if listed is not None:
+                    had[reader] = listed
+
+    def turns(self, runs, missed, candidates):
+        """Each turn of a `once` job runs once; after a fault twice, or it is logged as missed.
+
+        `runs`: the machines that ran each turn, by its time.
+        """
+        truth, judges = self.truth, self.shares.judges
+        for at, machines in runs.items():
+            faults = truth.during(at - RECOVERY, at + AFTERMATH, ALL - ORDERLY)
+            is_orderly = not any(not one.who or set(one.who) & set(candidates) for one in faults)
+            witnesses = set(candidates) - truth.ailing(at - STARTUP, at + RECOVERY, DOWN)
+            is_silent = not machines and (is_orderly or at not in missed)
+            if judges("turns of a job: run, or logged", witnesses) and is_silent:
+                yield Complaint(at, "lost turn: nobody runs it")
+            unheard = truth.ailing(at - AFTERMATH, at + REACTION, SILENT - ORDERLY | {Kind.SLOW})
+            is_twice = judges("turns of a job: not twice", not unheard & set(machines))
+            if (is_twice and len(machines) > 1) or len(set(machines)) < len(machines):
+                yield Complaint(at, f"repeated turn: {' and '.join(machines)} run it")
+
+    def overlaps(self, runs):
+        """A job does not overlap itself on a machine."""
+        last = {}
+        for run in runs:
+            self.shares.judges("runs of a job: no overlap", condition=True)
+            if run.since < last.get((run.who, run.what), 0):
+                yield Complaint(run.since, f"overlap: {run.who} starts `{run.what}`, which runs")
+            last[run.who, run.what] = run.until
+
+    def _times(self, key, kinds):
+        return [(s.since, s.until) for s in self.truth.spells if key in s.who and s.kind in kinds]
+
+    def _count(self, check, parts, seconds):
+        self.shares.cases[check] += round(seconds)
+        self.shares.judged[check] += round(sum(until - since for since, until in parts))
+
+
+def _without(whole, holes):
+    """Return the parts of an interval that none of the others covers."""
+    (since, until), parts = whole, []
+    for start, end in sorted(holes):
+        parts.append((since, min(start, until)))
+        since = max(since, end)
+    return [(start, end) for start, end in [*parts, (since, until)] if start < end]

@@ -1,0 +1,252 @@
+"""A simulated cluster in which every node is a daemon with plugins, and joins by itself."""
+
+import json
+from collections import Counter
+from math import inf
+from random import Random
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.joining import ClusterJoin
+from serfd.config.load import load
+from serfd.sim.cluster import Cluster
+from serfd.sim.process import STARTS, End
+from serfd.sim.truth import SHUTS_DOWN
+from serfd.subprocesses.process import ProcessResult
+from serfd.testing.virtual_daemon import VirtualDaemon
+from tests.sweep.audits import Span
+from tests.sweep.outputs import OUTPUTS, File
+from tests.sweep.plan import NAME, WARM_UP
+
+READ_EVERY = 10.0
+"""Seconds after which a client asks a server again though the node's members have not changed."""
+
+
+class Machine:
+    """What outlives a daemon: its files, its programs, and the thing that it has taken."""
+
+    def __init__(self, fleet, name, folder):
+        self.name, self.folder = name, folder
+        folder.mkdir()
+        self.output = OUTPUTS[fleet.plan.outputs[name]]
+        self.edits = Counter()
+        self.daemon = self.joining = self.holding = self.listed = None
+        self.is_ending = False
+        self._fleet = fleet
+        self._read_when = None
+
+    @property
+    def takes_orders(self):
+        return self.daemon is not None and not self.is_ending and not self.daemon.reactor.is_held
+
+    def config(self):
+        return load([], flags=self._fleet.plan.settings(self.name, self.folder, self.edits))
+
+    def settle(self):
+        self._fleet.pass_time(0)
+
+    def read(self):
+        """Return the backends that a client gets now."""
+        agent = self.daemon.agent
+        when = agent, agent.members_version, self._fleet.now // READ_EVERY
+        if when != self._read_when or self.listed is None or isinstance(self.output, File):
+            before, self.listed, self._read_when = self.listed, self.output.read(self), when
+            if self.listed != before:
+                shown = "(an error)" if self.listed is None else " ".join(sorted(self.listed))
+                self._fleet.record.note(self.name, "lists", shown or "(nothing)")
+        return self.listed
+
+    def run(self, program):
+        """Run a program on virtual time. It goes on while the daemon is paused or dead."""
+        fleet, reactor = self._fleet, self.daemon.reactor
+        span = Span(self.name, program, fleet.now)
+        fleet.programs.append(span)
+        if program in ("gained", "lost", "once"):
+            fleet.record.note(self.name, "runs", f"`{program}`")
+        if program == "gained" and self.holding is None:
+            self.holding = Span(self.name, "the thing", fleet.now)
+            fleet.holdings.append(self.holding)
+        # Stopping a service that does not run takes no time.
+        stops = self.holding if program == "lost" else None
+        seconds = 0.05 if program == "lost" and not stops else fleet.plan.takes[program]
+
+        def kill(_):
+            span.until = min(span.until, fleet.now)
+
+        def end():
+            if span.until == inf:
+                span.until = fleet.now
+                if stops is self.holding:
+                    self._release()
+                reactor.callLater(0, report)
+
+        def report():
+            if not ended.called:
+                ended.callback(ProcessResult(0, b"", b"", timed_out=False, seconds=seconds))
+
+        ended = Deferred(kill)
+        fleet.after(seconds, end)
+        return ended
+
+    def lose_power(self):
+        self._release()
+        for span in self._fleet.programs:
+            if span.who == self.name:
+                span.until = min(span.until, self._fleet.now)
+
+    def _release(self):
+        if self.holding is not None:
+            self.holding.until, self.holding = self._fleet.now, None
+            self._fleet.record.note(self.name, "no longer holds the thing")
+
+
+class Fleet(Cluster):
+    """Does to daemons what the simulator's faults do to nodes, and notes what the plugins do."""
+
+    def __init__(self, plan, folder):
+        super().__init__(0, plan.seed, snapshots=plan.snapshots, replay=f"seed {plan.seed}")
+        self.plan = plan
+        self.machines = {name: Machine(self, name, folder / name) for name in plan.names}
+        self.programs, self.holdings = [], []
+        self.listings = []
+        """Each second: the time, and what each machine that answers lists."""
+        self.sent = {}
+        """The time and the sending process of each user event, by its payload."""
+        self.posts = []
+        """The time of each accepted post, and the payload or the name of the failed member."""
+        self.log = []
+        """The time and the record of what the plugins and their host have logged."""
+        self.receiver_back_at = 0.0
+        self.daemons = []
+        """Those that ended too: collecting one would run the `finally` of its coroutines."""
+
+    def boot(self):
+        for name in self.plan.names:
+            self.pass_time(self._rng.uniform(0, 1 / len(self.machines)))
+            if name in self.plan.late:
+                self.record.note(name, "leaves", "(it joins later)")
+            else:
+                self.start(name)
+
+    def watch(self, seconds):
+        """Let time pass, while clients read the backends."""
+        for _ in range(round(seconds)):
+            self.pass_time(1.0)
+            lists = {key: one.read() for key, one in self.machines.items() if one.takes_orders}
+            self.listings.append((self.now, lists))
+
+    def resolve(self, asker, host):
+        """Return the machines behind a name."""
+        if host != NAME:
+            return [host]
+        half = self.plan.half if self.now < WARM_UP else []
+        return [name for name in self.machines if (name in half) == (asker in half)]
+
+    def post(self, body):
+        """Return the status with which the receiver of webhooks answers."""
+        if self.now < self.receiver_back_at:
+            return 503
+        post = json.loads(body)
+        for what in [one["name"] for one in post.get("members", ())] or [post["text"]]:
+            self.posts.append((self.now, what))
+            self.record.note(post["node"], "posts", f"{post['event']} {what}")
+        return 200
+
+    # The simulator's faults.
+
+    def start(self, key, **where):
+        machine = self.machines[key]
+        self.config = config = machine.config()
+        process = super().start(key, **where)
+        machine.daemon = daemon = VirtualDaemon(self, process, config)
+        self.daemons.append(daemon)
+        rng = Random(f"{self.seed} {process.number} joining")
+        machine.joining = joining = ClusterJoin(daemon.agent, config, daemon.reactor, rng=rng)
+        machine.is_ending = False
+
+        async def begin():
+            await joining.at_start()
+            await daemon.host.start()
+            await joining.in_background()
+
+        self._spawn(begin())
+        return process
+
+    def restart(self, key, **_):
+        if self.machines[key].daemon is None:
+            self.record.note(key, STARTS)
+            self.start(key, address_of=self.processes.get(key))
+
+    def kill(self, key):
+        self._end(key, End.CRASHED)
+        if self.plan.loses_power:
+            self.machines[key].lose_power()
+
+    def pause(self, key, seconds):
+        super().pause(key, seconds)
+        process, reactor = self.processes[key], self.machines[key].daemon.reactor
+        reactor.hold()
+        self.after(seconds, lambda: process.is_running and reactor.release())
+
+    def stop_daemon(self, key, *, leaves, back_after):
+        machine = self.machines[key]
+        machine.is_ending = True
+        machine.joining.stop()
+        self.record.note(key, "leaves" if leaves else SHUTS_DOWN)
+
+        async def stop():
+            if leaves:
+                await machine.daemon.agent.leave()
+            await machine.daemon.host.stop()
+            self.after(0, self._end, key, End.LEFT if leaves else End.STOPPED)
+            self.after(back_after, self.restart, key)
+
+        self._spawn(stop())
+
+    # Errands.
+
+    def restart_daemon(self, key, seconds):
+        if self.machines[key].takes_orders:
+            self.stop_daemon(key, leaves=False, back_after=seconds)
+
+    def reload(self, key, changed):
+        if (machine := self.machines[key]).takes_orders:
+            self.record.note(key, "reloads", changed)
+            machine.edits[changed] += 1
+            self._spawn(machine.daemon.reload(machine.config()))
+
+    def send_event(self, key):
+        if self.machines[key].takes_orders:
+            payload = f"alert-{len(self.sent)}"
+            self.sent[payload] = self.now, self.processes[key]
+            self.record.note(key, "sends", payload)
+            self.user_event(key, "alert", payload.encode())
+
+    def stop_receiver(self, seconds):
+        self.record.note("the receiver", "is down", f"for {seconds:.1f} s")
+        self.receiver_back_at = self.now + seconds
+
+    def spoil_file(self, key, deletes):
+        if (file := self.machines[key].folder / "backends").exists():
+            self.record.note(key, "loses its file")
+            file.unlink() if deletes else file.write_text("# overwritten\n")
+
+    def lose_rack(self, *keys):
+        for key in keys:
+            if self.machines[key].takes_orders:
+                self.kill(key)
+
+    # Steps.
+
+    def _end(self, key, end):
+        """End a process. None of its code runs any more, not even to clean up."""
+        machine = self.machines[key]
+        self.interpreter.stop(self.processes[key], end)
+        if not machine.daemon.reactor.is_held:
+            machine.daemon.reactor.hold()
+        machine.daemon.end()
+        machine.daemon = None
+
+    def _spawn(self, work):
+        deferred = work if isinstance(work, Deferred) else Deferred.fromCoroutine(work)
+        deferred.addErrback(lambda failure: self.after(0, failure.raiseException))

@@ -1,0 +1,184 @@
+"""One run of the sweep: the story of a seed, the wait until all is well again, and the audit."""
+
+import os
+import re
+import traceback
+from collections import Counter
+from hashlib import sha256
+from math import inf
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from serfd.events import MemberEvent, UserEvent
+from serfd.logs.formats import details_of
+from serfd.sim.faults import Fault, Kind
+from serfd.sim.inflict import inflict
+from serfd.sim.process import MET, End
+from serfd.sim.truth import Shares, Spell, Truth
+from serfd.testing.virtual_daemon import EPOCH
+from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
+from tests.sweep.fleet import Fleet
+from tests.sweep.plan import TURN, WARM_UP
+from tests.sweep.stand_ins import stand_ins
+
+SETTLING_MAX = 360.0
+"""Seconds after the story until all must be well: a node looks at its join list every 300 s."""
+RESTORED = 60.0
+"""Seconds in which a generated file comes back without a reload."""
+_IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+
+
+class Run:
+    """Plays a plan, or `only` the steps with these numbers, and has the complaints."""
+
+    def __init__(self, plan, only=None):
+        self.plan, self.shares = plan, Shares()
+        self._met_at = inf if plan.half else 0.0
+        with TemporaryDirectory(prefix="sweep-", dir=_IN_MEMORY) as folder:
+            self.fleet = fleet = Fleet(plan, Path(folder))
+            with stand_ins(fleet):
+                try:
+                    self._play(only)
+                    self.complaints = sorted(self._audit())
+                except Exception:  # noqa: BLE001 - it must not end a sweep of thousands of seeds
+                    self.complaints = [Complaint(fleet.now, f"error: {traceback.format_exc(-6)}")]
+                for daemon in filter(None, (one.daemon for one in fleet.machines.values())):
+                    daemon.end()
+
+    def _play(self, only):
+        fleet, plan = self.fleet, self.plan
+        fleet.boot()
+        fleet.watch(WARM_UP - fleet.now)
+        fleet.record.note("all", MET)
+        for number, step in enumerate(plan.steps):
+            if only is not None and number not in only:
+                continue
+            if isinstance(step, Fault):
+                fleet.after(step.at, self._inflict, step)
+            else:
+                fleet.after(step.at, getattr(fleet, step.method), *step.arguments)
+        fleet.watch(plan.seconds)
+        deadline, calm = fleet.now + SETTLING_MAX, 0
+        while calm < 2 and fleet.now < deadline:
+            fleet.watch(4)
+            if self._met_at == inf and fleet.all_list_all():
+                self._met_at = fleet.now
+            calm = 0 if any(self._unsettled(self._new_audit())) else calm + 1
+
+    def _inflict(self, fault):
+        fleet = self.fleet
+        if not all(fleet.machines[key].takes_orders for key in fault.who):
+            return
+        if fault.kind in (Kind.LEAVE, Kind.RETURN):
+            back_after = fault.lasts if fault.kind is Kind.RETURN else inf
+            fleet.stop_daemon(fault.who[0], leaves=True, back_after=back_after)
+        else:
+            inflict(fleet, fault, None)
+
+    def _new_audit(self, shares=None):
+        truth = Truth(self.fleet.history)
+        if self.plan.half:
+            truth.spells.append(Spell(Kind.PARTITION, tuple(self.plan.half), 0.0, self._met_at))
+        return Audit(truth, self.fleet.now, shares)
+
+    @property
+    def _quorum(self):
+        return len(self.plan.candidates) // 2 + 1 if self.plan.has_quorum else 1
+
+    def _audit(self):
+        fleet, plan, audit = self.fleet, self.plan, self._new_audit(self.shares)
+        yield from self._unsettled(audit)
+        programs = plan.takes["gained"] + plan.takes["lost"]
+        yield from audit.two_holders(fleet.holdings, has_quorum=plan.has_quorum, programs=programs)
+        yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum)
+        yield from audit.backends(fleet.listings, plan.backends, plan.names, self._spoiled(audit))
+        yield from audit.overlaps(one for one in fleet.programs if one.what in ("once", "long"))
+        for at, record in fleet.log:
+            if "Traceback" in (details := details_of(record) or ""):
+                yield Complaint(at, f"error: {record.name}: {record.getMessage()}\n{details}")
+
+    def _unsettled(self, audit):
+        """Yield what must be put right in the end. The run goes on until there is nothing."""
+        fleet, plan, now = self.fleet, self.plan, self.fleet.now
+        up = {process.key for process in fleet.running}
+        if not fleet.all_list_all() or fleet.network.is_disturbed:
+            yield Complaint(now, f"apart: {fleet.disagreement or 'there are several clusters'}")
+        holders = [key for key in sorted(up) if fleet.machines[key].holding]
+        if len(holders) != (len(up & set(plan.candidates)) >= self._quorum):
+            yield Complaint(now, f"holders in the end: {holders}")
+        healthy = up & set(plan.backends)
+        for reader, listed in fleet.listings[-1][1].items():
+            can_know = healthy and len(up) > 1
+            if audit.shares.judges("lists are exact in the end", can_know) and listed != healthy:
+                yield Complaint(now, f"list in the end: {reader} has {listed and sorted(listed)}")
+        yield from audit.turns(*self._turns(), plan.candidates)
+        yield from self._events(audit)
+
+    def _spoiled(self, audit):
+        """Return a function that says whether a machine may still lack the file that it lost."""
+        for at, who, _, _ in self.fleet.happened("loses its file"):
+            reloads = [one.time for one in self.fleet.happened("reloads") if one.who == who]
+            due = min([at + RESTORED, *(one for one in reloads if one > at)]) + REACTION
+            return lambda reader, now: reader == who and at <= now <= due
+        return lambda reader, now: False
+
+    def _turns(self):
+        """Return who ran each turn of the story, and the turns that are logged as missed."""
+        times = range(2 * TURN, int(WARM_UP + self.plan.seconds), TURN)
+        by_id = {sha256(f"once at {EPOCH + at:.0f}".encode()).hexdigest()[:16]: at for at in times}
+        runs, missed = {at: [] for at in times}, set()
+        started = {(one.who, one.since) for one in self.fleet.programs if one.what == "once"}
+        for at, record in self.fleet.log:
+            if ".runner." not in record.name:
+                continue
+            line, who = record.getMessage(), record.name.rpartition(".")[2]
+            for turn in filter(None, map(by_id.get, re.findall("[0-9a-f]{16}", line))):
+                if line.startswith("Running") and (who, at) in started:
+                    runs[turn].append(who)
+                elif "missed" in line:
+                    missed.add(turn)
+        return runs, missed
+
+    def _events(self, audit):
+        """Audit how often each user event was handled and posted, and each crash was posted."""
+        fleet, truth, judges = self.fleet, audit.truth, audit.shares.judges
+        posts = Counter(what for _, what in fleet.posts)
+        heard = {process: _heard(process) for process in fleet.started}
+        reporters = [one for one in fleet.running if one.key in self.plan.candidates]
+        for name, (at, sender) in fleet.sent.items():
+            has_reporter = any(name in heard[one] for one in reporters)
+            if judges("events are posted", has_reporter) and not posts[name]:
+                yield Complaint(at, f"lost post: {name}")
+            # A second post needs a reason: a fault of a reporter before the post.
+            last = max((time for time, what in fleet.posts if what == name), default=at)
+            faults = truth.ailing(at - RECOVERY, last) & set(self.plan.candidates)
+            if judges("events are not posted twice", not faults) and posts[name] > 1:
+                yield Complaint(at, f"repeated post: {name}, {posts[name]} times")
+            is_known = any(name in heard[one] for one in fleet.running)
+            for process in fleet.running:
+                if process.started_at < at:
+                    is_due = is_known and max(_met_at(process), _met_at(sender)) + REACTION < at
+                    if judges("events are handled", is_due) and name not in heard[process]:
+                        yield Complaint(at, f"lost event: {process.key} never handles {name}")
+        for gone in fleet.ended(End.CRASHED):
+            saw = any(_met_at(one, gone.key) < gone.ended_at for one in reporters)
+            if judges("crashes are posted", saw) and not posts[gone.key]:
+                yield Complaint(gone.ended_at, f"lost post: the crash of {gone.key}")
+
+
+def _heard(process):
+    return {
+        event.payload.decode()
+        for _, event in process.events
+        if isinstance(event, UserEvent) and event.name == "alert"
+    }
+
+
+def _met_at(process, name=None):
+    """Return when a process first saw this member, or any other."""
+    for at, event in process.events:
+        if isinstance(event, MemberEvent) and any(
+            one.name != process.name and name in (None, one.name) for one in event.members
+        ):
+            return at
+    return inf
