@@ -15,6 +15,7 @@ from serfd.config.settings import GossipConfig
 from serfd.effects import Address, Effect, NonceSource, StreamId
 from serfd.errors import WireError
 from serfd.gossip.allow_list import AllowList
+from serfd.gossip.contact import Contact
 from serfd.gossip.deadlines import (
     AckOverdue,
     BroadcastOverdue,
@@ -159,6 +160,9 @@ class Memberlist:
             log=log,
             dropped=self._dropped,
         )
+        self.contact = Contact(
+            config, table, prober=self._prober, exchanges=self._exchanges, time=time, rng=rng
+        )
         self._rumours = Rumours(
             config,
             table,
@@ -166,6 +170,7 @@ class Memberlist:
             outbox=self.outbox,
             prober=self._prober,
             exchanges=self._exchanges,
+            contact=self.contact,
             listener=delegate,
             timers=self._timers,
             time=time,
@@ -181,6 +186,7 @@ class Memberlist:
             rumours=self._rumours,
             prober=self._prober,
             outbox=self.outbox,
+            contact=self.contact,
             joins=self._exchanges,
             held=self._held,
             delegate=delegate,
@@ -246,6 +252,7 @@ class Memberlist:
             match timer:
                 case Due.PROBE:
                     self._prober.probe_next()
+                    self.contact.turn()
                 case Due.GOSSIP:
                     self._gossip()
                 case AckOverdue(seq):
@@ -353,6 +360,7 @@ class Memberlist:
             **self.outbox.sizes(),
             **self._prober.sizes(),
             **self._rumours.sizes(),
+            **self.contact.sizes(),
             **self._exchanges.sizes(),
             **self._merges.sizes(),
             "bytes of streams": (self._held.total, HELD_MAX),

@@ -5,6 +5,7 @@ from typing import Protocol
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
+from serfd.gossip.contact import Contact
 from serfd.gossip.deadlines import Due, GossipTimers
 from serfd.gossip.exchange import Exchange, Inbound, PushPull
 from serfd.gossip.incarnations import LEAP_MAX
@@ -149,6 +150,7 @@ class Merges:
         *,
         rumours: Rumours,
         prober: Prober,
+        contact: Contact,
         outbox: Outbox,
         joins: Joins,
         held: HeldBytes,
@@ -160,6 +162,7 @@ class Merges:
         self._table = table
         self._rumours = rumours
         self._prober = prober
+        self._contact = contact
         self._outbox = outbox
         self._joins = joins
         self._held = held
@@ -212,6 +215,8 @@ class Merges:
             self._timers.set(Due.MERGE, self._time.now + SLICE_GAP)
             return
         self._outbox.schedule()
+        if self._is_from_another_node(merge):
+            self._contact.state_merged()
         if merge.with_join:
             self._rumours.claims.spread_open()
         if self._growth.calls_for_another(merge, self._table.present):
@@ -224,6 +229,12 @@ class Merges:
         if merge.join is not None:
             merge.join.answered()
             self._joins.join_next(merge.join)
+
+    def _is_from_another_node(self, merge: Merge) -> bool:
+        """Whether a merged state is certainly another node's: a node may join itself."""
+        table = self._table
+        asked_another = merge.asked and merge.peer != table.local.address and table.anyone_else
+        return asked_another or table.present > merge.present
 
     def _merge_slice(self, merge: Merge) -> bool:
         """Merge a slice of a peer's state. Return whether there is more."""

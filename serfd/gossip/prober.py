@@ -31,7 +31,7 @@ NACK_SHARE = 0.8
 sent. A real agent waits for the whole probe timeout, so with the usual settings its nacks arrive
 just after the end, and a crash makes healthy nodes doubt their own health."""
 SILENCE_TURNS = 3
-"""Probe intervals without an ack after which a node assumes that it was not heard."""
+"""Probe intervals without an answer after which a node assumes that it was not heard."""
 TCP_PING_PROTOCOL = 3
 """The gossip protocol version from which a peer answers pings over TCP."""
 NACK_PROTOCOL = 4
@@ -48,7 +48,7 @@ class ProbeListener(Protocol):
         """An ack arrived that belongs to no probe and no relayed ping."""
 
     def heard_again(self) -> None:
-        """A probe was answered after a long silence."""
+        """A member has answered after a long silence."""
 
     def name_contested(self, claim: Alive) -> None:
         """A node at another address answers to this node's name."""
@@ -110,6 +110,10 @@ class Prober:
         self.awareness = Awareness(config.awareness_max_multiplier)
         self.acked_at = -math.inf
         """When a probe was last answered."""
+        self.answered_at = time.now
+        """When any member last answered this node in any way, if only with a nack."""
+        self.answered_by: Peer | None = None
+        """The member that last acked a probe or a roll call."""
         self._probe: Probe | None = None
         self._turn_missed = False
         """The next turn came while a probe was still running."""
@@ -192,6 +196,7 @@ class Prober:
             self._log.warning(
                 "%s answers over TCP but not over UDP: are its packets let through?", peer.name
             )
+            self.answered(peer)
             self._end_probe(-1)
             return
         self._log.info("Suspect %s has failed, no acks received", peer.name)
@@ -244,18 +249,25 @@ class Prober:
         """A member reports that it could not reach the probed one either."""
         if self._probe is not None and self._probe.seq == seq:
             self._probe.nacks += 1
+            self.answered()
+
+    def answered(self, peer: Peer | None = None) -> None:
+        """A member has answered, so this node is heard and can hear."""
+        silence = self._time.now - self.answered_at
+        self.answered_at = self._time.now
+        self.answered_by = peer or self.answered_by
+        if silence > SILENCE_TURNS * self._config.probe_interval:
+            self.listener.heard_again()
 
     def _probe_acked(self, probe: Probe, ack: Ack) -> None:
         now = self._time.now
         if ack.payload and AckOverdue(ack.seq) in self._timers:
             # Only a direct answer measures the distance between the two nodes.
             self._delegate.ping_completed(probe.peer, now - probe.started, ack.payload)
-        silence = now - self.acked_at
         self.acked_at = now
         probe.peer.is_known = True
         self._end_probe(-1)
-        if silence > SILENCE_TURNS * self._config.probe_interval:
-            self.listener.heard_again()
+        self.answered(probe.peer)
 
     # Pings from others.
 

@@ -12,6 +12,7 @@ from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.allow_list import AllowList
 from serfd.gossip.claim_records import CLAIMS_MAX, Claim
+from serfd.gossip.contact import Contact
 from serfd.gossip.deadlines import GossipTimers, SuspicionExpired
 from serfd.gossip.decisions import (
     Accused,
@@ -86,6 +87,7 @@ class Rumours:
         outbox: Outbox,
         prober: Prober,
         exchanges: Exchanges,
+        contact: Contact,
         listener: MemberListener,
         timers: GossipTimers,
         time: Time,
@@ -102,6 +104,7 @@ class Rumours:
         self._outbox = outbox
         self._prober = prober
         self._exchanges = exchanges
+        self._contact = contact
         self._listener = listener
         self._timers = timers
         self._time = time
@@ -189,7 +192,11 @@ class Rumours:
                     self._refute(incarnation, f"a death notice by {rumour.accuser}")
             case Gone(peer):
                 self._forget_suspicion(peer.name)
-                self.spread(rumour)
+                if source == self._local.address and self._contact.is_lost:
+                    # Once the network is back, the rumour would fail a healthy member everywhere.
+                    self._contact.doubt(peer)
+                else:
+                    self.spread(rumour)
                 self._metrics.count("memberlist.msg.dead")
                 self._listener.member_left(peer)
                 self.claims.holder_gone(peer)
@@ -323,8 +330,8 @@ class Rumours:
     # Outcomes of probes (`prober.ProbeListener`).
 
     def ping_acked(self, seq: int) -> None:
-        """An ack settles a claim, or comes from a suspect that was asked a last time."""
-        if self.claims.acked(seq):
+        """An ack settles a claim, or answers the roll call or the last question to a suspect."""
+        if self.claims.acked(seq) or self._contact.acked(seq):
             return
         name = self._questions.pop(seq, None)
         if name is not None:

@@ -1,0 +1,142 @@
+"""Contact: whether anybody answers this node, and which of its verdicts are doubtful.
+
+To a node that has lost its network, all members seem to fail, one after the other. A mass failure
+looks the same, except that somebody still answers. So a node that gets no answers calls the roll,
+and a failure that it declares meanwhile is doubtful until it has been checked again.
+"""
+
+import math
+from itertools import islice
+from random import Random
+
+from serfd.config.settings import GossipConfig
+from serfd.gossip.exchanges import Exchanges
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer
+from serfd.gossip.prober import SILENCE_TURNS, Prober
+from serfd.timers import Time
+
+ROLL_CALL = 32
+"""Present members, and doubtful ones, that are pinged in each probe interval of a roll call."""
+ROLL_CALL_TURNS = 1.5
+"""Probe intervals without an answer after which the roll is called: a whole probe has had none."""
+CHECKS = 5
+"""Roll calls that others answer, after which the failure of a silent member is certain."""
+DOUBTFUL_MAX = 8192
+"""Doubtful failures that are kept; of more, the oldest are not checked again."""
+ASKED_MAX = 3
+"""Doubtful members that are asked for their state in one roll call."""
+
+
+class Contact:
+    """Calls the roll while nobody answers, and afterwards checks the failures of that time."""
+
+    def __init__(
+        self,
+        config: GossipConfig,
+        table: MemberTable,
+        *,
+        prober: Prober,
+        exchanges: Exchanges,
+        time: Time,
+        rng: Random,
+    ) -> None:
+        self._config = config
+        self._table = table
+        self._prober = prober
+        self._exchanges = exchanges
+        self._time = time
+        self._rng = rng
+        self.doubtful: dict[str, tuple[Peer, int]] = {}
+        """Members declared failed while nobody answered, each with the checks that remain."""
+        self.lacks_state = False
+        """Whether this node needs another node's full state; it asks as soon as it knows one."""
+        self.has_met = False
+        """Whether another node's full state was ever merged."""
+        self._called: dict[int, Peer] = {}
+        """The members of the last roll call, by the sequence number of their ping."""
+        self._called_at = -math.inf
+        self._asked = 0
+        self._state_asked_at = -math.inf
+
+    def sizes(self) -> dict[str, tuple[int, int]]:
+        """How many of each thing there are, and how many there may be."""
+        return {"doubtful failures": (len(self.doubtful), DOUBTFUL_MAX)}
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether nobody has answered for so long that a roll call has failed too."""
+        return self._silent_turns > SILENCE_TURNS
+
+    def doubt(self, peer: Peer) -> None:
+        """A member is declared failed although nobody answers."""
+        self.lacks_state = True
+        self.doubtful[peer.name] = (peer, CHECKS)
+        if len(self.doubtful) > DOUBTFUL_MAX:
+            del self.doubtful[next(iter(self.doubtful))]
+
+    def settled(self, name: str) -> None:
+        """A member is back, or has left."""
+        self.doubtful.pop(name, None)
+
+    def state_merged(self) -> None:
+        """Another node's full state was merged."""
+        self.has_met = True
+        self.lacks_state = False
+        self._state_asked_at = -math.inf
+        self._prober.answered()
+
+    def turn(self) -> None:
+        """A probe is due: call the roll, and ask for a state, if there is a need."""
+        now, config = self._time.now, self._config
+        if now < self._called_at + config.probe_timeout:
+            return
+        self._count_checks()
+        if self.doubtful or self._silent_turns > ROLL_CALL_TURNS:
+            self._call_roll()
+        may_ask = now >= self._state_asked_at + config.tcp_timeout
+        if self.lacks_state and may_ask and self._table.anyone_else and not self.is_lost:
+            self._state_asked_at = now
+            self._exchanges.exchange_now()
+
+    def acked(self, seq: int) -> bool:
+        """An ack arrived. Return whether it answers the roll call."""
+        peer = self._called.get(seq)
+        if peer is None:
+            return False
+        self._prober.answered(peer)
+        if (self.lacks_state or peer.name in self.doubtful) and self._asked < ASKED_MAX:
+            # Gossip will not bring its refutation if it lists this node as failed.
+            self._asked += 1
+            self._exchanges.ask_member(peer.address)
+        return True
+
+    @property
+    def _silent_turns(self) -> float:
+        return (self._time.now - self._prober.answered_at) / self._config.probe_interval
+
+    def _count_checks(self) -> None:
+        """Count the last roll call as a check if anybody has answered since."""
+        counts = self._prober.answered_at > self._called_at
+        for peer in self._called.values():
+            if peer.name in self.doubtful:
+                # Putting it back last gives the others their turn.
+                _, checks = self.doubtful.pop(peer.name)
+                if checks := checks - counts:
+                    self.doubtful[peer.name] = (peer, checks)
+        self._called.clear()
+
+    def _call_roll(self) -> None:
+        self._called_at = self._time.now
+        self._asked = 0
+        prober = self._prober
+        present = self._table.choose_alive(ROLL_CALL, self._rng)
+        # Among thousands of dead members, chance would rarely find the same survivor again.
+        if (last := prober.answered_by) is not None and last.is_present and last not in present:
+            present.append(last)
+        for peer in present:
+            self._called[seq := prober.next_seq()] = peer
+            prober.ping(seq, peer.name, peer.address)
+        for peer, _ in islice(self.doubtful.values(), ROLL_CALL):
+            self._called[seq := prober.next_seq()] = peer
+            prober.ping_suspect(seq, peer)
