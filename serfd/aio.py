@@ -12,7 +12,16 @@ from serfd.agent.cluster_view import ClusterAgent, ClusterView
 from serfd.agent.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.agent.mailbox import Lost
 from serfd.errors import CommandError, ConfigError, JoinFailed, SerfdError
-from serfd.events import Member, MemberEvent, MemberEventKind, Query, QueryAnswer, Status, UserEvent
+from serfd.events import (
+    Member,
+    MemberEvent,
+    MemberEventKind,
+    Query,
+    QueryAnswer,
+    Status,
+    Trust,
+    UserEvent,
+)
 from serfd.net.asyncio_reactor import AsyncioReactor
 from serfd.serf.keys import KeyResult
 
@@ -22,6 +31,7 @@ __all__ = [
     "ClusterEvent",
     "Member",
     "Status",
+    "Trust",
     "MemberEvent",
     "MemberEventKind",
     "UserEvent",

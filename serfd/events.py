@@ -29,6 +29,32 @@ class Status(IntEnum):
 _STATUS_TEXT = {status: status.name.lower() for status in Status}
 
 
+class Trust(Enum):
+    """Whether a node's list of members is fit to act on. Only `TRUSTED` is true."""
+
+    TRUSTED = "trusted"
+    JOINING = "joining"
+    ISOLATED = "isolated"
+    RECOVERING = "recovering"
+    LEFT = "left"
+
+    def __bool__(self) -> bool:
+        return self is Trust.TRUSTED
+
+    @property
+    def reason(self) -> str:
+        """Why the list is not trusted; empty if it is."""
+        return _DISTRUST.get(self, "")
+
+
+_DISTRUST = {
+    Trust.JOINING: "joining: no other member has been met yet",
+    Trust.ISOLATED: "isolated: no other member answers",
+    Trust.RECOVERING: "recovering: checking the members that failed while nobody answered",
+    Trust.LEFT: "this node is leaving or has left",
+}
+
+
 class Member(Struct, frozen=True):
     """A member of the cluster at one moment."""
 

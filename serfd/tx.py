@@ -11,7 +11,16 @@ from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.agent.mailbox import Lost
 from serfd.errors import CommandError, ConfigError, JoinFailed, SerfdError
-from serfd.events import Member, MemberEvent, MemberEventKind, Query, QueryAnswer, Status, UserEvent
+from serfd.events import (
+    Member,
+    MemberEvent,
+    MemberEventKind,
+    Query,
+    QueryAnswer,
+    Status,
+    Trust,
+    UserEvent,
+)
 from serfd.serf.keys import KeyResult
 
 __all__ = [
@@ -20,6 +29,7 @@ __all__ = [
     "ClusterEvent",
     "Member",
     "Status",
+    "Trust",
     "MemberEvent",
     "MemberEventKind",
     "UserEvent",

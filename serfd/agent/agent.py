@@ -20,11 +20,11 @@ from serfd.events import (
     Event,
     Member,
     MemberEvent,
-    MemberEventKind,
     Query,
     QueryAnswer,
     QueryDone,
     Status,
+    Trust,
     UserEvent,
 )
 from serfd.limits import event_lines
@@ -134,15 +134,13 @@ class Agent:
         """The plugins' source of randomness; a simulated node seeds it."""
         self._event_lines = event_lines(_log)
         self._listeners: list[Callable[[Event], None]] = []
-        self._has_met = False
-        """Whether a join was answered, or another member has been seen."""
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
         """Returns each plugin's numbers; set by the daemon, which has the plugin host."""
         self.before_leave: Callable[[], Deferred[None]] = lambda: succeed(None)
         """Lets the plugins prepare for this node's leave; never fails. Set by the daemon too."""
         self.reload: Callable[[], None] = lambda: None
         """Reads the configuration again, as SIGHUP does. Set by the daemon too."""
-        self.watches = Watches(node, lambda: not (self.is_isolated or self.awaits_others))
+        self.watches = Watches(node, lambda: node.trust)
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None
@@ -192,9 +190,16 @@ class Agent:
     @property
     def awaits_others(self) -> bool:
         """Whether there is a cluster to join or rejoin, and no member of it has been seen yet."""
-        config = self._config
-        is_sought = bool(config.start_join or config.retry_join or config.discover)
-        return not self._has_met and (is_sought or self.is_isolated)
+        return self.trust is Trust.JOINING
+
+    @property
+    def trust(self) -> Trust:
+        """Whether the list of members is fit to act on."""
+        return self._node.trust
+
+    def bootstrap(self) -> "Deferred[None]":
+        """Wait no longer for a cluster to join: this node is the first of a new one."""
+        return self._driver.run(self._node.bootstrap)
 
     def join(self, addresses: Sequence[str], *, replay: bool = False) -> "Deferred[int]":
         """Join a cluster through any of `addresses`; fires with the number that answered.
@@ -211,7 +216,7 @@ class Agent:
         self, addresses: Sequence[Address], *, replay: bool = False
     ) -> "Deferred[Joined]":
         """Join like `join`, but log nothing, and do not fail if no address answers."""
-        return self._driver.run(self._node.join, addresses, replay=replay).addCallback(self._joined)
+        return self._driver.run(self._node.join, addresses, replay=replay)
 
     def leave(self) -> "Deferred[None]":
         """Leave the cluster gracefully, after the plugins have prepared for it.
@@ -365,8 +370,6 @@ class Agent:
         """Pass an event to all listeners, even if one of them raises. Called by the driver."""
         kind, now = type(event).__name__, self.reactor.seconds()
         self._event_lines(logging.INFO, kind, now, "Received event: %s", _shown(event))
-        if isinstance(event, MemberEvent) and event.kind is MemberEventKind.JOIN:
-            self._has_met |= any(member.name != self.name for member in event.members)
         failed: Exception | None = None
         for listener in tuple(self._listeners):
             try:
@@ -381,10 +384,6 @@ class Agent:
     def _end_preparation(self) -> None:
         if self._may_leave is not None and not self._may_leave.called:
             self._may_leave.callback(None)
-
-    def _joined(self, joined: Joined) -> Joined:
-        self._has_met |= joined.contacted > 0
-        return joined
 
     async def _update_tags(self, tags: Mapping[str, str], delete: Sequence[str]) -> None:
         if self._config.tags_file:

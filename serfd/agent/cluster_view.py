@@ -12,7 +12,7 @@ from serfd.agent.answers import Answers, Wait, as_deferred
 from serfd.agent.selection import Selection
 from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds
-from serfd.events import Member, Query, Status
+from serfd.events import Member, Query, Status, Trust
 from serfd.serf.coordinates import Coordinate, distance
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
 from serfd.serf.query_values import QueryParams
@@ -104,6 +104,15 @@ class ClusterView:
     def members_version(self) -> int:
         """A number that changes whenever `members` does."""
         return self._agent.members_version
+
+    @property
+    def trust(self) -> Trust:
+        """Whether `members` is fit to act on: true or false, with a `reason`."""
+        return self._agent.trust
+
+    def on_trust_change(self, function: Callable[[Trust], object]) -> Callable[[], None]:
+        """Call `function(trust)` at first and after each change; the result ends the calls."""
+        return self.watch(lambda _: False, lambda _: function(self.trust)).close
 
     @property
     def is_isolated(self) -> bool:

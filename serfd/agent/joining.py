@@ -23,7 +23,13 @@ if TYPE_CHECKING:
 SHORTEST_WAIT = 1.0
 """Seconds. A shorter retry_interval is raised to this, as in Serf."""
 LOOK_INTERVAL = 300.0
-"""Seconds between two checks that the nodes of start_join and retry_join are still members."""
+"""Seconds between two checks that the nodes of start_join and retry_join are still members.
+The first checks come sooner: the time doubles, starting from retry_interval."""
+LOOKERS = 32
+"""Members of a cluster that, in each check, try the unknown addresses of a name that also has known
+ones. They may be second addresses of the seeds, which thousands of joins would overload."""
+MDNS_WAIT = 2.0
+"""Seconds that a node with `bootstrap` waits for answers to its first mDNS question."""
 
 _log = logging.getLogger("serfd.agent")
 _mdns_log = logging.getLogger("serfd.agent.mdns")
@@ -41,6 +47,8 @@ class ClusterJoin:
         self._wait = max(config.retry_interval, SHORTEST_WAIT)
         self._targets: list[str] = []
         """Addresses, as configured, of joins that were answered."""
+        self._answered = 0
+        """How many addresses answered them."""
         self._mdns: Mdns | None = None
         self._is_stopped = False
         # What runs in the background; kept here because each Deferred must have an owner.
@@ -90,9 +98,12 @@ class ClusterJoin:
         """
         config = self._config
         attempts = 0
+        if not config.retry_join:
+            await self._bootstrap_if_first()
         while config.retry_join and not self._is_over():
             try:
                 await self._join(config.retry_join)
+                await self._bootstrap_if_first()
                 return
             except CommandError as error:
                 attempts += 1
@@ -104,6 +115,7 @@ class ClusterJoin:
                 # The message has a line for each address.
                 why = " ".join(str(error).split())
                 _log.warning("Join failed: %s, retrying in %gs", why, self._wait)
+                await self._bootstrap_if_first()
             await deferLater(self._reactor, self._wait)
 
     def stop(self) -> None:
@@ -123,22 +135,50 @@ class ClusterJoin:
         answered = await self._agent.join(targets, replay=replay)
         _log.info("Join completed. Synced with %d initial agents", answered)
         self._targets += targets
+        self._answered += answered
         if self._looking is None:
             self._looking = Deferred.fromCoroutine(self._look_again()).addErrback(self._cannot_look)
 
-    async def _look_again(self) -> None:
-        """Join addresses that answered once, but whose nodes are no longer members.
+    async def _bootstrap_if_first(self) -> None:
+        """After a join that found no other node, decide whether this one starts a new cluster."""
+        config = self._config
+        if not self._agent.awaits_others:
+            return
+        if config.bootstrap and config.discover:
+            await deferLater(self._reactor, MDNS_WAIT)
+        is_first = config.bootstrap or await self._lists_only_itself()
+        if self._is_over():
+            return
+        if is_first:
+            await self._agent.bootstrap()
+        elif self._answered:
+            _log.info("Waiting for another node; with bootstrap = true this one would serve alone")
 
-        Such a node may have been reaped, and may come back: no other part would contact it.
+    async def _lists_only_itself(self) -> bool:
+        """Whether every configured address has answered, given that no other node has."""
+        config = self._config
+        if config.discover or not self._answered:
+            return False
+        try:
+            found = [await self._agent.resolve(t) for t in config.start_join + config.retry_join]
+        except ValueError:
+            return False
+        return sum(map(len, found)) == self._answered
+
+    async def _look_again(self) -> None:
+        """Join the configured addresses whose nodes are not members.
+
+        Such a node may have been reaped, or be in another half: no other part would contact it.
         """
-        due = self._reactor.seconds() + self._rng.uniform(0, LOOK_INTERVAL)
+        pause, due = self._wait, self._reactor.seconds()
         while True:
             await deferLater(self._reactor, min(self._wait, LOOK_INTERVAL))
             if self._is_over():
                 return
             if self._others() and self._reactor.seconds() < due:
                 continue
-            due = self._reactor.seconds() + LOOK_INTERVAL
+            pause = min(2 * pause, LOOK_INTERVAL) if self._others() else self._wait
+            due = self._reactor.seconds() + pause * self._rng.uniform(0.5, 1)
             for target in self._targets:
                 try:
                     await self._look_for(target)
@@ -155,12 +195,15 @@ class ClusterJoin:
             _log.debug("looking for %s again: %s", target, error)
             return
         others, mine = self._others(), _address(self._me())
-        wanted = [address for address in addresses if address != mine]
-        if not others.isdisjoint(wanted) or self._is_over():
+        wanted = [address for address in addresses if address != mine and address not in others]
+        if not wanted or self._is_over():
             return
+        if not others.isdisjoint(addresses) and self._rng.random() * len(others) > LOOKERS:
+            return
+        # Events that this node missed while it was apart from these members are not past ones.
+        replay = self._config.replay_on_join or not self._agent.awaits_others
         try:
-            # Events that this node missed while it was apart from these members are not past ones.
-            joined = await self._agent.join_addresses(wanted, replay=True)
+            joined = await self._agent.join_addresses(wanted, replay=replay)
         except CommandError as error:
             _log.debug("looking for %s again: %s", target, error)
             return

@@ -229,6 +229,9 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     retry_max_attempts: Annotated[int, Meta(ge=0)] = 0
     """Exit after this many failed attempts of retry_join. 0: try forever."""
 
+    bootstrap: bool = False
+    """If the first join finds no other node, serve as the first node of a new cluster."""
+
     replay_on_join: bool = False
     """When joining, deliver the cluster's recent user events."""
 

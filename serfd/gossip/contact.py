@@ -92,7 +92,8 @@ class Contact:
         if now < self._called_at + config.probe_timeout:
             return
         self._count_checks()
-        if self.doubtful or self._silent_turns > ROLL_CALL_TURNS:
+        is_unanswered = self._prober.missed_at > self._prober.acked_at
+        if self.doubtful or (is_unanswered and self._silent_turns > ROLL_CALL_TURNS):
             self._call_roll()
         may_ask = now >= self._state_asked_at + config.tcp_timeout
         if self.lacks_state and may_ask and self._table.anyone_else and not self.is_lost:

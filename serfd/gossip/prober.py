@@ -112,6 +112,8 @@ class Prober:
         """When a probe was last answered."""
         self.answered_at = time.now
         """When any member last answered this node in any way, if only with a nack."""
+        self.missed_at = -math.inf
+        """When the direct ping of a probe last went unanswered."""
         self.answered_by: Peer | None = None
         """The member that last acked a probe or a roll call."""
         self._probe: Probe | None = None
@@ -168,6 +170,7 @@ class Prober:
         assert probe is not None
         assert probe.seq == seq
         peer = probe.peer
+        self.missed_at = self._time.now
         probe.nacks_expected = self.ping_through_others(seq, peer)
         if peer.protocol_max >= TCP_PING_PROTOCOL:
             self._streams.ping_over_tcp(probe)

@@ -13,7 +13,16 @@ from serfd.config.durations import Seconds, parse_duration
 from serfd.config.settings import TlsFiles
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError
-from serfd.events import Member, MemberEvent, Query, QueryAnswer, QueryDone, Status, UserEvent
+from serfd.events import (
+    Member,
+    MemberEvent,
+    Query,
+    QueryAnswer,
+    QueryDone,
+    Status,
+    Trust,
+    UserEvent,
+)
 from serfd.host.plugin_agent import PluginAgent as Agent
 from serfd.host.specs import hookimpl
 from serfd.metrics import METRICS, Metrics
@@ -48,6 +57,7 @@ __all__ = [
     "UserEvent",
     "Query",
     "Status",
+    "Trust",
     "Answers",
     "QueryAnswer",
     "QueryDone",

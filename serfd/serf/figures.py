@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Protocol
 
+from serfd.events import Trust
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.outbox import Topic
 from serfd.metrics import Metrics
@@ -64,7 +65,7 @@ class Figures:
         """How many of each thing this node holds, and how many it may hold."""
         return {what: size for holder in self._holders for what, size in holder.sizes().items()}
 
-    def stats(self, *, is_isolated: bool) -> dict[str, str]:
+    def stats(self, trust: Trust, *, is_isolated: bool) -> dict[str, str]:
         """Return figures under Serf's names, and some more (spec/serf 17)."""
         memberlist, outbox = self._memberlist, self._memberlist.outbox
         stats = {
@@ -85,6 +86,7 @@ class Figures:
             "undecryptable_streams": str(self._other_keys.streams),
             "encrypted": "true" if self._keyring.keys else "false",
             "isolated": "true" if is_isolated else "false",
+            "trust": trust.value,
         }
         if self._round_trips is not None:
             stats["coordinate_resets"] = str(self._round_trips.resets)

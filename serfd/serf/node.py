@@ -12,7 +12,7 @@ from typing import Any
 from serfd.config.settings import Config
 from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify, StreamId
 from serfd.errors import CommandError
-from serfd.events import Member, Query, QueryDone, Status
+from serfd.events import Member, Query, QueryDone, Status, Trust
 from serfd.gossip.memberlist import Memberlist
 from serfd.metrics import Metrics
 from serfd.serf.coordinates import Coordinate
@@ -147,7 +147,7 @@ class Node:
                 case HeardOver(ltime, number):
                     self.layer.query_receiver.heard_over(ltime, number)
                 case Due.ISOLATED:
-                    self.layer.isolation.log_change()
+                    self.layer.trust_rule.log_change()
 
     # Commands of the node's owner. Each returns a ticket; `Finish` brings the result.
 
@@ -157,6 +157,14 @@ class Node:
         """Exchange state with each address. With `replay`, recent user events are emitted."""
         self._time.now = now
         return self.layer.joins.start(addresses, replay=replay)
+
+    def bootstrap(self, now: float) -> Command[None]:
+        """Wait no longer for a cluster to join: this node is the first of a new one."""
+        self._time.now = now
+        command: Command[None] = Command("bootstrap")
+        self.layer.trust_rule.bootstrap()
+        self._effects.append(Finish(command, None))
+        return command
 
     def leave(self, now: float) -> Command[None]:
         """Leave the cluster, and give other members time to pass that on (spec/serf 6.3)."""
@@ -258,7 +266,8 @@ class Node:
         """Return the effects to carry out now, in order."""
         effects = self._effects[:]
         self._effects.clear()
-        if self._notify is not None and self._members.changed:
+        has_changed = self.layer.trust_rule.take_change() or self._members.changed
+        if has_changed and self._notify is not None:
             effects.append(Notify(self._notify))
         if self.layer.snapshot is not None:
             note = self.layer.snapshot.note(
@@ -295,6 +304,11 @@ class Node:
     def is_leaving_or_left(self) -> bool:
         """Whether this node is leaving or has left."""
         return self.layer.is_leaving_or_left
+
+    @property
+    def trust(self) -> Trust:
+        """Whether the list of members is fit to act on; a `Notify` announces each change."""
+        return self.layer.trust_rule.trust
 
     def tags_after(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> dict[str, str]:
         """Return the tags after such an `update_tags`. Raises CommandError if they are too long."""
@@ -353,7 +367,7 @@ class Node:
 
     def stats(self) -> dict[str, str]:
         """Return figures under Serf's names, and some more (spec/serf 17)."""
-        return self.layer.figures.stats(is_isolated=self.layer.isolation.is_isolated)
+        return self.layer.figures.stats(self.trust, is_isolated=self.layer.trust_rule.is_isolated)
 
     def _reap(self) -> None:
         """Forget members that are gone for long; look for those that failed."""

@@ -20,7 +20,6 @@ from serfd.serf import name_conflict
 from serfd.serf.deadlines import SerfTimers
 from serfd.serf.figures import Figures
 from serfd.serf.gossip_layer import build_memberlist
-from serfd.serf.isolation import Isolation
 from serfd.serf.joins import JoinAsked, Joins
 from serfd.serf.keyring_queries import KeyringQueries
 from serfd.serf.keys import KEY_QUERIES
@@ -39,6 +38,7 @@ from serfd.serf.rejoin import Rejoin, Rejoining
 from serfd.serf.round_trips import RoundTrips
 from serfd.serf.serf_log import SerfLog
 from serfd.serf.snapshot_writer import SnapshotWriter
+from serfd.serf.trust import TrustRule
 from serfd.serf.user_events import EventReceiver, EventSender
 from serfd.text import shown
 from serfd.timers import Time
@@ -223,8 +223,14 @@ class SerfLayer:
             rng=rng,
             log=log,
         )
-        self.isolation = Isolation(
-            table, self.reconnector, self.leaving, timers=timers, time=time, log=log
+        self.trust_rule = TrustRule(
+            self.memberlist,
+            self.reconnector,
+            self.leaving,
+            is_meant_to_join=bool(config.start_join or config.retry_join or config.discover),
+            timers=timers,
+            time=time,
+            log=log,
         )
         self.push_pull = PushPullMerger(
             self.members,
@@ -275,7 +281,7 @@ class SerfLayer:
     def rejoin_next(self) -> None:
         """Join the next of the members that were known before the restart."""
         if not self.rejoin.try_next():
-            self.isolation.log_change()
+            self.trust_rule.log_change()
 
     # What the gossip layer asks and reports (`serfd.gossip.memberlist.Delegate`).
 
@@ -312,7 +318,7 @@ class SerfLayer:
         """A member is alive."""
         self.membership.joined(peer, is_news=is_news)
         if peer is not self.memberlist.local:
-            self.isolation.log_change()
+            self.trust_rule.log_change()
 
     def member_updated(self, peer: Peer, before: Peer) -> None:
         """A member's tags or address changed."""
@@ -380,6 +386,7 @@ class SerfLayer:
         if self.snapshot is not None:
             self.snapshot.joined(record)
         self.reconnector.settled(record.peer.name)
+        self.memberlist.contact.settled(record.peer.name)
 
     def member_is_gone(self, record: Record, kind: MemberEventKind) -> None:
         """A member failed or left."""
@@ -389,11 +396,12 @@ class SerfLayer:
         elif self.snapshot is not None:
             self.snapshot.failed(name)
         self.query_sender.member_gone(name)
-        self.isolation.log_change()
+        self.trust_rule.log_change()
 
     def member_settled(self, name: str) -> None:
         """It is certain that a member has left, so this node no longer looks for it."""
         self.reconnector.settled(name)
+        self.memberlist.contact.settled(name)
         if self.snapshot is not None:
             self.snapshot.settled(name)
 
@@ -418,6 +426,7 @@ class SerfLayer:
         places = snapshot.places_to_rejoin(self.memberlist.local.address)
         for name, address in places:
             self.reconnector.seek(name, address)
+        self.memberlist.contact.lacks_state |= bool(places)
         self.rejoin.start(places)
 
     def _handle(self, message: SerfMessage, source: Address) -> Topic | None:

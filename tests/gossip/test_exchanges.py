@@ -57,7 +57,8 @@ def test_after_a_suspension_a_node_asks_other_members_and_suspects_in_their_name
     one.take(Suspect)
     one.reply(stream, encode_push_pull([node_state(dead, State.DEAD)], b"", join=False))
     one.run_until(one.now + 0.5)
-    assert {suspect.accuser for _, suspect in one.take(Suspect) if suspect.node == dead} == {name}
+    gossiped = [suspect for to, suspect in one.take(Suspect) if suspect.node == dead != to]
+    assert {suspect.accuser for suspect in gossiped} == {name}
 
 
 @pytest.mark.parametrize(("members", "seconds"), [(32, 10), (33, 20), (64, 20), (65, 30)])

@@ -32,6 +32,7 @@ def test_stats_describe_the_node() -> None:
         "undecryptable_streams": "0",
         "encrypted": "true",
         "isolated": "false",
+        "trust": "trusted",
         "coordinate_resets": "0",
     }
 

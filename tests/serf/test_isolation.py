@@ -7,7 +7,7 @@ from typing import TypeAlias
 import pytest
 
 from serfd.config.durations import Seconds
-from serfd.serf.isolation import LOG_INTERVAL
+from serfd.serf.trust import LOG_INTERVAL
 from serfd.wire.swim_messages import Dead
 from tests.one_node import OneNode
 

@@ -1,10 +1,7 @@
-"""Isolation: a node looks for other members, and none of them is alive.
+"""The one rule for when this node's list of members can be trusted (docs/joining.md)."""
 
-This is the only definition of `isolated`; stats, `serfctl status` and the `/ready` of the plugin
-`metrics` all use it.
-"""
-
-from serfd.gossip.member_table import MemberTable
+from serfd.events import Trust
+from serfd.gossip.memberlist import Memberlist
 from serfd.serf.deadlines import Due, SerfTimers
 from serfd.serf.leaving import Leaving, Stage
 from serfd.serf.reconnect import Reconnector
@@ -15,26 +12,64 @@ LOG_INTERVAL = 600.0
 """Seconds until the log repeats that a node is isolated."""
 
 
-class Isolation:
-    """Logs when the last other member is gone, and when one is back."""
+class TrustRule:
+    """Decides about trust and isolation, and logs their changes."""
 
     def __init__(
         self,
-        table: MemberTable,
+        memberlist: Memberlist,
         reconnector: Reconnector,
         leaving: Leaving,
         *,
+        is_meant_to_join: bool,
         timers: SerfTimers,
         time: Time,
         log: SerfLog,
     ) -> None:
-        self._table = table
+        self._table = memberlist.table
+        self._contact = memberlist.contact
+        self._contact.lacks_state = self._is_meant_to_join = is_meant_to_join
         self._reconnector = reconnector
         self._leaving = leaving
         self._timers = timers
         self._time = time
         self._log = log
         self._since: float | None = None
+        self._reported = self.trust
+
+    @property
+    def trust(self) -> Trust:
+        """It is lost before a doubtful failure is listed, and returns when none is left."""
+        contact = self._contact
+        if self._leaving.stage is not Stage.ALIVE:
+            return Trust.LEFT
+        is_alone = not self._table.anyone_else
+        if is_alone and not self._reconnector.sought:
+            is_waiting = self._is_meant_to_join and not contact.has_met
+            return Trust.JOINING if is_waiting else Trust.TRUSTED
+        if contact.lacks_state and not contact.has_met:
+            return Trust.JOINING
+        if is_alone:
+            return Trust.ISOLATED
+        if contact.doubtful or contact.lacks_state:
+            return Trust.ISOLATED if contact.is_lost else Trust.RECOVERING
+        return Trust.TRUSTED
+
+    def bootstrap(self) -> None:
+        """This node is the first of a new cluster, unless it knows of other members."""
+        self._is_meant_to_join = False
+
+    def take_change(self) -> bool:
+        """Return whether the trust has changed since the last call."""
+        before, trust = self._reported, self.trust
+        if trust is before:
+            return False
+        self._reported = trust
+        if trust is Trust.ISOLATED and self._table.anyone_else:
+            self._log.warning("Nobody answers: the list of members is no longer trusted")
+        elif trust and before is not Trust.JOINING:
+            self._log.info("The list of members is trusted again")
+        return True
 
     @property
     def is_isolated(self) -> bool:
