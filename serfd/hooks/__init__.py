@@ -26,6 +26,7 @@ from serfd.events import (
 from serfd.host.plugin_agent import PluginAgent as Agent
 from serfd.host.specs import hookimpl
 from serfd.metrics import METRICS, Metrics
+from serfd.net.netlink import netlink_request
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.patterns import matcher
@@ -79,6 +80,7 @@ __all__ = [
     "NOT_WELL",
     "readable",
     "write_atomically",
+    "netlink_request",
     "GeneratedFile",
     "FileSettings",
     "RenderError",

@@ -1,28 +1,20 @@
 """The host's own addresses, and which of them to advertise (spec/gossip 13.1)."""
 
 import ipaddress
-import os
 import socket
 import struct
-from collections.abc import Iterator
 from pathlib import Path
 from typing import TypeAlias
 
 from serfd.errors import UnavailableError
+from serfd.net.netlink import netlink_request
 
 _ROUTE = Path("/proc/net/route")
 
-# Structures of netlink(7) and rtnetlink(7): headers of messages and attributes, links, addresses.
-_MESSAGE = struct.Struct("=LHHLL")
-_ATTRIBUTE = struct.Struct("=HH")
+# Structures and numbers of rtnetlink(7).
 _LINK = struct.Struct("=BxHiLL")
 _ADDRESS = struct.Struct("=BBBBL")
-_ERROR, _DONE = 2, 3
 _GET_LINKS, _GET_ADDRESSES = 18, 22
-_DUMP = 0x301
-"""NLM_F_REQUEST and NLM_F_DUMP: return all entries."""
-_ANSWER_MAX = 1 << 16
-"""Bytes; the kernel sends at most 32 KiB at a time."""
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _IFF_UP = 1
 
@@ -150,54 +142,24 @@ def _default_route_index() -> int:
 
 def _indexes_up() -> set[int]:
     """Return the indexes of all interfaces that are up."""
-    links = [_LINK.unpack_from(answer) for answer in _ask(_GET_LINKS)]
+    links = [_LINK.unpack(head) for head, _ in _list(_GET_LINKS, _LINK)]
     return {index for _, _, index, flags, _ in links if flags & _IFF_UP}
 
 
 def _addresses() -> list[tuple[int, IPInterface]]:
     """Return all addresses of all interfaces, each with the interface's index, IPv4 first."""
     found: list[tuple[int, IPInterface]] = []
-    for answer in _ask(_GET_ADDRESSES):
-        _, prefix, _, _, index = _ADDRESS.unpack_from(answer)
-        values = _attributes(answer[_ADDRESS.size :])
+    for head, values in _list(_GET_ADDRESSES, _ADDRESS):
+        _, prefix, _, _, index = _ADDRESS.unpack(head)
         # On a point-to-point link, IFA_ADDRESS is the address of the other end.
         packed = values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]
         found.append((index, ipaddress.ip_interface((packed, prefix))))
     return found
 
 
-def _attributes(rest: bytes) -> dict[int, bytes]:
-    found: dict[int, bytes] = {}
-    while rest:
-        size, kind = _ATTRIBUTE.unpack_from(rest)
-        found[kind] = rest[_ATTRIBUTE.size : size]
-        rest = rest[_aligned(size) :]
-    return found
-
-
-def _ask(kind: int) -> Iterator[bytes]:
-    """Request all entries of a kind and yield each one without its header.
-
-    Raises UnavailableError.
-    """
+def _list(kind: int, head: struct.Struct) -> list[tuple[bytes, dict[int, bytes]]]:
+    """Return all entries of a kind. Raises UnavailableError."""
     try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
-            size = _MESSAGE.size + _LINK.size
-            kernel.send(_MESSAGE.pack(size, kind, _DUMP, 0, 0) + bytes(_LINK.size))
-            while True:
-                rest = kernel.recv(_ANSWER_MAX)
-                while rest:
-                    size, what, *_ = _MESSAGE.unpack_from(rest)
-                    body, rest = rest[_MESSAGE.size : size], rest[_aligned(size) :]
-                    if what == _DONE:
-                        return
-                    if what == _ERROR:
-                        (number,) = struct.unpack_from("=i", body)
-                        raise OSError(-number, os.strerror(-number))
-                    yield body
+        return netlink_request(kind, bytes(head.size))
     except OSError as error:
         raise UnavailableError(f"cannot list this host's addresses: {error.strerror}") from None
-
-
-def _aligned(size: int) -> int:
-    return size + 3 & ~3
