@@ -20,7 +20,8 @@ def example_config() -> str:
 def unit(program: str) -> str:
     """The text of a unit for systemd that starts `program`, an absolute path."""
     text = _text(_either("packaged/serfd.service", "packaging/systemd/serfd.service"))
-    return text.replace("/usr/bin/serfd", program)
+    program = program.replace("%", "%%")
+    return text.replace("/usr/bin/serfd", f'"{program}"' if " " in program else program)
 
 
 def _either(installed: str, in_source: str) -> str:

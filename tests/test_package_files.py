@@ -30,6 +30,10 @@ def test_all_files_are_found_in_a_source_checkout() -> None:
     assert "ExecStart=/opt/bin/serfd " in package_files.unit("/opt/bin/serfd")
 
 
+def test_the_unit_escapes_the_path_of_the_program():
+    assert 'ExecStart="/opt/my env/100%%/serfd" --' in package_files.unit("/opt/my env/100%/serfd")
+
+
 def test_all_files_are_found_in_an_installed_wheel(wheel: Path) -> None:
     assert package_files.bundled_plugins() == str(wheel / "bundled_plugins")
     assert package_files.example_config() == (ROOT / "conf" / "serfd.toml").read_text()

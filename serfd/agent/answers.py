@@ -111,16 +111,20 @@ class Answers(Arrivals[QueryAnswer]):
             self._arrived.append(answer)
             self._wake()
 
+    heard = answered  # its name in 0.1.0
+
     def follow(self, asked: "Deferred[QueryDone]") -> None:
         """Take the outcome of the query when `asked` fires."""
-        self._asked = asked.addCallbacks(self._over, self._failed)
+        self._asked = asked.addCallbacks(self.over, self.failed)
 
-    def _over(self, result: QueryDone) -> None:
+    def over(self, result: QueryDone) -> None:
+        """End the reader's loop after the last answer."""
         self.done = result
         self._end = StopAsyncIteration()
         self._wake()
 
-    def _failed(self, failure: Failure) -> None:
+    def failed(self, failure: Failure) -> None:
+        """Raise the error in the reader's loop, unless the query was closed."""
         assert isinstance(failure.value, Exception)
         is_closed = failure.check(CancelledError) is not None
         self._end = StopAsyncIteration() if is_closed else failure.value

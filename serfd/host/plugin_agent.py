@@ -134,7 +134,7 @@ class PluginAgent(ClusterAgent):
         argv: Sequence[str],
         *,
         stdin: bytes = b"",
-        env: Mapping[str, str] = {},
+        env: Mapping[str, str] | None = {},
         timeout: float | None = 60.0,
         output_max: int = OUTPUT_MAX,
     ) -> "Deferred[ProcessResult]":
@@ -155,7 +155,7 @@ class PluginAgent(ClusterAgent):
         return self._agent.run(
             argv,
             stdin=stdin,
-            env={**self._environment, **env},
+            env={**self._environment, **(env or {})},
             timeout=None if timeout is None else Seconds(timeout),
             output_max=output_max,
         )

@@ -26,6 +26,13 @@ from serfd.testing.waiting import GRACE, Waiter
 __all__ = ["SerfCluster"]
 
 
+class _Default(str):
+    """A default that can be told from the same string as an argument."""
+
+
+_ON_HOST = _Default(HOST)
+
+
 class SerfCluster:
     """Real nodes `n1`, `n2` … on virtual time, with plugins in real plugin hosts.
 
@@ -60,10 +67,11 @@ class SerfCluster:
             closing.callback(self._files.forget)
             self._answers: dict[tuple[str, str], bytes] = {}
             self._log = closing.enter_context(PluginLog().attached())
-            replay = f"SerfCluster({size}, seed={seed})"
+            self.replay = f"SerfCluster({size}, seed={seed})"
+            """The call that repeats this run."""
             keys = [b64decode(key)] if (key := self._config.encrypt_key) else []
             self.simulation = Cluster(
-                size, seed, config=self._config, keys=keys, first=1, replay=replay
+                size, seed, config=self._config, keys=keys, first=1, replay=self.replay
             )
             """The simulator, for what this class does not offer: a lossy or slow network, the
             history."""
@@ -107,7 +115,7 @@ class SerfCluster:
         name: str = "",
         /,
         *,
-        on: str | Sequence[str] = HOST,
+        on: Any = _ON_HOST,
         **settings: Any,
     ) -> Any:
         """Enable a plugin, as `[plugins.NAME]` and a reload do, and return its instance.
@@ -117,18 +125,23 @@ class SerfCluster:
         Args:
             plugin: its file, its class, or the name of an installed or bundled plugin.
             name: the name of its table; by default that of the file or class, in lower case.
-            on: its node; or several, for a list of their instances.
+            on: its node; or several, for a list of their instances. If the plugin has a setting
+                `on`, it is that setting, unless the setting is optional and the value names nodes.
             settings: the keys of the table.
         """
         file = self._files.find(plugin)
+        if self._is_setting(file, on):
+            settings["on"], on = on, HOST
         return self._hosts.each(on, lambda node: node.load(file, name or file, _toml(settings)))
 
-    def reload(self, name: str = "", /, *, on: str | Sequence[str] = HOST, **settings: Any) -> Any:
+    def reload(self, name: str = "", /, *, on: Any = _ON_HOST, **settings: Any) -> Any:
         """Replace the plugin's settings, as a changed file and SIGHUP do; return its instance.
 
         Without settings they stay as they are, and only the plugin's file is read again. Raises
         ConfigError; then nothing has changed.
         """
+        if (file := self._hosts[HOST].file(name)) and self._is_setting(file, on):
+            settings["on"], on = on, HOST
         return self._hosts.each(on, lambda node: node.reload(name, _toml(settings)))
 
     def unload(self, name: str = "", /, *, on: str | Sequence[str] = HOST) -> None:
@@ -382,6 +395,13 @@ class SerfCluster:
         self._wait.settle()
 
     # Other nodes.
+
+    def _is_setting(self, file: str, on: object) -> bool:
+        """Whether the argument `on` is meant for a plugin's own setting of that name."""
+        if on is _ON_HOST or (setting := self._files.setting(file, "on")) is None:
+            return False
+        names = on if isinstance(on, list | tuple) and on else [on]
+        return setting.required or any(name not in self.names for name in names)
 
     def _listen_to(self, process: Process) -> None:
         """Let a node send the answers set by `answer`, unless it runs plugins."""

@@ -3,6 +3,12 @@
 from os import PathLike, fspath
 from pathlib import Path
 
+from msgspec import Struct
+from msgspec.structs import FieldInfo, fields
+
+from serfd.host.finding import Places
+from serfd.package_files import bundled_plugins
+
 __all__ = ["PluginFiles"]
 
 CLASSES: dict[str, type] = {}
@@ -36,6 +42,14 @@ class PluginFiles:
         if str(path.parent) not in self.folders:
             self.folders.append(str(path.parent))
         return path.stem
+
+    def setting(self, file: str, key: str) -> FieldInfo | None:
+        """Return a plugin's setting, if it has one with this key. Raises ConfigError."""
+        definition, _ = Places(self.folders, Path(bundled_plugins())).find(file, file).load()
+        kind = getattr(definition, "Settings", None)
+        if not (isinstance(kind, type) and issubclass(kind, Struct)):
+            return None
+        return next((each for each in fields(kind) if each.encode_name == key), None)
 
     def forget(self) -> None:
         """Drop the references to classes."""

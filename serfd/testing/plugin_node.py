@@ -117,6 +117,14 @@ class PluginNode:
         name = self._checked(name)
         return next(each for each in self.daemon.host.stats() if each.name == name)
 
+    def file(self, name: str) -> str | None:
+        """Return the loader's name for a plugin; None if it does not run here."""
+        try:
+            name = self._checked(name)
+        except ValueError:
+            return None
+        return str(self._tables.get(name, {}).get("plugin", name))
+
     def _change(self, name: str, table: Mapping[str, Any]) -> Any:
         self._reload({**self._tables, name: table})
         return self.plugin(name)

@@ -37,11 +37,11 @@ def inventory(given: Parsed) -> str:
         raise Failure("Only one of -list or -host allowed")
     if not host and not given.flag("list"):
         raise Misuse("One of -list or -host must be specified.")
-    tags = parse_tags(given.texts("tag"))
+    tags = {tag: _whole(pattern) for tag, pattern in parse_tags(given.texts("tag")).items()}
     # A long list consists of many objects, none of them garbage, and this process soon ends.
     gc.disable()
     with connect(given) as client:
-        found = client.members_filtered(tags=tags, status=given.text("status", "alive"))
+        found = client.members_filtered(tags=tags, status=_whole(given.text("status", "alive")))
     groups, variables, left_out = render(inventory_of, found)
     if host:
         if host not in variables:
@@ -92,6 +92,11 @@ def inventory_of(
             first, second, *_ = map(shown, found)
             left_out.append(f"group {group}: it could mean {first} or {second}")
     return {group: {"hosts": names} for group, names in groups.items()}, hosts, left_out
+
+
+def _whole(pattern: str) -> str:
+    """Make a pattern match whole values only: Serf's RPC reads `a|b` as `^a|b$`."""
+    return f"(?:{pattern})" if "|" in pattern else pattern
 
 
 def _is_host(name: str) -> bool:
