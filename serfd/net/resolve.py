@@ -3,12 +3,13 @@
 import logging
 import socket
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from twisted.internet._resolver import GAIResolver
 from twisted.internet.defer import Deferred, TimeoutError
-from twisted.internet.error import ConnectError, ConnectionClosed
+from twisted.internet.error import CannotListenError, ConnectError, ConnectionClosed
 from twisted.internet.interfaces import (
     IAddress,
     IHostnameResolver,
@@ -91,28 +92,11 @@ async def _targets_of(
     reactor: Any, name: str, servers: Sequence[tuple[str, int]]
 ) -> list[tuple[str, int]]:
     """Return the targets of an SRV name with their ports, best first. Raises ValueError if none."""
-    # Imported only here, to save memory where SRV is not used.
-    from twisted.names import dns
-    from twisted.names.client import Resolver
-    from twisted.names.error import DNSNameError, DomainError
-
-    resolver = Resolver(servers=list(servers), timeout=SRV_WAITS, reactor=reactor)
+    looking = Deferred.fromCoroutine(_ask_in_turn(reactor, name, servers))
     try:
-        name.encode("idna")
-        looking = resolver.lookupService(name).addTimeout(SRV_TIMEOUT, reactor)
-        answers, _, _ = await looking
-    except (UnicodeError, DNSNameError):
-        answers = []
-    except DomainError:
-        raise ValueError(f"lookup {name}: server misbehaving") from None
+        records = await looking.addTimeout(SRV_TIMEOUT, reactor)
     except TimeoutError:
         raise ValueError(f"lookup {name}: i/o timeout") from None
-    except (OSError, ConnectError, ConnectionClosed) as error:
-        raise ValueError(f"lookup {name}: {error}") from None
-    finally:
-        for connection in resolver.connections:
-            connection.transport.loseConnection()
-    records = [answer.payload for answer in answers if answer.type == dns.SRV]
     # Within a priority, the greatest weight first. There is no load to spread: all are joined.
     records.sort(key=lambda record: (record.priority, -record.weight))
     targets = [
@@ -123,6 +107,45 @@ async def _targets_of(
     if not targets:
         raise ValueError(f"lookup {name}: no such host")
     return targets[:SRV_TARGETS_MAX]
+
+
+async def _ask_in_turn(reactor: Any, name: str, servers: Sequence[tuple[str, int]]) -> list[Any]:
+    """Return the SRV records from the first server that knows whether there are any.
+
+    As in glibc, a server that is silent, fails, refuses or does not recurse is passed over, and a
+    truncated answer is fetched over TCP from the server that gave it. Raises ValueError.
+    """
+    # Imported only here, to save memory where SRV is not used.
+    from twisted.names import dns
+    from twisted.names.client import Resolver
+    from twisted.names.error import DNSQueryTimeoutError
+
+    try:
+        queries = [dns.Query(name.encode("idna"), dns.SRV)]
+    except UnicodeError:
+        return []
+    why = "i/o timeout"
+    for wait, server in product(SRV_WAITS, servers):
+        resolver: Any = Resolver(servers=[server], reactor=reactor)
+        try:
+            reply = await resolver.queryUDP(queries, timeout=(wait,))
+            if reply.trunc:
+                reply = await resolver.queryTCP(queries, wait).addTimeout(wait, reactor)
+        except (TimeoutError, DNSQueryTimeoutError):
+            continue
+        except (OSError, ValueError, CannotListenError, ConnectError, ConnectionClosed) as error:
+            why = str(error)
+            continue
+        finally:
+            # A connection that is established only now has nobody to close it.
+            resolver.factory.buildProtocol = lambda address: None
+            for connection in resolver.connections:
+                connection.transport.loseConnection()
+        is_referral = not (reply.answers or reply.auth or reply.recAv)
+        if reply.rCode == dns.ENAME or (reply.rCode == dns.OK and not is_referral):
+            return [answer.payload for answer in reply.answers if answer.type == dns.SRV]
+        why = "server misbehaving"
+    raise ValueError(f"lookup {name}: {why}")
 
 
 def _system_servers() -> list[tuple[str, int]]:

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.protocol import DatagramProtocol
 from twisted.names import dns
 from twisted.names.common import ResolverBase
 from twisted.names.error import DNSNameError, ResolverError
@@ -209,6 +210,25 @@ def test_a_long_srv_answer_arrives_over_tcp_and_is_limited(resolved, name_server
     found = resolved("_serf._tcp.example.org", servers=[name_server.address])
     assert found == [Address(f"127.0.1.{number}", 7946) for number in range(SRV_TARGETS_MAX)]
     assert len(name_server.zone.queried) == 2  # truncated over UDP, complete over TCP
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [0x8182, 0x8184, 0x8185, 0x8100, 0x8380],
+    ids=["SERVFAIL", "NOTIMP", "REFUSED", "referral", "truncated without TCP"],
+)
+def test_a_name_server_without_an_answer_is_skipped(resolved, reactor, name_server, flags):
+    class Useless(DatagramProtocol):
+        def datagramReceived(self, query, source):
+            self.transport.write(query[:2] + flags.to_bytes(2) + query[4:], source)
+
+    port = reactor.listenUDP(0, Useless(), interface="127.0.0.1")
+    useless = ("127.0.0.1", port.getHost().port)
+    # So many records that they need TCP, which must go to the server that has them.
+    name_server.add("_serf._tcp.org", *[(n, 0, 7001, "127.0.0.1") for n in range(50)])
+    for servers in ([useless, name_server.address], [name_server.address, useless]):
+        assert resolved("_serf._tcp.org", servers=servers) == [Address("127.0.0.1", 7001)]
+    port.stopListening()
 
 
 def test_a_silent_name_server_is_skipped(resolved, name_server):
