@@ -10,6 +10,8 @@ EXIT_CONFIG = 78
 """The command line or the configuration is invalid, so a restart does not help: EX_CONFIG of
 sysexits(3)."""
 
+_MESSAGE_MAX = 1000
+
 
 class SerfdError(Exception):
     """The base class of all errors that serfd raises deliberately. Messages are for people."""
@@ -33,6 +35,11 @@ class JoinFailed(CommandError):
 
 class ConfigError(SerfdError):
     """A setting is invalid. The message names the file, the key and what was expected."""
+
+    def __str__(self) -> str:
+        """Return the message; if it quotes a huge value, without the middle."""
+        text, half = super().__str__(), _MESSAGE_MAX // 2
+        return text if len(text) <= _MESSAGE_MAX else f"{text[:half]}…{text[1 - half :]}"
 
 
 class UnavailableError(ConfigError):

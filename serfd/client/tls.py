@@ -165,8 +165,10 @@ def _advice_on(code: int) -> str:
 
 def _try_reading(which: str, path: str) -> None:
     try:
-        with open(path, "rb"):
-            pass
+        with open(path, "rb") as file:
+            # What is read from a pipe would be lost to OpenSSL.
+            if file.seekable() and file.read(2) in (b"\xff\xfe", b"\xfe\xff"):
+                raise _invalid_file(which, path, "it is in UTF-16; save it as UTF-8")
     except OSError as error:
         raise _invalid_file(which, path, str(error.strerror)) from None
 

@@ -7,18 +7,16 @@ This is fast. The daemon listens for RPC clients as soon as it knows the address
 from __future__ import annotations
 
 import os
+import stat
 
+from serfd import user_files
 from serfd.config import serf_json
-from serfd.errors import ConfigError
+from serfd.errors import ConfigError, UnavailableError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
-
-FILE_SIZE_MAX = 1 << 24
-"""Bytes. A longer file is not a configuration."""
-TOO_DEEP = "not a configuration: its tables and lists are nested too deeply"
 
 
 class Tables:
@@ -27,14 +25,11 @@ class Tables:
     __slots__ = ("merged", "single")
 
     def __init__(self, single: Sequence[tuple[str, dict[str, Any]]]) -> None:
-        """`single`: the name and the table of each source. Raises ConfigError."""
+        """`single`: the name and the table of each source."""
         self.single = single
         self.merged: dict[str, Any] = {}
-        try:
-            for _, table in single:
-                _merge(self.merged, table)
-        except RecursionError:
-            raise ConfigError(f"{self.sources}: {TOO_DEEP}") from None
+        for _, table in single:
+            _merge(self.merged, table)
 
     @property
     def sources(self) -> str:
@@ -57,10 +52,10 @@ def read(
         paths: files, and directories whose `.toml` and `.json` files are read, sorted by name.
         flags: the options of the command line, by the keys of files.
     """
-    texts = [(path, _text(path)) for path in _files(paths)]
-    tables = [(path, _beside(path, _table(path, text))) for path, text in texts]
+    parsed = [(path, *_parse(path)) for path in _files(paths)]
+    tables = [(path, _beside(path, table)) for path, table, _ in parsed]
     if flags:
-        beside_serfs = any(serf_json.is_one(path, text) for path, text in texts)
+        beside_serfs = any(is_serfs for _, _, is_serfs in parsed)
         given = serf_json.significant(flags) if beside_serfs else dict(flags)
         tables.append(("command line", given))
     return Tables(tables)
@@ -79,47 +74,38 @@ def _files(paths: Sequence[str | os.PathLike[str]]) -> list[str]:
             files.append(path)
         else:
             found = [os.path.join(path, name) for name in inside]
-            files += [p for p in found if p.endswith((".toml", ".json")) and os.path.isfile(p)]
+            files += filter(_is_config, found)
     return files
 
 
-def _text(path: str) -> str:
+def _is_config(path: str) -> bool:
+    """Whether an entry of a directory is read. Raises ConfigError if it cannot be examined."""
+    if not path.endswith((".toml", ".json")) or user_files.is_litter(os.path.basename(path)):
+        return False
+    try:
+        return stat.S_ISREG(os.stat(path).st_mode)
+    except OSError as error:
+        # A link may lead to a secret that is mounted later, so another start may succeed.
+        kind = UnavailableError if isinstance(error, FileNotFoundError) else ConfigError
+        raise kind(f"cannot read {path}: {user_files.why_unreadable(error)}") from None
+
+
+def _parse(path: str) -> tuple[dict[str, Any], bool]:
+    """Return the table of a file, and whether the file is one of Serf's."""
     try:
         with open(path, "rb") as file:
-            content = file.read(FILE_SIZE_MAX + 1)
+            content = file.read(user_files.SIZE_MAX + 1)
+        # Serf tolerates bytes that are not UTF-8.
+        text = user_files.decode(content, errors="surrogateescape")
+        if serf_json.is_one(path, text):
+            return serf_json.read(text), True
+        from serfd.config import toml  # not needed for Serf's files
+
+        return toml.read(user_files.decode(content)), False
     except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}") from None
-    if len(content) > FILE_SIZE_MAX:
-        raise ConfigError(f"{path}: longer than {FILE_SIZE_MAX} bytes, not a configuration")
-    # Each invalid byte becomes a lone surrogate; Serf's files may contain them.
-    text = content.decode("utf-8", "surrogateescape")
-    if not serf_json.is_one(path, text):
-        try:
-            content.decode("utf-8")
-        except UnicodeDecodeError as error:
-            raise ConfigError(f"{path}: not UTF-8 text: {error}") from None
-    return text
-
-
-def _table(path: str, text: str) -> dict[str, Any]:
-    if serf_json.is_one(path, text):
-        try:
-            return serf_json.read(text)
-        except ValueError as error:
-            raise ConfigError(f"{path}: {error}") from None
-    import tomli  # not needed for Serf's files
-
-    try:
-        table = tomli.loads(text)
-        _check_numbers(table)
-    except tomli.TOMLDecodeError as error:
-        raise ConfigError(f"{path}: not valid TOML: {error}") from None
-    except RecursionError:
-        raise ConfigError(f"{path}: {TOO_DEEP}") from None
-    except ValueError:
-        # Python itself rejects decimal numbers of more than 4,300 digits.
-        raise ConfigError(f"{path}: not valid TOML: a number is larger than 64 bits") from None
-    return table
+        raise ConfigError(f"cannot read {path}: {user_files.why_unreadable(error)}") from None
+    except ValueError as error:
+        raise ConfigError(f"{path}: {error}") from None
 
 
 def _beside(path: str, table: dict[str, Any]) -> dict[str, Any]:
@@ -140,18 +126,6 @@ def _beside(path: str, table: dict[str, Any]) -> dict[str, Any]:
     if isinstance(tls, dict):
         table["rpc_tls"] = {key: found(file) for key, file in tls.items()}
     return table
-
-
-def _check_numbers(found: Any) -> None:
-    """Raise ValueError if a number has more than 64 bits, which TOML does not allow."""
-    if isinstance(found, dict):
-        found = found.values()
-    elif not isinstance(found, list):
-        if type(found) is int and not -(1 << 63) <= found < 1 << 63:
-            raise ValueError
-        return
-    for value in found:
-        _check_numbers(value)
 
 
 def _merge(into: dict[str, Any], new: Mapping[str, Any]) -> None:

@@ -63,8 +63,6 @@ def _convert(table: dict[str, Any], source: str) -> Config:
         return msgspec.convert(table, Config, dec_hook=_duration)
     except msgspec.ValidationError as error:
         raise ConfigError(f"{source}: {_explain(error, table)}") from None
-    except RecursionError:
-        raise ConfigError(f"{source}: {files.TOO_DEEP}") from None
 
 
 def _duration(kind: type, value: Any) -> Any:
@@ -80,7 +78,7 @@ def _duration(kind: type, value: Any) -> Any:
 
 def _explain(error: msgspec.ValidationError, table: Mapping[str, Any]) -> str:
     """Return the error with the value that was found, or the key nearest to an unknown one."""
-    invalid = msgspec_errors.parse(error)
+    invalid = msgspec_errors.parse(error, table, Config, _duration)
     place = invalid.place
     if unknown := invalid.unknown_key:
         near = nearest(unknown, _TABLES.get(place, Config).__struct_fields__)
@@ -90,8 +88,7 @@ def _explain(error: msgspec.ValidationError, table: Mapping[str, Any]) -> str:
         return f"unknown key {unknown!r}" + (f" in [{place}]" if place else "") + hint
     if not invalid.is_wrong_value:
         return invalid.what + (f" - at `{place}`" if place else "")
-    place, found = msgspec_errors.find(table, invalid)
-    shown = "" if _SECRETS.match(place) else f", found {found!r}"
+    shown = "" if _SECRETS.match(place) else f", found {invalid.found!r}"
     is_tag = place.startswith("tags.")
     hint = f". {ABOVE_TABLES}" if is_tag and is_misplaced(place.removeprefix("tags.")) else ""
     return f"{invalid.what}{shown} - at `{place}`{hint}"

@@ -1,17 +1,16 @@
 """msgspec's validation errors in parts, because msgspec itself has only a sentence for them."""
 
 import re
-from collections.abc import Mapping
+from bisect import bisect_left
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
 
-_KINDS: Mapping[str, type] = {
-    "`str`": str, "`int`": int, "`float`": float, "`bool`": bool, "`array`": list,
-    "`object`": Mapping,
-}  # fmt: skip
-"""msgspec's names of the types that a value in a table may have to have."""
-_STEP = re.compile(r"[^.\[\]]+")
+from serfd.errors import ConfigError
+
+_STEP = re.compile(r"\[[^]]+\]|[^.[]+")
 
 
 class Invalid(NamedTuple):
@@ -20,8 +19,9 @@ class Invalid(NamedTuple):
     what: str
     """The error without its place: ``Expected `int`, got `str` ``."""
     place: str
-    """Keys and indexes from the top: `gossip.probe_interval`, `start_join[1]`. `[...]` stands for
-    an unknown key of a table with arbitrary keys."""
+    """Keys and indexes from the top: `gossip.probe_interval`, `start_join[1]`."""
+    found: Any
+    """The value at that place."""
     unknown_key: str = ""
     missing_key: str = ""
 
@@ -31,32 +31,79 @@ class Invalid(NamedTuple):
         return self.what.startswith("Expected")
 
 
-def parse(error: msgspec.ValidationError) -> Invalid:
-    """Split an error into its parts."""
-    what, _, place = str(error).partition(" - at `$")
+def parse(
+    error: msgspec.ValidationError,
+    table: Mapping[str, Any],
+    kind: type,
+    dec_hook: Callable[[type, Any], Any] | None = None,
+) -> Invalid:
+    """Split the error that `msgspec.convert` raised for these arguments into its parts."""
+
+    def fails_alike(count: int) -> bool:
+        try:
+            msgspec.convert(_shortened(table, steps, count), kind, dec_hook=dec_hook)
+        except (msgspec.ValidationError, ConfigError, LookupError) as other:
+            return str(other) == str(error)
+        return False
+
+    what, path = str(error), ""
+    if parts := re.fullmatch(r"(.*) - at (?:`key` in )?`\$([^`]*)`", what, re.DOTALL):
+        what, path = parts.groups()
+    steps: list[Any] = []
+    found: Any = table
+    for step in _STEP.findall(path):
+        if step == "[...]":
+            # msgspec omits a key that the user chose, but it stops at the first invalid entry.
+            steps.append(list(found)[bisect_left(range(1, len(found)), 1, key=fails_alike)])
+        else:
+            steps.append(int(step[1:-1]) if step.startswith("[") else step)
+        try:
+            found = found[steps[-1]]
+        except (LookupError, TypeError):
+            break  # a set, or the error is of a conversion that the settings made themselves
+    if what.startswith("Invalid enum value") and (allowed := _allowed(kind, steps)):
+        what = f"{what.removeprefix('Invalid enum value ')} is unknown, expected one of {allowed}"
     unknown = re.fullmatch(r"Object contains unknown field `(.*)`", what)
     missing = re.fullmatch(r"Object missing required field `(.*)`", what)
     return Invalid(
         what,
-        place.rstrip("`").lstrip("."),
+        "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps)[1:],
+        found,
         unknown_key=unknown[1] if unknown is not None else "",
         missing_key=missing[1] if missing is not None else "",
     )
 
 
-def find(table: Mapping[str, Any], invalid: Invalid) -> tuple[str, Any]:
-    """Return the place of a wrong value, and the value.
+def _shortened(value: Any, steps: Sequence[Any], count: int) -> Any:
+    """Return a copy in which the table that `steps` lead to has only its first `count` entries."""
+    if not steps:
+        return dict(islice(value.items(), count))
+    copy: Any = dict(value) if isinstance(value, Mapping) else list(value)
+    copy[steps[0]] = _shortened(value[steps[0]], steps[1:], count)
+    return copy
 
-    `[...]` at the end of the place is replaced with the first key whose value has a wrong type. If
-    more steps follow `[...]`, the key is unknown, and the table with all its keys is returned.
-    """
-    place, unknown_key, rest = invalid.place.partition("[...]")
-    found: Any = table
-    for step in _STEP.findall(place):
-        found = found[int(step)] if isinstance(found, list) else found[step]
-    if unknown_key and not rest:
-        expected = _KINDS.get(invalid.what.removeprefix("Expected ").partition(",")[0], object)
-        for key, value in found.items():
-            if not isinstance(value, expected):
-                return f"{place}.{key}", value
-    return invalid.place, found
+
+def _allowed(kind: type, steps: Sequence[Any]) -> str:
+    """List the values of the literal or enumeration that `steps` lead to."""
+    from msgspec import inspect
+
+    def values(info: inspect.Type, steps: Sequence[Any]) -> list[object]:
+        match info, steps:
+            case inspect.Metadata(type=inner), _:
+                return values(inner, steps)
+            case inspect.UnionType(types=types), _:
+                return [value for each in types for value in values(each, steps)]
+            case inspect.LiteralType(values=literals), []:
+                return list(literals)
+            case inspect.EnumType(cls=members), []:
+                return [member.value for member in members]
+            case inspect.DictType(key_type=inner), []:
+                return values(inner, steps)
+            case inspect.DictType(value_type=inner) | inspect.CollectionType(item_type=inner), _:
+                return values(inner, steps[1:])
+            case inspect.StructType(fields=fields), [key, *rest]:
+                return [v for f in fields if f.encode_name == key for v in values(f.type, rest)]
+            case _:
+                return []
+
+    return ", ".join(map(str, values(inspect.type_info(kind), steps)))

@@ -108,6 +108,8 @@ def _is_unset(key: str, value: Any) -> bool:
 def _parse(text: str) -> dict[str, Any]:
     import json  # not needed for TOML
 
+    if not text.strip():
+        raise ValueError("not valid JSON: the file is empty, expected at least {}")
     decoder = json.JSONDecoder(
         object_pairs_hook=_object, parse_constant=_constant, parse_int=_integer, parse_float=_number
     )

@@ -7,6 +7,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import TypeAlias
 
 from serfd.address import SOCKET_PATH_MAX
+from serfd.user_files import trimmed
 
 LABEL_SIZE_MAX = 255
 """Bytes. The header has one byte for the length (spec/gossip 3.5)."""
@@ -94,7 +95,7 @@ def decode_key(text: str, *, what: str) -> bytes:
     Line ends are ignored, as in Go: keys come from files and from other programs' output.
     """
     try:
-        key = binascii.a2b_base64(text.translate(_LINE_ENDS), strict_mode=True)
+        key = binascii.a2b_base64(trimmed(text).translate(_LINE_ENDS), strict_mode=True)
     except ValueError:
         raise ValueError(f"{what} is not base64; `serfctl keygen` prints a good key") from None
     if len(key) not in KEY_SIZES:

@@ -13,6 +13,7 @@ from serfd.client.connection import Connection
 from serfd.client.dial import TlsFiles
 from serfd.client.errors import Refused, RpcError, SerfError, parsed
 from serfd.text import escape_lines
+from serfd.user_files import SIZE_MAX, decode, read_text, trimmed, why_unreadable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -91,7 +92,7 @@ def connect(given: Parsed, awaited: str = "the agent to answer") -> Connection:
         raise Misuse("-rpc-timeout is the longest wait for an answer: it cannot be negative.")
     return Connection(
         agent_address(given),
-        given.text("rpc-auth", os.environ.get("SERF_RPC_AUTH", "")),
+        given.text("rpc-auth", variable("SERF_RPC_AUTH")),
         min(CONNECT_TIME_MAX, silence_max or CONNECT_TIME_MAX),
         tls=_tls_files(given),
         waiting=waiting if awaited and sys.stderr.isatty() else None,
@@ -101,7 +102,33 @@ def connect(given: Parsed, awaited: str = "the agent to answer") -> Connection:
 
 def agent_address(given: Parsed) -> str:
     """Return the agent's RPC address; an empty one in the environment counts as unset."""
-    return given.text("rpc-addr", os.environ.get("SERF_RPC_ADDR") or RPC_ADDR)
+    return given.text("rpc-addr", variable("SERF_RPC_ADDR") or RPC_ADDR)
+
+
+def variable(name: str) -> str:
+    """Return an environment variable, which may have been filled from a file; empty if unset."""
+    return trimmed(os.environ.get(name, ""))
+
+
+def read_secret(path: str, expected: str) -> str:
+    """Read a secret from a file, or for `-` from stdin. Raises Failure, which names `expected`."""
+    name = "stdin" if path == "-" else path
+    try:
+        if path != "-":
+            secret = read_text(path)
+        elif sys.stdin.isatty():
+            from getpass import getpass
+
+            secret = getpass(f"Paste {expected}: ")
+        else:
+            secret = decode(sys.stdin.buffer.read(SIZE_MAX + 1))
+    except EOFError:
+        secret = ""
+    except (OSError, ValueError) as error:
+        raise Failure(f"Cannot read the secret from {name}: {why_unreadable(error)}") from None
+    if not secret.strip():
+        raise Failure(f"{name} is empty, expected {expected}")
+    return secret.strip()
 
 
 class agent_errors:
@@ -153,7 +180,7 @@ def parse_tags(words: Sequence[str]) -> dict[str, str]:
 
 def _tls_files(given: Parsed) -> TlsFiles | None:
     authority, certificate, key = [
-        given.text(f"rpc-tls-{what}", os.environ.get(f"SERFD_RPC_TLS_{what.upper()}", ""))
+        given.text(f"rpc-tls-{what}", variable(f"SERFD_RPC_TLS_{what.upper()}"))
         for what in ("ca", "cert", "key")
     ]
     if certificate and not authority:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
+
+from serfd.installation import install_command
 
 _PLUGIN = '''\
 """@NAME@: log failed members, and answer the query "@NAME@" with their names."""
@@ -63,7 +66,7 @@ _NEXT_STEPS = """\
 Wrote @FILES@.
 
 Run its tests with pytest, which must be installed next to serfd once:
-    @PYTHON@ -m pip install pytest
+    @INSTALL@
     @PYTHON@ -m pytest @TEST@
 Enable it in serfd's configuration, then reload serfd:
     plugin_dirs = ["@DIR@"]
@@ -84,5 +87,6 @@ def next_steps(name: str, directory: str, paths: list[str]) -> str:
     `paths` are those of `files`; `directory` is an absolute path.
     """
     text = _NEXT_STEPS.replace("@FILES@", " and ".join(paths)).replace("@TEST@", paths[-1])
-    text = text.replace("@PYTHON@", sys.executable or "python3")
+    text = text.replace("@PYTHON@", shlex.quote(sys.executable or "python3"))
+    text = text.replace("@INSTALL@", install_command("pytest"))
     return text.replace("@DIR@", directory).replace("@NAME@", name)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from serfd.config.settings import Config
 from serfd.host.checking import SECRET_NAME
+from serfd.user_files import read_text
 
 _URL_WITH_PASSWORD = re.compile(r"\w+://[^/]*:[^/]*@")
 
@@ -68,16 +69,16 @@ def _readable(file: str, what: str) -> str:
 def _files(paths: Sequence[str]) -> Iterator[str]:
     for path in paths:
         if os.path.isdir(path):
-            yield from sorted(str(each) for each in Path(path).iterdir() if each.is_file())
+            yield from sorted(str(each) for each in Path(path).iterdir())
         else:
             yield path
 
 
 def _text(file: str) -> str:
     try:
-        return Path(file).read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return ""  # the file was removed after the configuration was read
+        return read_text(file, errors="replace")
+    except (OSError, ValueError):
+        return ""  # the file is gone, or is not a configuration
 
 
 def _is_readable_for_everybody(file: str) -> bool:

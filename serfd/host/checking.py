@@ -233,7 +233,8 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         _check_defaults(kind)
         return msgspec.convert(table, kind, dec_hook=_seconds)
     except msgspec.ValidationError as error:
-        raise ConfigError(f"plugin {name!r}: {_explain(error, section, table)}") from None
+        invalid = msgspec_errors.parse(error, table, kind, _seconds)
+        raise ConfigError(f"plugin {name!r}: {_explain(invalid, section)}") from None
     except ConfigError as error:
         raise ConfigError(f"plugin {name!r}: {error}") from None
     except (TypeError, ValueError, NameError, NotImplementedError) as error:
@@ -261,12 +262,9 @@ def _seconds(kind: type, value: object) -> Seconds:
     )
 
 
-def _explain(error: msgspec.ValidationError, section: str, table: Mapping[str, Any]) -> str:
+def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:
     """Return the error with the key, what was expected and what was found."""
-    invalid = msgspec_errors.parse(error)
-    key, found = invalid.place, None
-    if invalid.is_wrong_value:
-        key, found = msgspec_errors.find(table, invalid)
+    key, found = invalid.place, invalid.found
     where = f"key {key!r} in {section}" if key else section
     if invalid.missing_key:
         return f"missing key {invalid.missing_key!r} in {where}"

@@ -15,6 +15,7 @@ from serfd.errors import ConfigError, UnavailableError
 from serfd.host.checking import Definition, hint, hook_options
 from serfd.host.specs import HOOKS
 from serfd.text import nearest
+from serfd.user_files import is_litter, why_unreadable
 
 if TYPE_CHECKING:
     from importlib.metadata import EntryPoint, EntryPoints
@@ -62,6 +63,8 @@ class PluginFile(Struct, frozen=True):
 
         Raises ConfigError.
         """
+        if not self.content.strip():
+            raise ConfigError(f"plugin {self.name!r}: {self.file} is empty")
         loaded = sys.modules.get(self.module_name)
         if loaded is not None:
             return _definition(loaded, str(self.path)), loaded
@@ -157,7 +160,7 @@ class Places:
         names = {path.stem for folder in folders for path in folder.glob("*.py")}
         names |= {path.parent.name for folder in folders for path in folder.glob(f"*/{_INIT}")}
         names |= {entry_point.name for entry_point in _entry_points()}
-        return sorted(names)
+        return sorted(name for name in names if not is_litter(name))
 
 
 def _entry_points() -> "EntryPoints":
@@ -198,19 +201,32 @@ def _in_folder(folder: Path, name: str) -> Path | None:
     """Return the plugin's file `NAME.py` or its folder `NAME`, if there is one."""
     if (path := folder / f"{name}.py").is_file():
         return path
-    return folder / name if (folder / name / _INIT).is_file() else None
+    if (folder / name / _INIT).is_file():
+        return folder / name
+    # A dangling link is found too, or another plugin of this name would run in its place.
+    links = (path, folder / name, folder / name / _INIT)
+    return next((link for link in links if link.is_symlink() and not link.exists()), None)
 
 
 def _read(name: str, path: Path, origin: str) -> PluginFile:
     source = f"{path} ({origin})"
     try:
-        if path.is_file():
-            return PluginFile(name, source, path, path.read_bytes())
-        files = sorted(path.rglob("*.py"))
-        contents = {str(each.relative_to(path)): each.read_bytes() for each in files}
+        if not path.is_dir():
+            return PluginFile(name, source, path, _source(path))
+        files = sorted(each for each in path.rglob("*.py") if not is_litter(each.name))
+        contents = {str(each.relative_to(path)): _source(each) for each in files}
         return PluginFile(name, source, path, contents.pop(_INIT), tuple(contents.items()))
     except OSError as error:
-        raise ConfigError(f"plugin {name!r}: cannot read {path}: {error.strerror}") from None
+        why = f"cannot read {error.filename or path}: {why_unreadable(error)}"
+        raise ConfigError(f"plugin {name!r}: {why}") from None
+
+
+def _source(path: Path) -> bytes:
+    """Read a module. Python decodes it, but for UTF-16 would only complain of null bytes."""
+    content = path.read_bytes()
+    if b"\0" in content[:4]:
+        raise ConfigError(f"{path} is binary or in UTF-16; save the file as UTF-8")
+    return content
 
 
 def _definition(module: ModuleType, source: str) -> Definition:

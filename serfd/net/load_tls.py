@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
+from serfd.installation import install_command
 
 if TYPE_CHECKING:
     from serfd.net.server_tls import ServerTls
@@ -27,7 +28,8 @@ def load_tls(files: TlsFiles, *, prefix: str) -> "ServerTls | None":
     try:
         from serfd.net.server_tls import ServerTls
     except ImportError as error:
+        install = install_command("pyopenssl", "service-identity")
         raise ConfigError(
-            f"{prefix}certificate needs more Python packages ({error}): pip install 'serfd[tls]'"
+            f"{prefix}certificate needs more Python packages ({error}): {install}"
         ) from None
     return ServerTls(files, prefix=prefix)

@@ -4,13 +4,12 @@ Imported only when a certificate is configured: it needs pyOpenSSL, which is an 
 and takes 16 MB of memory.
 """
 
-from pathlib import Path
 from typing import Any, Final
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from OpenSSL import SSL
+from OpenSSL import SSL, crypto
 from twisted.internet.interfaces import (
     IAddress,
     IOpenSSLServerConnectionCreator,
@@ -22,6 +21,7 @@ from zope.interface import implementer
 
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
+from serfd.user_files import read_text, why_unreadable
 
 CIPHERS: Final = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """Ciphers for TLS 1.2 with forward secrecy and authenticated encryption; in TLS 1.3 all have it."""
@@ -84,9 +84,11 @@ def _context(files: TlsFiles) -> SSL.Context:
     except (SSL.Error, TypeError) as error:
         raise _invalid("certificate", files.certificate, f"OpenSSL rejects it: {error}") from None
     if files.client_authority:
+        trusted = context.get_cert_store()
+        assert trusted is not None
         for authority in _certificates("client_authority", files.client_authority):
             context.add_client_ca(authority)
-        context.load_verify_locations(files.client_authority)
+            trusted.add_cert(crypto.X509.from_cryptography(authority))
         context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT)
     return context
 
@@ -110,9 +112,9 @@ def _key(path: str) -> Any:
 
 def _read(setting: str, path: str) -> bytes:
     try:
-        return Path(path).read_bytes()
-    except OSError as error:
-        raise _invalid(setting, path, str(error.strerror)) from None
+        return read_text(path, errors="replace").encode()
+    except (OSError, ValueError) as error:
+        raise _invalid(setting, path, why_unreadable(error)) from None
 
 
 def _invalid(setting: str, path: str, why: str) -> ConfigError:

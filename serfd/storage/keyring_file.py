@@ -11,9 +11,8 @@ from twisted.internet.interfaces import IDelayedCall
 from serfd.config.value_checks import decode_key
 from serfd.errors import ConfigError
 from serfd.storage.atomic_file import write_atomically
+from serfd.user_files import read_text, why_unreadable
 
-SIZE_MAX = 1 << 20
-"""Bytes. A key needs about 50."""
 RETRY_AFTER = 30.0
 """Seconds between two attempts when writing fails."""
 
@@ -32,18 +31,17 @@ class Reactor(Protocol):
 def load_keyring(file: str) -> list[bytes]:
     """Read the keys from the file. Raises ConfigError, which does not show them."""
     try:
-        with open(file, "rb") as held:
-            content = held.read(SIZE_MAX + 1)
-        if len(content) > SIZE_MAX:
-            raise ValueError(f"longer than {SIZE_MAX} bytes")
-        texts = json.loads(content.decode("ascii"))
+        content = read_text(file)
+        if not content.strip():
+            raise ValueError("it is empty, expected a JSON list of base64 keys")
+        texts = json.loads(content)
         if not isinstance(texts, list) or not texts:
             raise ValueError("expected a JSON list of base64 keys, at least one")
         keys = [decode_key(str(text), what="one of its keys") for text in texts]
-    except OSError as error:
-        raise ConfigError(f"keyring_file {file}: {error.strerror}") from None
-    except (ValueError, RecursionError) as error:
-        raise ConfigError(f"keyring_file {file}: {error}") from None
+    except json.JSONDecodeError as error:
+        raise ConfigError(f'keyring_file {file}: {error}; the format is ["KEY", ...]') from None
+    except (OSError, ValueError, RecursionError) as error:
+        raise ConfigError(f"keyring_file {file}: {why_unreadable(error)}") from None
     _log.info("Restored keyring with %d keys from %s", len(keys), file)
     return keys
 

@@ -7,9 +7,8 @@ from collections.abc import Mapping
 
 from serfd.errors import CommandError, ConfigError
 from serfd.storage.atomic_file import write_atomically
+from serfd.user_files import read_text
 
-SIZE_MAX = 1 << 20
-"""Bytes. Tags need a few hundred."""
 _SHOWN_MAX = 60
 """Characters of a tag's name that an error shows."""
 
@@ -23,14 +22,11 @@ _log = logging.getLogger("serfd.agent")
 def load_tags(file: str) -> dict[str, str]:
     """Read the tags from the file; without a file there are none. Raises ConfigError."""
     try:
-        with open(file, "rb") as held:
-            content = held.read(SIZE_MAX + 1)
+        tags = _decode(read_text(file, errors="replace"))
     except FileNotFoundError:
         return {}
     except OSError as error:
         raise ConfigError(f"tags_file {file}: {error.strerror}") from None
-    try:
-        tags = _decode(content)
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"tags_file {file}: Failed to decode tags file: {error}") from None
     _log.info("Restored %d tag(s) from %s", len(tags), file)
@@ -46,10 +42,8 @@ def save_tags(file: str, tags: Mapping[str, str]) -> None:
         raise CommandError(f"cannot write the tags file {file}: {error.strerror}") from None
 
 
-def _decode(content: bytes) -> dict[str, str]:
-    if len(content) > SIZE_MAX:
-        raise ValueError(f"longer than {SIZE_MAX} bytes")
-    found = json.loads(content.decode("utf-8", "replace"))
+def _decode(text: str) -> dict[str, str]:
+    found = json.loads(text) if text.strip() else None
     if found is None:
         return {}
     if not isinstance(found, dict):

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import IDelayedCall, IProcessTransport
@@ -21,6 +22,7 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 from serfd.config.durations import Seconds
+from serfd.subprocesses.shebang import diagnosis, with_interpreter
 from serfd.text import escape_line
 
 KILL_AFTER = Seconds(5.0)
@@ -106,12 +108,21 @@ def run_process(
     run = _Run(reactor, stdin=stdin, timeout=timeout, output_max=output_max)
     try:
         program = _find(argv, env.get("PATH", os.defpath))
+        command = (program, *argv[1:])
+        if (interpreted := with_interpreter(command)) != command:
+            program, argv = _find(interpreted, os.defpath), interpreted
         _GroupLeader(  # type: ignore[no-untyped-call]
             reactor, program, tuple(argv), env, None, run, childFDs=_CHILD_FILES
         )
     except (OSError, ValueError):
         return fail()
-    return run.result
+    return run.result.addCallback(_diagnosed, command, output_max)
+
+
+def _diagnosed(result: ProcessResult, argv: Sequence[str], output_max: int) -> ProcessResult:
+    if result.status <= 0:
+        return result
+    return replace(result, stderr=(result.stderr + diagnosis(argv))[-output_max:])
 
 
 def _find(argv: Sequence[str], path: str) -> str:

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from serfd.config import files as config_files
-from serfd.errors import ConfigError
 
 
 def test_each_source_is_kept_beside_the_merged_table(tmp_path: Path) -> None:
@@ -21,14 +20,6 @@ def test_each_source_is_kept_beside_the_merged_table(tmp_path: Path) -> None:
     assert [source for source, _ in tables.single] == [str(path), "command line"]
     assert tables.single[1][1] == flags
     assert tables.sources == f"{path} + command line"
-
-
-def test_tables_that_are_nested_too_deeply_to_be_merged_are_an_error() -> None:
-    table: dict[str, object] = {}
-    for _ in range(5_000):
-        table = {"a": table}
-    with pytest.raises(ConfigError, match=r"one: not a configuration: .* nested too deeply"):
-        config_files.Tables([("one", {"plugins": table})])
 
 
 @pytest.mark.parametrize("options", [[], ["-config=serfd.toml"], ["-config=serf.json"]])

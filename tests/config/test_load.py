@@ -336,7 +336,9 @@ def test_the_error_of_a_setting_in_the_wrong_table_says_where_it_belongs(
 )
 def test_excessive_nesting_is_an_error_of_the_file(tmp_path: Path, text: str) -> None:
     path = write(tmp_path / "serfd.toml", text)
-    expected = "not a configuration: its tables and lists are nested too deeply"
+    expected = (
+        "not a configuration: its tables and lists are nested too deeply, more than 32 levels"
+    )
     assert error_of(path) == f"{path}: {expected}"
 
 

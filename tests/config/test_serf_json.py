@@ -118,8 +118,8 @@ def test_a_file_is_read_as_serf_reads_it(tmp_path: Path, text: str, config: Conf
     ("text", "said"),
     [
         # Not JSON.
-        ("", "not valid JSON: Expecting value: line 1 column 1"),
-        ("  ", "not valid JSON: Expecting value: line 1 column 3"),
+        ("", "not valid JSON: the file is empty, expected at least {}"),
+        ("  ", "not valid JSON: the file is empty, expected at least {}"),
         ('\n{"node_name": ', "not valid JSON: Expecting value: line 2 column 15"),
         ('{\n"node_name" "a"}', "not valid JSON: Expecting ':' delimiter: line 2 column 13"),
         ('{"protocol": NaN}', "not valid JSON: NaN is not a number in JSON"),
@@ -127,7 +127,6 @@ def test_a_file_is_read_as_serf_reads_it(tmp_path: Path, text: str, config: Conf
         (f'{{"protocol": {"9" * 5000}}}',
          f"not valid JSON: {'9' * 60}… is too large for a number"),
         ("[" * 100_000, "not a configuration: its lists and objects are too deep"),
-        ("\ufeff{}", "not valid JSON: Expecting value: line 1 column 1"),
         # Not an object of Serf's.
         ("[]", "found a list, expected an object of Serf's settings"),
         ("null", "found null, expected an object of Serf's settings"),

@@ -26,7 +26,7 @@ def test_without_the_packages_the_error_names_what_to_install(monkeypatch):
         load_tls(FILES, prefix="[plugins.http] ")
     said = str(failed.value)
     assert said.startswith("[plugins.http] certificate needs more Python packages (")
-    assert said.endswith("): pip install 'serfd[tls]'")
+    assert said.endswith(" pyopenssl service-identity")
 
 
 @pytest.mark.slow

@@ -9,7 +9,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from serfd.errors import ConfigError
-from serfd.storage.keyring_file import RETRY_AFTER, SIZE_MAX, KeyringFile, load_keyring
+from serfd.storage.keyring_file import RETRY_AFTER, KeyringFile, load_keyring
+from serfd.user_files import SIZE_MAX
 
 A, B = bytes(16), bytes(range(32))
 
@@ -79,7 +80,7 @@ def test_after_an_error_the_newest_keys_are_written_as_soon_as_possible(
 @pytest.mark.parametrize(
     ("content", "why"),
     [
-        ("", "keyring_file .*: Expecting value"),
+        ("", "keyring_file .*: it is empty"),
         ("{}", "expected a JSON list of base64 keys"),
         ("[]", "at least one"),
         ('["!!"]', "is not base64"),
@@ -87,7 +88,7 @@ def test_after_an_error_the_newest_keys_are_written_as_soon_as_possible(
         ("[1]", "is not base64|holds"),
         ("[" * 100_000, "keyring_file .*: (maximum recursion depth|Stack overflow)"),
         (" " * (SIZE_MAX + 1), f"longer than {SIZE_MAX} bytes"),
-        ("ü", "keyring_file .*: 'ascii' codec"),
+        ("ü", "keyring_file .*: Expecting value"),
     ],
     ids=lambda value: value[:30],
 )

@@ -7,7 +7,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from serfd.errors import CommandError, ConfigError
-from serfd.storage.tags_file import SIZE_MAX, load_tags, save_tags
+from serfd.storage.tags_file import load_tags, save_tags
+from serfd.user_files import SIZE_MAX
 
 # What a real agent (0.9.4) wrote when it got these tags on its command line.
 TAGS = {
@@ -67,7 +68,6 @@ def test_without_a_file_there_are_no_tags(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "why"),
     [
-        (b"", "Failed to decode tags file: Expecting value: line 1"),
         (b'{"a": "1"} x', "Failed to decode tags file: Extra data"),
         (b'["a"]', "Failed to decode tags file: expected a JSON object of strings"),
         (b'{"a": 1}', "Failed to decode tags file: expected a string for the tag 'a'"),

@@ -268,7 +268,7 @@ def test_without_the_tls_extra_the_error_says_how_to_install_it(tmp_path, author
         argv = [*options, "--config=serfd.toml"]
         done = run(sys.executable, "-c", code, *argv, cwd=tmp_path)
         assert done.stderr.startswith("serfd: rpc_tls.certificate needs more Python packages (")
-        assert done.stderr.endswith("): pip install 'serfd[tls]'\n")
+        assert done.stderr.endswith(" pyopenssl service-identity\n")
 
 
 # The cost of TLS, which a daemon without TLS does not pay.

@@ -6,7 +6,17 @@ import json
 import os
 
 from serfd.client.errors import ConnectionClosed
-from serfd.ctl.invocation import Failure, Misuse, complain, connect, render, say, wants_json
+from serfd.ctl.invocation import (
+    Failure,
+    Misuse,
+    complain,
+    connect,
+    read_secret,
+    render,
+    say,
+    variable,
+    wants_json,
+)
 from serfd.ctl.output import json_text, payload_text
 from serfd.text import escape_line, escape_lines
 
@@ -115,12 +125,5 @@ def _arguments(words: list[str]) -> dict[str, str]:
 def _secret(given: Parsed) -> str:
     path = given.text("secret-file")
     if not path:
-        return os.environ.get("SERFD_RUNNER_SECRET", "")
-    try:
-        with open(path, encoding="utf-8") as file:
-            secret = file.read().strip()
-    except (OSError, UnicodeDecodeError) as error:
-        raise Failure(f"Cannot read the secret from {path}: {error}") from None
-    if not secret:
-        raise Failure(f"{path} is empty, expected the secret of the plugin runner")
-    return secret
+        return variable("SERFD_RUNNER_SECRET")
+    return read_secret(path, "the secret of the plugin runner")

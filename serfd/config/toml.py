@@ -1,0 +1,62 @@
+"""TOML, read within limits on its depth and on the number of its tables."""
+
+from __future__ import annotations
+
+import re
+
+import tomli
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+DEPTH_MAX = 32
+"""Tables and lists inside each other."""
+TABLES_MAX = 20_000
+"""Tables and lists that a file names. The parser needs about 1 kB for each."""
+
+_TOO_DEEP = (
+    f"not a configuration: its tables and lists are nested too deeply, more than {DEPTH_MAX} levels"
+)
+_TOO_LARGE = "not valid TOML: a number is larger than 64 bits"
+# Closing quotes are optional, so that no text is scanned twice.
+_STRING_OR_COMMENT = (
+    r'(?s)"""(?:[^"\\]+|\\.|"(?!""))*"{0,5}|"(?:[^"\\\n]+|\\.)*"?'
+    r"|'''(?:[^']+|'(?!''))*'{0,5}|'[^'\n]*'?|#[^\n]*"
+)
+
+
+def read(text: str) -> dict[str, Any]:
+    """Parse a file. Raises ValueError."""
+    _check_outline(text)
+    try:
+        table = tomli.loads(text)
+    except tomli.TOMLDecodeError as error:
+        raise ValueError(f"not valid TOML: {error}") from None
+    except RecursionError:
+        raise ValueError(_TOO_DEEP) from None
+    except ValueError:
+        # Python itself rejects decimal numbers of more than 4,300 digits.
+        raise ValueError(_TOO_LARGE) from None
+    _check_values(table, 0)
+    return table
+
+
+def _check_outline(text: str) -> None:
+    """Refuse what the parser would spend seconds on: a dotted key costs the square of its parts."""
+    outline = re.sub(_STRING_OR_COMMENT, "", text)
+    marks = re.sub(r"[^][{}.,=\n]+", "", outline)
+    if "." * (DEPTH_MAX + 1) in marks or "[" * (DEPTH_MAX + 1) in marks:
+        raise ValueError(_TOO_DEEP)
+    if sum(map(marks.count, ".[{")) > TABLES_MAX:
+        raise ValueError(f"not a configuration: it has more than {TABLES_MAX} tables and lists")
+
+
+def _check_values(found: Any, depth: int) -> None:
+    if isinstance(found, dict | list):
+        if depth > DEPTH_MAX:
+            raise ValueError(_TOO_DEEP)
+        for value in found.values() if isinstance(found, dict) else found:
+            _check_values(value, depth + 1)
+    elif type(found) is int and not -(1 << 63) <= found < 1 << 63:
+        raise ValueError(_TOO_LARGE)

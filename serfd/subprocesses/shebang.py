@@ -1,0 +1,57 @@
+"""Scripts that were saved on Windows, whose `#!` line the kernel does not understand."""
+
+import codecs
+import os
+import re
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+
+_LINE_MAX = 256
+"""Bytes of the first line that the kernel reads (execve(2))."""
+_LEADING_PATH = re.compile(r"\s*('[^']*/[^']*'|[\w.+-]*/[\w./+:,@%-]*)(?:\s|$)")
+_SHELLS = re.compile(r"[/\s](a|ba|da|k|z)?sh(\s|$)")
+_SKIP_MARK = ("-c", 'eval "$(tail -c +4 "$0")"')
+"""A shell would take the mark for the start of a command."""
+
+
+def with_interpreter(argv: Sequence[str]) -> Sequence[str]:
+    """Return the command, with the script's interpreter in front if a byte order mark hides it."""
+    at, path = _script(argv)
+    line = _first_line(path)
+    if not line.startswith(codecs.BOM_UTF8 + b"#!"):
+        return argv
+    named = os.fsdecode(line.partition(b"#!")[2]).strip()
+    interpreter = [*named.split(maxsplit=1), *(_SKIP_MARK if _SHELLS.search(named) else ())]
+    if at == 0:
+        return [*interpreter, *argv]
+    return [*argv[:at], f"{shlex.join(interpreter)} {argv[at]}", *argv[at + 1 :]]
+
+
+def diagnosis(argv: Sequence[str]) -> bytes:
+    """Return a line on how the script of a failed command was saved, if that may be the cause."""
+    _, path = _script(argv)
+    line = _first_line(path)
+    if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return os.fsencode(f"{path} is in UTF-16: save it as UTF-8\n")
+    if line.removeprefix(codecs.BOM_UTF8).startswith(b"#!") and line.endswith(b"\r\n"):
+        return os.fsencode(f"{path} has CRLF line ends: save it with LF\n")
+    return b""
+
+
+def _script(argv: Sequence[str]) -> tuple[int, str]:
+    """Return the argument that starts with the program, also behind `sh -c`, and its path."""
+    match argv:
+        case ["/bin/sh", "-c", line, *rest]:
+            at = 3 if rest and '-c "$0"' in line else 2
+            found = _LEADING_PATH.match(argv[at])
+            return at, found[1].strip("'") if found else ""
+        case _:
+            return 0, argv[0]
+
+
+def _first_line(path: str) -> bytes:
+    if os.path.isfile(path) and os.access(path, os.X_OK):
+        with suppress(OSError), open(path, "rb", buffering=_LINE_MAX) as file:
+            return file.readline(_LINE_MAX)
+    return b""

@@ -1,0 +1,68 @@
+"""Text that users supply, in the forms in which editors and shells save it."""
+
+from __future__ import annotations
+
+import codecs
+import os
+
+SIZE_MAX = 1 << 20
+"""Bytes of a configuration, tags, keyring or secret file."""
+
+# UTF-32 comes first, because its little-endian mark starts with that of UTF-16.
+_MARKS = {
+    codecs.BOM_UTF32_LE: "UTF-32-LE",
+    codecs.BOM_UTF32_BE: "UTF-32-BE",
+    codecs.BOM_UTF16_LE: "UTF-16-LE",
+    codecs.BOM_UTF16_BE: "UTF-16-BE",
+    codecs.BOM_UTF8: "UTF-8",
+    b"": "UTF-8",
+}
+_LITTER = ("._", ".#", ".~lock.", "~$")
+"""How the names of macOS's attribute files and of editors' lock files start."""
+
+
+def read_text(
+    path: str | os.PathLike[str], *, size_max: int = SIZE_MAX, errors: str = "strict"
+) -> str:
+    """Read a file in UTF-8, or in the encoding that its byte order mark names.
+
+    Raises OSError, and ValueError with the cause, which shows nothing of the content.
+    """
+    with open(path, "rb") as file:
+        return decode(file.read(size_max + 1), size_max=size_max, errors=errors)
+
+
+def decode(content: bytes, *, size_max: int = SIZE_MAX, errors: str = "strict") -> str:
+    """Decode the content of a file as `read_text` does. `errors` is that of `bytes.decode`."""
+    if len(content) > size_max:
+        raise ValueError(f"longer than {size_max} bytes")
+    mark = next(filter(content.startswith, _MARKS))
+    content, encoding = content[len(mark) :], _MARKS[mark]
+    if not mark and b"\0" in content[:4]:
+        raise ValueError("not UTF-8 text: it is binary, or UTF-16 without a byte order mark")
+    try:
+        return content.decode(encoding, errors)
+    except UnicodeDecodeError as error:
+        line = content[: error.start].decode(encoding, "replace").count("\n") + 1
+        raise ValueError(
+            f"not {encoding} text: line {line} has another encoding; save the file as UTF-8"
+        ) from None
+
+
+def why_unreadable(error: Exception) -> str:
+    """Return the cause of an error in reading a file, without the file's name."""
+    if not isinstance(error, OSError):
+        return str(error)
+    if isinstance(error, FileNotFoundError) and os.path.islink(error.filename or ""):
+        return f"it is a link to {os.path.realpath(error.filename)}, which does not exist"
+    return str(error.strerror)
+
+
+def trimmed(value: str) -> str:
+    """Return a value that was copied from a file without its byte order mark and final line end."""
+    return value.removeprefix("\ufeff").rstrip("\r\n")
+
+
+def is_litter(name: str) -> bool:
+    """Whether an editor or macOS has left a file of this name beside the user's own."""
+    return name.startswith(_LITTER)

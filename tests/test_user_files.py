@@ -1,0 +1,113 @@
+"""Files as people save them, through each of the readers."""
+
+import base64
+import os
+
+import pytest
+
+from serfd import user_files
+from serfd.config import toml
+from serfd.config.load import load
+from serfd.ctl.invocation import Failure, read_secret, variable
+from serfd.errors import ConfigError, UnavailableError
+from serfd.host.finding import Places
+from serfd.storage.keyring_file import load_keyring
+from serfd.storage.tags_file import load_tags
+
+KEY = bytes(range(16))
+READERS = {
+    "a.toml": ('[tags]\ndc = "Zürich"', lambda path: load([path]).tags, {"dc": "Zürich"}),
+    "a.json": ('{"tags":\n{"dc": "Zürich"}}', lambda path: load([path]).tags, {"dc": "Zürich"}),
+    "tags": ('{"dc":\n"Zürich"}', load_tags, {"dc": "Zürich"}),
+    "keyring": (f'[\n"{base64.b64encode(KEY).decode()}"]', load_keyring, [KEY]),
+    "secret": ("Zürich", lambda path: read_secret(path, "a secret"), "Zürich"),
+}
+
+
+@pytest.mark.parametrize("name", READERS)
+def test_marks_and_line_ends_change_nothing(tmp_path, name):
+    text, read, expected = READERS[name]
+    for encoding in ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le"):
+        for end in ("\n", "\r\n"):
+            (tmp_path / name).write_text(f"\ufeff{text}\n", encoding, newline=end)
+            assert read(str(tmp_path / name)) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "cause"),
+    [
+        *[(name, text.encode("utf-16-le"), "UTF-16") for name, (text, *_) in READERS.items()],
+        *[(name, b"\n", "is empty") for name in ("a.json", "keyring", "secret")],
+        ("a.toml", READERS["a.toml"][0].encode("cp1252"), "line 2 has another encoding"),
+    ],
+)
+def test_the_cause_is_named(tmp_path, name, content, cause):
+    (tmp_path / name).write_bytes(content)
+    with pytest.raises((ConfigError, Failure), match=f"{name}.*{cause}"):
+        READERS[name][1](str(tmp_path / name))
+
+
+def test_an_empty_tags_file_has_no_tags(tmp_path):
+    (tmp_path / "tags").touch()
+    assert load_tags(str(tmp_path / "tags")) == {}
+
+
+def test_a_variable_that_was_filled_from_a_file(monkeypatch):
+    monkeypatch.setenv("SERF_RPC_AUTH", "\ufeff a token \r\n")
+    assert variable("SERF_RPC_AUTH") == " a token "
+
+
+def test_a_dangling_link_stops_the_start_unless_it_is_an_editors_lock(tmp_path):
+    (tmp_path / ".hidden.toml").write_text("node_name = 'a'")
+    (tmp_path / "._a.toml").write_bytes(b"\0\5\x16\7")
+    (tmp_path / ".#a.json").symlink_to("user@host.123")
+    (tmp_path / "masked.json").symlink_to(os.devnull)
+    assert load([tmp_path]).node_name == "a"
+    (tmp_path / "key.json").symlink_to("unmounted/secret")
+    with pytest.raises(UnavailableError, match=r"key\.json: it is a link to .*unmounted/secret"):
+        load([tmp_path])
+
+
+def test_a_plugins_folder_may_have_litter_but_no_dangling_link(tmp_path):
+    own, bundled = tmp_path / "own", tmp_path / "bundled"
+    own.mkdir()
+    (bundled / "a").mkdir(parents=True)
+    (bundled / "a/__init__.py").write_text("class Plugin: pass")
+    (bundled / "a/.#b.py").symlink_to("user@host.123")
+    (bundled / "a/._b.py").write_bytes(b"\0\5\x16\7")
+    places = Places([str(own)], bundled)
+    assert places.find("a", "a").others == ()
+    (own / "a.py").symlink_to("gone")
+    with pytest.raises(ConfigError, match=r"a\.py: it is a link"):
+        places.find("a", "a")
+    (own / "gone").write_text("class Plugin: pass", "utf-16")
+    with pytest.raises(ConfigError, match="UTF-16"):
+        places.find("a", "a")
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("#" * (user_files.SIZE_MAX + 1), "longer than"),
+        ("a = " + "[" * 1000, "too deeply"),
+        ("'=' . " * 1000 + "a = 1", "too deeply"),
+        ("[[a]]\n" * toml.TABLES_MAX, "tables and lists"),
+    ],
+    ids=["size", "lists", "keys", "tables"],
+)
+def test_an_oversized_configuration_does_not_reach_the_parser(tmp_path, monkeypatch, text, cause):
+    monkeypatch.delattr("tomli.loads")
+    (tmp_path / "a.toml").write_text(text)
+    with pytest.raises(ConfigError, match=cause):
+        load([tmp_path])
+
+
+@pytest.mark.parametrize("quote", ["'", '"', "'''", '"""'])
+def test_strings_and_comments_have_no_depth(quote):
+    deep = "." * 50 + "[" * 50
+    assert toml.read(f"# it's {deep}\na = {quote}#{deep}{quote} # {deep}") == {"a": f"#{deep}"}
+
+
+def test_a_message_does_not_repeat_a_huge_value():
+    with pytest.raises(ConfigError, match=r"log_level 'x{,500}…x{,500}' .* WARN, ERR"):
+        load([], flags={"log_level": "x" * 100_000})
