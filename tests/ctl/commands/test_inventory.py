@@ -73,7 +73,11 @@ def test_an_empty_cluster_is_a_valid_inventory(listed):
     ("argv", "status", "tags"),
     [
         ((), b"\xa5alive", b"\x80"),
-        (("-status", "alive|failed", "-tag=role=web"), b"\xacalive|failed", b"\x81\xa4role\xa3web"),
+        (
+            ("-status", "alive|failed", "-tag=role=web"),
+            b"\xb0(?:alive|failed)",
+            b"\x81\xa4role\xa3web",
+        ),
     ],
 )
 def test_only_members_that_are_alive_are_asked_for_by_default(run, argv, status, tags):
