@@ -12,7 +12,7 @@ import logging
 import re
 from collections.abc import Iterable, Sequence
 
-from serfd.hooks import Agent, FileSettings, GeneratedFile, Member, RenderError, hookimpl
+from serfd.hooks import FilePlugin, FileSettings, Member, RenderError
 
 NAME_LENGTH_MAX = 253
 """Characters of a host name with its domain. RFC 1035, 2.3.4."""
@@ -21,8 +21,8 @@ _LABEL = "[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
 _HOST_NAME = re.compile(rf"{_LABEL}(?:\.{_LABEL})*")
 
 
-class Plugin:
-    """Renders the block; `GeneratedFile` does the rest."""
+class Plugin(FilePlugin):
+    """Renders the block; `FilePlugin` does the rest."""
 
     class Settings(FileSettings, frozen=True, kw_only=True):
         """The table [plugins.hosts]."""
@@ -41,37 +41,9 @@ class Plugin:
                     f"domain is {self.domain!r}, expected a domain such as 'cluster.local'"
                 )
 
-    def __init__(self, agent: Agent, settings: Settings) -> None:
-        self._agent = agent
-        self._file = GeneratedFile(agent, settings, self._block(settings))
-
-    @hookimpl
-    def start(self) -> None:
-        """Write the block."""
-        self._file.start()
-
-    @hookimpl
-    def member_join(self) -> None:
-        """Update the block."""
-        self._file.changed()
-
-    member_leave = member_failed = member_update = member_reap = events_lost = member_join
-
-    @hookimpl
-    def reload(self, settings: Settings) -> None:
-        """Write the block with the new settings."""
-        self._file.take(settings, self._block(settings))
-
-    @hookimpl
-    async def stop(self) -> None:
-        """Wait for the work in progress."""
-        await self._file.stop()
-
-    def _block(self, settings: Settings) -> "Block":
-        return Block(
-            self._agent.plugin, settings.domain,
-            allow_empty=settings.allow_empty, log=self._agent.logger,
-        )  # fmt: skip
+    def renderer(self, settings: Settings) -> "Block":
+        name, log = self.agent.plugin, self.agent.logger
+        return Block(name, settings.domain, allow_empty=settings.allow_empty, log=log)
 
 
 class Block:

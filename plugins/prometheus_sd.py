@@ -17,27 +17,16 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Annotated
 
-from serfd.hooks import (
-    Agent,
-    FileSettings,
-    GeneratedFile,
-    Member,
-    Meta,
-    RenderError,
-    hookimpl,
-    prometheus_group,
-)
-
-PORT_MAX = 65535
+from serfd.hooks import FilePlugin, FileSettings, Member, Meta, RenderError, prometheus_group
 
 
-class Plugin:
-    """Renders the targets; `GeneratedFile` does the rest."""
+class Plugin(FilePlugin):
+    """Renders the targets; `FilePlugin` does the rest."""
 
     class Settings(FileSettings, frozen=True, kw_only=True):
         """The table [plugins.prometheus_sd]."""
 
-        port: Annotated[int, Meta(ge=1, le=PORT_MAX)] | None = None
+        port: Annotated[int, Meta(ge=1, le=65_535)] | None = None
         """The port of each member's target; none: members without `port_tag` are left out."""
 
         port_tag: str = ""
@@ -49,31 +38,8 @@ class Plugin:
             if self.port is None and not self.port_tag:
                 raise ValueError("port or port_tag is missing")
 
-    def __init__(self, agent: Agent, settings: Settings) -> None:
-        self._agent = agent
-        self._file = GeneratedFile(agent, settings, Targets(settings, agent.logger))
-
-    @hookimpl
-    def start(self) -> None:
-        """Write the targets."""
-        self._file.start()
-
-    @hookimpl
-    def member_join(self) -> None:
-        """Update the targets."""
-        self._file.changed()
-
-    member_leave = member_failed = member_update = member_reap = events_lost = member_join
-
-    @hookimpl
-    def reload(self, settings: Settings) -> None:
-        """Write the targets with the new settings."""
-        self._file.take(settings, Targets(settings, self._agent.logger))
-
-    @hookimpl
-    async def stop(self) -> None:
-        """Wait for the work in progress."""
-        await self._file.stop()
+    def renderer(self, settings: Settings) -> "Targets":
+        return Targets(settings, self.agent.logger)
 
 
 class Targets:

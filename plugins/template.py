@@ -18,10 +18,17 @@ import os
 import re
 import time
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from serfd.hooks import Agent, FileSettings, GeneratedFile, Member, RenderError, hookimpl
+from serfd.hooks import (
+    FilePlugin,
+    FileSettings,
+    Member,
+    RenderError,
+    hookimpl,
+    is_port,
+)
 
 try:
     from jinja2 import FileSystemLoader, StrictUndefined, TemplateSyntaxError, pass_context
@@ -38,7 +45,6 @@ POLL_INTERVAL = 5.0
 
 WORD_MAX = 100
 """Characters of a word, without the number that distinguishes it from others."""
-PORT_MAX = 65535
 
 _NO_WORD = re.compile(r"[^A-Za-z0-9_.:-]")
 
@@ -59,8 +65,8 @@ class Shown(NamedTuple):
     """`alive`, `failed` …"""
 
 
-class Plugin:
-    """Renders the template; `GeneratedFile` does the rest."""
+class Plugin(FilePlugin):
+    """Renders the template; `FilePlugin` does the rest."""
 
     class Settings(FileSettings, frozen=True, kw_only=True):
         """The table [plugins.template]."""
@@ -74,43 +80,20 @@ class Plugin:
             if not os.path.isabs(self.template):
                 raise ValueError(f"template is {self.template!r}, expected an absolute path")
 
-    def __init__(self, agent: Agent, settings: Settings) -> None:
-        self._agent = agent
-        self._file = GeneratedFile(
-            agent, settings, Template(settings.template, agent.logger).render
-        )
-        self._path = settings.template
-        self._seen: tuple[int, ...] = ()
+    def renderer(self, settings: Settings) -> Callable[..., bytes]:
+        self._path, self._seen = settings.template, version(settings.template)
+        return Template(settings.template, self.agent.logger).render
 
     @hookimpl
     def start(self) -> None:
         """Render the template, and check regularly whether the template has changed."""
-        self._seen = version(self._path)
-        self._file.start()
-        self._agent.every(POLL_INTERVAL, self._poll)
-
-    @hookimpl
-    def member_join(self) -> None:
-        """Render the template again."""
-        self._file.changed()
-
-    member_leave = member_failed = member_update = member_reap = events_lost = member_join
-
-    @hookimpl
-    def reload(self, settings: Settings) -> None:
-        """Render the template with the new settings."""
-        self._path = settings.template
-        self._file.take(settings, Template(settings.template, self._agent.logger).render)
-
-    @hookimpl
-    async def stop(self) -> None:
-        """Wait for the work in progress."""
-        await self._file.stop()
+        super().start()
+        self.agent.every(POLL_INTERVAL, self._poll)
 
     def _poll(self) -> None:
         before, self._seen = self._seen, version(self._path)
         if self._seen != before:
-            self._file.changed()
+            self.file.changed()
 
 
 class Template:
@@ -168,7 +151,7 @@ class Template:
     def _log_left_out(self, members: Sequence[Member]) -> None:
         """Log each member once whose port the template has refused."""
         found = {
-            f"leaving out {member.name!r}: {text!r} is not a port (1 to {PORT_MAX})"
+            f"leaving out {member.name!r}: {text!r} is not a port (1 to 65535)"
             for member in members
             for text in map(printable, member.tags.values())
             if text in self._no_ports
@@ -241,11 +224,6 @@ class Words:
             self._words[value] = found
             self._taken.add(found)
         return found
-
-
-def is_port(text: str) -> bool:
-    """The test `port`: whether this is a port number, 1 to 65535."""
-    return re.fullmatch("[0-9]{1,5}", text) is not None and 1 <= int(text) <= PORT_MAX
 
 
 def version(path: str) -> tuple[int, ...]:

@@ -73,3 +73,15 @@ def _is_number(port: str) -> bool:
 
 def _not_a_port(text: str, port: str, key: str) -> ValueError:
     return ValueError(f"{key} {text!r}: {port!r} is not a port, expected 0 to 65535")
+
+
+def is_port(text: str) -> bool:
+    """Whether this is a port number, 1 to 65535."""
+    return len(text) <= 5 and text.isascii() and text.isdigit() and 1 <= int(text) <= 65535
+
+
+def ports_in(text: str) -> list[int]:
+    """Return the ports in a tag like `80,81`, at most 16; none if the tag is anything else."""
+    parts = [part.strip() for part in text.split(",")]
+    is_valid = len(parts) <= 16 and all(map(is_port, parts))
+    return list(dict.fromkeys(map(int, parts))) if is_valid else []

@@ -33,13 +33,14 @@ from .consul import Consul, ConsulSettings
 from .directory import Directory
 from .encoding import member_json, payload_json
 from .events import EventLog, Streams
+from .listings import Listings
 from .reads import Reads
 from .router import Router
 from .routes import all_routes
 from .service import Service
 from .writes import Writes
 
-LIMITS = HttpLimits(connections=256, connections_of_one=256, body=65_536)
+LIMITS = HttpLimits(connections=1280, connections_of_one=1280, body=65_536)
 
 _SHA256 = re.compile("[0-9a-f]{64}")
 _MODE = re.compile("0?[0-7]{3}")
@@ -88,6 +89,10 @@ class Plugin:
         ui: bool = True
         """Serve the dashboard."""
 
+        when_isolated: Literal["fail", "answer"] = "fail"
+        """While this node distrusts its view, lists of backends `"fail"` with 503, or `"answer"`
+        with what it sees."""
+
         consul: ConsulSettings | None = None
         """Answer at the paths by which Consul's clients read nodes and services."""
 
@@ -133,7 +138,8 @@ class Plugin:
         self._settings = settings
         self._rules = rules(settings)
         epoch = os.urandom(4).hex()
-        self._directory = Directory(agent, epoch)
+        listings = Listings(agent, fails_if_isolated=settings.when_isolated == "fail")
+        self._directory = Directory(agent, listings, epoch)
         self._log = EventLog(epoch)
         self._streams = Streams(agent)
 
@@ -201,7 +207,6 @@ class Plugin:
 
     def _changed(self, kind: str, members: Sequence[Member]) -> None:
         self._log.publish(kind, {"members": [member_json(member) for member in members]})
-        self._directory.members_changed()
 
 
 def rules(settings: Plugin.Settings) -> Rules:

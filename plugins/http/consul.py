@@ -5,21 +5,20 @@ The format is that of Consul's HTTP API 1.x: https://developer.hashicorp.com/con
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
-from math import inf
 from typing import Any
+
+import msgspec
 
 from serfd.hooks import Agent, HttpAnswer, Member, Status, Struct
 
 from .access import Right
-from .directory import KEPT_MAX, Directory
+from .directory import Directory
 from .encoding import CURRENT, JSON, answer_json, json_of
+from .listings import WAIT_TIME_MAX, Listing, Response, json_list
 from .router import Call, Refused, Route, seconds_of
-from .selection import Selection
 
 WAIT = "5m"
 """How long a request waits by default, as in Consul."""
-WAIT_TIME_MAX = 600
 SERVER_PORT = 8300
 """The port of a Consul server, which clients expect in the leader's address."""
 
@@ -66,14 +65,6 @@ class Consul:
         self._agent = agent
         self._directory = directory
         self._settings = settings
-        # Clients expect an index that never goes back, not even when the agent restarts.
-        self._first_index = int(datetime.now(UTC).timestamp() * 1000) << 20
-        self._version = -1
-        """The `members_version` that the following are from."""
-        self._services: Mapping[str, Sequence[Member]] = {}
-        """The members of each service."""
-        self._bodies: dict[object, bytes] = {}
-        """Encoded answers, by what was asked."""
 
     def routes(self) -> list[Route]:
         """Return the paths."""
@@ -141,126 +132,84 @@ class Consul:
         ip = self._agent.me.ip
         return answer_json(f"[{ip}]:{SERVER_PORT}" if ":" in ip else f"{ip}:{SERVER_PORT}")
 
-    async def nodes(self, call: Call) -> HttpAnswer:
+    def nodes(self, call: Call) -> Response:
         """Return all nodes."""
-        return await self._when_changed(
-            call, lambda: [self._node(each) for each in self._agent.members(status=_LISTED)]
-        )
+        return self._list(call, lambda member: [self._node(member)])
 
-    async def services(self, call: Call) -> HttpAnswer:
+    def services(self, call: Call) -> Response:
         """Return the names of all services."""
 
-        def found() -> Mapping[str, Sequence[str]]:
-            return {
-                name: sorted({tag for member in members for tag in self._tags(member)})
-                for name, members in self._services.items()
-            }
+        def assemble(parts: Sequence[bytes]) -> bytes:
+            found: dict[str, set[str]] = {}
+            for name, tags in msgspec.json.decode(json_list(list(set(parts)))):
+                found.setdefault(name, set()).update(tags)
+            return json_of({name: sorted(found[name]) for name in sorted(found) if name})
 
-        return await self._when_changed(call, found)
+        tag = self._settings.service_tag
+        return self._list(call, lambda it: [(it.tags.get(tag, ""), self._tags(it))], assemble)
 
-    async def service(self, call: Call) -> HttpAnswer:
+    def service(self, call: Call) -> Response:
         """Return the members that have a service."""
-        choose = self._choice(call)
-        return await self._when_changed(
-            call, lambda: [self._entry(call.values[0], member) for member in choose()]
-        )
+        (name,) = call.values
+        return self._list(call, lambda it: [self._entry(name, it)] if self._has(call, it) else [])
 
-    async def service_health(self, call: Call) -> HttpAnswer:
+    def service_health(self, call: Call) -> Response:
         """Return the members that have a service, with their checks."""
-        choose = self._choice(call)
         only_passing = call.option("passing", "false").lower() not in ("false", "0")
 
-        def found() -> Sequence[Mapping[str, Any]]:
-            entries = []
-            for member in choose():
-                checks = self._checks(member)
-                if only_passing and any(check["Status"] != "passing" for check in checks):
-                    continue
-                entry = {
-                    "Node": self._node(member),
-                    "Service": self._instance(call.values[0], member),
-                }
-                entries.append({**entry, "Checks": checks})
-            return entries
+        def entries(member: Member) -> list[Any]:
+            checks = self._checks(member) if self._has(call, member) else []
+            if not checks or (only_passing and any(it["Status"] != "passing" for it in checks)):
+                return []
+            service = self._instance(call.values[0], member)
+            return [{"Node": self._node(member), "Service": service, "Checks": checks}]
 
-        return await self._when_changed(call, found)
+        return self._list(call, entries)
 
-    async def checks(self, call: Call) -> HttpAnswer:
+    def checks(self, call: Call) -> Response:
         """Return the checks of all nodes that have a status."""
         (state,) = call.values
+        return self._list(
+            call,
+            lambda member: [it for it in self._checks(member) if state in ("any", it["Status"])],
+        )
 
-        def found() -> Sequence[Mapping[str, Any]]:
-            members = self._agent.members(status=_LISTED)
-            checks = [check for member in members for check in self._checks(member)]
-            return [check for check in checks if state in ("any", check["Status"])]
+    def _has(self, call: Call, member: Member) -> bool:
+        is_named = member.tags.get(self._settings.service_tag) == call.values[0]
+        return is_named and set(call.options.get("tag", ())) <= set(self._tags(member))
 
-        return await self._when_changed(call, found)
-
-    def _choice(self, call: Call) -> Callable[[], Sequence[Member]]:
-        """Return a function that returns the members with the service that a request asks for."""
-        (name,) = call.values
-        wanted, near = set(call.options.get("tag", ())), call.option("near")
-        if near == "_agent":
-            near = self._agent.name
+    def _list(
+        self,
+        call: Call,
+        entries: Callable[[Member], list[Any]],
+        assemble: Callable[[Sequence[bytes]], bytes] = json_list,
+    ) -> Response:
+        """Answer immediately, or when the answer differs from the one that the client has."""
+        index, near = call.option("index"), call.option("near")
+        near = self._agent.name if near == "_agent" else near
         if near and self._agent.member(near) is None:
             raise Refused(404, f"there is no member {near!r}")
 
-        def choose() -> Sequence[Member]:
-            members = [
-                each for each in self._services.get(name, ()) if wanted <= set(self._tags(each))
-            ]
+        def encode(member: Member) -> bytes:
+            return json_of(entries(member))[1:-1] if member.status in _LISTED else b""
+
+        def respond(listing: Listing) -> HttpAnswer:
+            body, parts = listing.body, listing.parts
             if near:
-                rtts = {each.name: self._directory.rtt(each.name, near) for each in members}
-                members.sort(key=lambda each: inf if (rtt := rtts[each.name]) is None else rtt)
-            return members
+                body = assemble([parts[it] for it in self._directory.nearest(sorted(parts), near)])
+            headers = {
+                "X-Consul-Index": str(listing.index),
+                "X-Consul-KnownLeader": "true",
+                "X-Consul-LastContact": "0",
+            }
+            return HttpAnswer(200, JSON, body, {**CURRENT, **headers})
 
-        return choose
-
-    async def _when_changed(self, call: Call, found: Callable[[], object]) -> HttpAnswer:
-        """Answer immediately, or when the answer differs from the one that the client has."""
-        index, clock = call.option("index"), self._agent.reactor.seconds
-        end = clock() + seconds_of(call.option("wait", WAIT), WAIT_TIME_MAX)
-        body = self._encoded(call, found)
-        if index == str(self._index):
-            known = body
-            while body == known and (left := end - clock()) > 0:
-                version = self._directory.listing().version
-                await self._directory.wait(Selection(), version, left)
-                body = self._encoded(call, found)
-        headers = {
-            "X-Consul-Index": str(self._index),
-            "X-Consul-KnownLeader": "true",
-            "X-Consul-LastContact": "0",
-        }
-        return HttpAnswer(200, JSON, body, {**CURRENT, **headers})
-
-    @property
-    def _index(self) -> int:
-        return self._first_index + self._agent.members_version
-
-    def _encoded(self, call: Call, found: Callable[[], object]) -> bytes:
-        """Return an answer as JSON. Clients that wait for the same answer share it."""
-        self._refresh()
-        options = {name: each for name, each in call.options.items() if name not in _WAITING}
-        if "near" in options:  # round trips change all the time
-            return json_of(found())
-        key = (call.request.path, repr(options))
-        if key not in self._bodies:
-            if len(self._bodies) >= KEPT_MAX:
-                self._bodies.clear()
-            self._bodies[key] = json_of(found())
-        return self._bodies[key]
-
-    def _refresh(self) -> None:
-        """Read the members again if any has changed."""
-        if self._version == self._agent.members_version:
-            return
-        services: dict[str, list[Member]] = {}
-        for member in self._agent.members(status=_LISTED):
-            if name := member.tags.get(self._settings.service_tag):
-                services.setdefault(name, []).append(member)
-        self._version, self._services = self._agent.members_version, dict(sorted(services.items()))
-        self._bodies.clear()
+        options = [each for each in call.options.items() if each[0] not in _WAITING]
+        return self._directory.listings.answer(
+            (call.request.path, repr(options)), lambda: Listing(encode, assemble), respond,
+            lambda listing: str(listing.index) == index,
+            seconds_of(call.option("wait", WAIT), WAIT_TIME_MAX),
+        )  # fmt: skip
 
     def _tags(self, member: Member) -> list[str]:
         """Return the tags of a member's service as Consul has them: strings."""

@@ -1,83 +1,90 @@
-"""All members, encoded once, and the requests that wait for a change."""
+"""Lists of members: what a client may select, and the answer."""
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from bisect import bisect_right
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
-from twisted.internet.defer import Deferred, succeed
 
-from serfd.hooks import Agent, Member
+from serfd.hooks import Agent, HttpAnswer, Member, Selection
 
-from .encoding import json_of, member_json
+from .assets import not_modified_or
+from .encoding import CURRENT, JSON, json_of, member_json
+from .listings import WAIT_TIME_MAX, Listing, Listings, Response, json_list
 from .models import MemberJson
-from .router import Refused
-from .selection import STEADY, Selection
+from .router import Call, Refused, seconds_of
 
-WAITS_MAX = 64
-"""Requests that wait for a change at the same time."""
-KEPT_SIZE_MAX = 4 << 20
-"""The most bytes of encoded lists that are cached; a single longer list is cached alone."""
-KEPT_MAX = 64
-"""The most lists that are cached."""
-CHECK_INTERVAL = 1.0
-"""Seconds after which waiting requests see a change that is not an event: a member starts to leave,
-or stays after all. Events wake them immediately."""
+FIELDS = tuple(field.name for field in structs.fields(MemberJson))
+STEADY = tuple(name for name in FIELDS if name not in ("rtt_ms", "coordinate"))
+"""The fields that a list has by default; the others change all the time."""
 
+SELECTING = {
+    "name": "a regular expression for the whole name",
+    "status": "one or more statuses, separated by commas: alive, leaving, left, failed",
+    "tag": "TAG:PATTERN, a regular expression for the tag's whole value; may be repeated",
+    "exclude": "TAG=VALUE: leave out members with this tag; may be repeated, or empty",
+}
+LISTING = SELECTING | {
+    "near": "sort by the round trip from this member, by default this node; adds `rtt_ms`",
+    "fields": f"the fields of each member, separated by commas: {', '.join(FIELDS)}",
+    "limit": "list at most this many members; `next` in the answer is the `after` for the rest",
+    "after": "list only members whose names come after this one",
+    "index": "the `index` of an earlier answer: wait until the list is different",
+    "wait": "how long to wait, such as 30s; at most 10m",
+}
 
-class Listing(NamedTuple):
-    """An encoded list."""
-
-    version: str
-    """Changes with the list, apart from the fields that change all the time."""
-    body: bytes
-
-
-class Entry(NamedTuple):
-    """One member."""
-
-    member: Member
-    fields: MemberJson
-    json: bytes
+_ALL = Selection()
 
 
-class Wait(NamedTuple):
-    """A request that waits until the list differs from the one that its client has."""
+class Page(NamedTuple):
+    """The part of a list that a client wants, and its form."""
 
-    known: str
-    """The version of the list that the client has."""
-    listed: Deferred[Listing]
+    near: str | None = None
+    """Sort by the round trip from this member."""
+    fields: tuple[str, ...] = ()
+    """Empty: `STEADY`."""
+    limit: int = 0
+    """0: all."""
+    after: str = ""
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether the page is the same as long as no member changes."""
+        return self.near is None and set(self.fields) <= set(STEADY)
 
 
 class Directory:
     """The members as JSON."""
 
-    def __init__(self, agent: Agent, epoch: str) -> None:
+    def __init__(self, agent: Agent, listings: Listings, epoch: str) -> None:
         """`epoch` is different in each run of the plugin."""
         self._agent = agent
+        self.listings = listings
         self._epoch = epoch
-        self._version: int | None = None
-        self._entries: dict[str, Entry] = {}
-        """By name, sorted."""
-        self._kept: dict[Selection, Listing] = {}
-        """The cached lists; a change of any member empties the cache."""
-        self._waits: dict[Selection, list[Wait]] = {}
-        self._stop_checking: Callable[[], None] = lambda: None
-        self._due: dict[Selection, None] = {}
-        """Selections in which a member has changed while requests wait for that."""
 
-    def listing(self, selection: Selection = Selection()) -> Listing:  # noqa: B008 - it is immutable
-        """Return the selected members. Raises ValueError if a pattern is invalid."""
-        self.refresh()
-        listing = self._kept.get(selection)
-        if listing is None:
-            listing = self._encode(selection)
-            if selection.is_steady:
-                size = len(listing.body) + sum(len(each.body) for each in self._kept.values())
-                if size > KEPT_SIZE_MAX or len(self._kept) >= KEPT_MAX:
-                    self._kept.clear()
-                self._kept[selection] = listing
-        return listing
+    def members(self, call: Call) -> Response:
+        """Return the selected members, immediately or when they differ from the client's list."""
+        wanted, page = (selection(call), _page(call)) if call.options else (_ALL, Page())
+        fields = page.fields if page.is_steady else ()
+
+        def respond(listing: Listing) -> HttpAnswer:
+            version, body = self._encode(listing, page)
+            tag = {"ETag": f'"{version}"'} if page.is_steady else {}
+            return not_modified_or(call.request, HttpAnswer(200, JSON, body, {**CURRENT, **tag}))
+
+        index = call.option("index")
+        return self.listings.answer(
+            (wanted, fields), lambda: _listing(wanted, fields), respond,
+            lambda listing: self._cut(listing, page)[0] == index,
+            seconds_of(call.option("wait", "0s"), WAIT_TIME_MAX) if index else 0,
+        )  # fmt: skip
+
+    def snapshot(self, respond: Callable[[bytes], HttpAnswer]) -> Response:
+        """Respond with the list of all members."""
+        return self.listings.answer(
+            (_ALL, ()), _listing, lambda each: respond(self._encode(each, Page())[1].strip())
+        )
 
     def describe(self, member: Member, near: str = "") -> MemberJson:
         """Return everything about a member; `near` is by default this node."""
@@ -95,133 +102,77 @@ class Directory:
         rtt = self._agent.rtt(name, other)
         return None if rtt is None else round(rtt * 1000, 3)
 
-    # Waiting.
+    def nearest(self, names: Iterable[str], near: str) -> list[str]:
+        """Sort members by their round trip from another; unknown ones come last."""
+        return sorted(names, key=lambda it: math.inf if (ms := self.rtt(it, near)) is None else ms)
 
-    def wait(self, selection: Selection, known: str, seconds: float) -> "Deferred[Listing]":
-        """Return the list as soon as its version is not the known one, or after `seconds`.
-
-        Raises Refused if too many wait already.
-        """
-        listing = self.listing(selection)
-        if listing.version != known or seconds <= 0:
-            return succeed(listing)
-        if sum(map(len, self._waits.values())) >= WAITS_MAX:
-            raise Refused(429, f"limit reached: {WAITS_MAX} requests are waiting for a change")
-
-        def forget(result: Any) -> Any:
-            waits = self._waits[selection]
-            waits.remove(wait)
-            if not waits:
-                del self._waits[selection]
-            if not self._waits:
-                self._stop_checking()
-            if timer.active():
-                timer.cancel()
-            return result
-
-        if not self._waits:
-            self._stop_checking = self._agent.every(CHECK_INTERVAL, self.refresh)
-        wait = Wait(known, Deferred())
-        self._waits.setdefault(selection, []).append(wait)
-        timer = self._agent.reactor.callLater(
-            seconds, lambda: wait.listed.callback(self.listing(selection))
-        )
-        return wait.listed.addBoth(forget)
-
-    def refresh(self) -> None:
-        """Read the members that have changed, and wake the requests that wait for them."""
-        version = self._agent.members_version
-        if version == self._version:
-            return
-        old, new = dict(self._entries), {}
-        changed: list[Member] = []
-        for member in self._agent.members():
-            entry = old.pop(member.name, None)
-            if entry is None or entry.member != member:
-                changed += [member] if entry is None else [entry.member, member]
-                fields = member_json(member)
-                entry = Entry(member, fields, json_of(fields))
-            new[member.name] = entry
-        changed += [entry.member for entry in old.values()]
-        self._version, self._entries = version, new
-        self._kept.clear()
-        if self._waits:
-            self._find_due(changed)
-
-    def members_changed(self) -> None:
-        """Wake the requests that wait for a change, if there are any."""
-        if self._waits:
-            self.refresh()
-
-    def _find_due(self, changed: Iterable[Member]) -> None:
-        is_idle = not self._due
-        for selection in self._waits:
-            if selection not in self._due and any(map(selection.matching(), changed)):
-                self._due[selection] = None
-        if self._due and is_idle:
-            self._agent.later(0, self._wake_next)
-
-    def _wake_next(self) -> None:
-        """Answer the requests that wait for one selection, and leave the others to later turns."""
-        selection = next(iter(self._due))
-        listing = self.listing(selection)
-        del self._due[selection]
-        for wait in tuple(self._waits.get(selection, ())):
-            if wait.known != listing.version:
-                wait.listed.callback(listing)
-        if self._due:
-            self._agent.later(0, self._wake_next)
-
-    # Encoding.
-
-    def _encode(self, selection: Selection) -> Listing:
-        matches = selection.matching()
-        entries = [entry for entry in self._entries.values() if matches(entry.member)]
-        total = len(entries)
-        if selection.after:
-            entries = [entry for entry in entries if entry.member.name > selection.after]
-        more = b""
-        if selection.limit and len(entries) > selection.limit:
-            entries = entries[: selection.limit]
-            more = b',"next":' + json_of(entries[-1].member.name)
-        parts = steady = [entry.json for entry in entries]
-        if selection.near is not None or selection.fields:
-            parts = self._chosen(entries, selection)
-            steady = parts if selection.is_steady else steady
+    def _cut(self, listing: Listing, page: Page) -> tuple[str, bytes, Iterable[str], bytes]:
+        """Return a page's version, its field `next`, its names, and its members as JSON."""
+        more, body = b"", listing.body
+        names: Iterable[str] = listing.parts
+        if page.after or page.limit:
+            rest = sorted(names)
+            del rest[: bisect_right(rest, page.after)]
+            names = rest[: page.limit or None]
+            more = b',"next":' + json_of(names[-1]) if len(names) < len(rest) else b""
+            body = json_list([listing.parts[name] for name in names])
         # Python's hash of bytes has 64 bits, and clients cannot predict it.
-        version = f"{self._epoch}-{hash((total, more, b','.join(steady))) % 2**64:x}"
-        head = b'{"index":"%s","total":%d%s,"members":[' % (version.encode(), total, more)
-        return Listing(version, b"".join((head, b",".join(parts), b"]}\n")))
+        return (
+            f"{self._epoch}-{hash((len(listing.parts), more, body)) % 2**64:x}",
+            more,
+            names,
+            body,
+        )
 
-    def _chosen(self, entries: Sequence[Entry], selection: Selection) -> list[bytes]:
-        """Return members with the fields that the client wants, in its order."""
-        is_sorted = selection.near is not None
-        names = selection.fields or STEADY + ("rtt_ms",) * is_sorted
-        rtts: dict[str, float | None] = {}
-        if is_sorted or "rtt_ms" in names:
-            near = selection.near or ""
-            rtts = {each.member.name: self.rtt(each.member.name, near) for each in entries}
-        if is_sorted:
-            entries = sorted(entries, key=lambda each: _last_if_unknown(rtts[each.member.name]))
-        return [json_of(self._values(each, names, rtts)) for each in entries]
-
-    def _values(
-        self, entry: Entry, names: Iterable[str], rtts: Mapping[str, float | None]
-    ) -> dict[str, object]:
-        values: dict[str, object] = {}
-        for name in names:
-            match name:
-                case "rtt_ms":
-                    value: object = rtts[entry.member.name]
-                case "coordinate":
-                    value = self._agent.coordinate(entry.member.name)
-                    value = None if value is None else value._asdict()
-                case _:
-                    value = getattr(entry.fields, name)
-            if value is not None and value is not UNSET:
-                values[name] = value
-        return values
+    def _encode(self, listing: Listing, page: Page) -> tuple[str, bytes]:
+        version, more, names, body = self._cut(listing, page)
+        if not page.is_steady:
+            near, fields = page.near or "", page.fields or (*STEADY, "rtt_ms")
+            names = sorted(names) if page.near is None else self.nearest(sorted(names), near)
+            members = filter(None, map(self._agent.member, names))
+            body = json_of([_only(fields, self.describe(each, near)) for each in members])
+        head = b'{"index":"%s","total":%d%s' % (version.encode(), len(listing.parts), more)
+        return version, b"".join((head, b',"members":', body, b"}\n"))
 
 
-def _last_if_unknown(rtt: float | None) -> float:
-    return math.inf if rtt is None else rtt
+def selection(call: Call, *, status: str = "", exclude: Iterable[str] = ()) -> Selection:
+    """Return the selection that a request describes, with these defaults. Raises Refused."""
+    tags = call.options.get("tag", ())
+    if wrong := [text for text in tags if ":" not in text]:
+        raise Refused(400, f"tag is {wrong[0]!r}, expected TAG:PATTERN like role:web")
+    try:
+        return Selection(
+            name=call.option("name"),
+            statuses=filter(None, call.option("status", status).split(",")),
+            tags=[text.partition(":")[::2] for text in tags],
+            exclude=filter(None, call.options.get("exclude", exclude)),
+        )
+    except ValueError as error:
+        raise Refused(400, str(error)) from None
+
+
+def _page(call: Call) -> Page:
+    fields = tuple(filter(None, call.option("fields").split(",")))
+    if missing := set(fields) - set(FIELDS):
+        raise Refused(400, f"unknown field {min(missing)!r}", hint=f"there are {', '.join(FIELDS)}")
+    limit = call.option("limit", "0")
+    if not (limit.isascii() and limit.isdigit() and len(limit) < 10):
+        raise Refused(400, f"limit is {limit!r}, expected a number")
+    near = call.option("near") if "near" in call.options else None
+    if near is not None and (int(limit) or "after" in call.options):
+        raise Refused(400, "near excludes limit and after, which need the order of names")
+    return Page(near, fields, int(limit), call.option("after"))
+
+
+def _listing(wanted: Selection = _ALL, fields: tuple[str, ...] = ()) -> Listing:
+    def encode(member: Member) -> bytes:
+        return json_of(_only(fields, member_json(member))) if wanted(member) else b""
+
+    # The whole list is this node's own view, which operators need most when it is cut off.
+    return Listing(encode, needs_trust=wanted != _ALL)
+
+
+def _only(fields: tuple[str, ...], member: MemberJson) -> Any:
+    if not fields:
+        return member
+    return {name: value for name in fields if (value := getattr(member, name)) is not UNSET}

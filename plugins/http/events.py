@@ -191,7 +191,7 @@ class EventLog:
         *,
         since: str,
         history: int = 0,
-        snapshot: Callable[[], bytes] | None,
+        snapshot: bytes | None,
     ) -> Callable[[], object]:
         """Send events to a stream from now on; return a function that ends it.
 
@@ -202,7 +202,7 @@ class EventLog:
             since: the last id that the client has; if empty, it is new.
             history: the number of past events that a client gets first if it is new, or if the
                 events that it missed are no longer stored.
-            snapshot: returns the list of members, which such a client gets after the past events.
+            snapshot: the list of members, which such a client gets after the past events.
         """
         missed = self._missed(since) if since else None
         past = self._records if missed is None else missed
@@ -219,7 +219,7 @@ class EventLog:
                 )
                 first.insert(0, form.record("reset", data, self.last_id))
             if snapshot is not None:
-                first.append(form.record("snapshot", snapshot(), self.last_id))
+                first.append(form.record("snapshot", snapshot, self.last_id))
         stream.write(b"".join(first) or form.idle(self.last_id))
         self._followers[stream] = wanted, form
         return lambda: self._followers.pop(stream, None)

@@ -2,13 +2,14 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-
-from twisted.internet.defer import Deferred
+from functools import partial
 
 from serfd.hooks import (
+    NOT_WELL,
     Agent,
     HttpAnswer,
     HttpStream,
+    Member,
     Status,
     is_port,
     prometheus_group,
@@ -16,10 +17,10 @@ from serfd.hooks import (
 )
 
 from .access import Right
-from .assets import not_modified_or
-from .directory import Directory, Listing
+from .directory import Directory, selection
 from .encoding import CURRENT, JSON, answer_json, json_of, session_json
 from .events import EventLog, Streams, format_for, types
+from .listings import Listing, Response
 from .models import (
     Health,
     MetricsJson,
@@ -31,13 +32,9 @@ from .models import (
     Sample,
 )
 from .openapi import describe
-from .router import Call, Refused, Route, seconds_of
-from .selection import STATUSES, selection
+from .router import Call, Refused, Route
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
-
-WAIT_TIME_MAX = 600
-"""Seconds that a request may wait for a change."""
 
 
 class Reads:
@@ -63,7 +60,7 @@ class Reads:
                 status=agent.me.status.text,
                 isolated=agent.is_isolated,
                 encrypted=agent.stats()["serf"]["encrypted"] == "true",
-                members={text: counts[status] for text, status in STATUSES.items()},
+                members={each.text: counts[each] for each in Status if each},
                 last_event=self._log.last_id,
                 plugins=[PluginState(each.name, each.state) for each in agent.plugins()],
             )
@@ -107,19 +104,9 @@ class Reads:
 
     # Members.
 
-    def members(self, call: Call) -> "HttpAnswer | Deferred[HttpAnswer]":
-        """Return the selected members, immediately or when they differ from the client's list."""
-        wanted = selection(call)
-
-        def answer(listing: Listing) -> HttpAnswer:
-            tag = {"ETag": f'"{listing.version}"'} if wanted.is_steady else {}
-            found = HttpAnswer(200, JSON, listing.body, {**CURRENT, **tag})
-            return not_modified_or(call.request, found)
-
-        if index := call.option("index"):
-            limit = seconds_of(call.option("wait", "0s"), WAIT_TIME_MAX)
-            return self._directory.wait(wanted, index, limit).addCallback(answer)
-        return answer(self._directory.listing(wanted))
+    def members(self, call: Call) -> Response:
+        """Return the selected members."""
+        return self._directory.members(call)
 
     def member(self, call: Call) -> HttpAnswer:
         """Return one member."""
@@ -140,29 +127,29 @@ class Reads:
             raise Refused(404, "the round trip is not known yet", hint="try again in a minute")
         return answer_json(RoundTrip(source, to, rtt))
 
-    def targets(self, call: Call) -> HttpAnswer:
-        """Return the living members as Prometheus's `http_sd_configs` expects them."""
+    def targets(self, call: Call) -> Response:
+        """Return the healthy members as Prometheus's `http_sd_configs` expects them."""
         port, port_tag = call.option("port"), call.option("port_tag")
         if not (port or port_tag):
             raise Refused(400, "port or port_tag is missing")
         if port and not is_port(port):
             raise Refused(400, f"port is {port!r}, expected a number from 1 to 65535")
-        if self._agent.is_isolated or self._agent.awaits_others:
-            # After an error Prometheus keeps the targets that it has.
-            raise Refused(503, "this node sees no other member, so its list is incomplete")
-        matches = selection(call).matching()
-        groups = []
-        for member in self._agent.members(status=Status.ALIVE):
-            if matches(member):
-                with suppress(ValueError):  # without a port it is not a target
-                    groups.append(
-                        prometheus_group(member, port=int(port or 0) or None, port_tag=port_tag)
-                    )
-        return answer_json(groups)
+        wanted, number = selection(call, status="alive", exclude=NOT_WELL), int(port or 0) or None
+
+        def encode(member: Member) -> bytes:
+            with suppress(ValueError):  # without a port it is not a target
+                if wanted(member):
+                    return json_of(prometheus_group(member, port=number, port_tag=port_tag))
+            return b""
+
+        return self._directory.listings.answer(
+            (wanted, port, port_tag), lambda: Listing(encode),
+            lambda listing: HttpAnswer(200, JSON, listing.body, CURRENT),
+        )  # fmt: skip
 
     # Events.
 
-    def events(self, call: Call) -> HttpAnswer:
+    def events(self, call: Call) -> Response:
         """Return a stream of events."""
         wanted, form = types(call.option("types")), format_for(call.request)
         since = call.request.headers.get("last-event-id") or call.option("since")
@@ -171,13 +158,14 @@ class Reads:
         if not (history.isascii() and history.isdigit() and len(history) < 5):
             raise Refused(400, f"history is {history!r}, expected a number of events")
 
-        def begin(stream: HttpStream) -> Callable[[], object]:
-            snapshot = (lambda: self._directory.listing().body.strip()) if has_snapshot else None
-            return self._log.follow(
-                stream, wanted, form, since=since, history=int(history), snapshot=snapshot
-            )
+        def respond(snapshot: bytes | None) -> HttpAnswer:
+            begin = partial(
+                self._log.follow, wanted=wanted, form=form,
+                since=since, history=int(history), snapshot=snapshot,
+            )  # fmt: skip
+            return self._streams.answer(form, begin, lambda: form.idle(self._log.last_id))
 
-        return self._streams.answer(form, begin, lambda: form.idle(self._log.last_id))
+        return self._directory.snapshot(respond) if has_snapshot else respond(None)
 
     def follow_log(self, call: Call) -> HttpAnswer:
         """Return a stream of log lines."""

@@ -5,10 +5,10 @@ from typing import Any
 
 from . import models
 from .access import Right
+from .directory import LISTING, SELECTING
 from .events import NDJSON, SSE
 from .reads import LOG_LEVELS, Reads
 from .router import Route
-from .selection import LISTING, SELECTING
 from .writes import (
     EventBody,
     ForceLeaveBody,
@@ -34,6 +34,7 @@ _TARGETS = {
     "port_tag": "a tag with the member's own port, or several separated by commas",
     "name": SELECTING["name"],
     "tag": SELECTING["tag"],
+    "exclude": SELECTING["exclude"] + "; by default health=critical and health=maint",
 }
 
 
@@ -128,7 +129,7 @@ def all_routes(reads: Reads, writes: Writes) -> list[Route]:
         ),
         Route(
             "GET", "/v1/prometheus/targets", _READ, reads.targets,
-            "The living members as targets for `http_sd_configs` of Prometheus",
+            "The healthy members as targets for `http_sd_configs` of Prometheus",
             options=_TARGETS, returns=list[models.Targets],
         ),
         Route(

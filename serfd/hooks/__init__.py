@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Meta, Struct
 
+from serfd.address import is_port
 from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
 from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
@@ -31,10 +32,12 @@ from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.patterns import matcher
 from serfd.storage.atomic_file import write_atomically
+from serfd.subprocesses.command import argv_of
 from serfd.subprocesses.process import ProcessResult, inherited_environment, last_lines
 from serfd.text import readable
 from serfd.toolkit.generated_file import (
     CannotMake,
+    FilePlugin,
     FileSettings,
     FollowedFile,
     GeneratedFile,
@@ -47,7 +50,7 @@ if TYPE_CHECKING:
     from serfd.http.server import HttpLimits, HttpServer, pages
     from serfd.toolkit.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
     from serfd.toolkit.owners import Owners, quorum_size
-    from serfd.toolkit.prometheus_targets import is_port, prometheus_group
+    from serfd.toolkit.prometheus_targets import prometheus_group
     from serfd.toolkit.readiness import why_not_ready
     from serfd.toolkit.run_queues import QueuedRun, RunLimits, RunQueues
 
@@ -83,6 +86,8 @@ __all__ = [
     "netlink_request",
     "GeneratedFile",
     "FileSettings",
+    "FilePlugin",
+    "argv_of",
     "RenderError",
     "FollowedFile",
     "CannotMake",
@@ -133,7 +138,6 @@ _HOMES = {
     "HttpPost": "http.client",
     "HttpReply": "http.client",
     "prometheus_group": "toolkit.prometheus_targets",
-    "is_port": "toolkit.prometheus_targets",
     "why_not_ready": "toolkit.readiness",
     "Owners": "toolkit.owners",
     "quorum_size": "toolkit.owners",

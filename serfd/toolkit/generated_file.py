@@ -7,23 +7,24 @@ the old one. After a failure the old file stays, and the next attempt follows au
 import logging
 import os
 import re
-import shlex
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.python.failure import Failure
 
-from serfd.agent.selection import NOT_WELL, lacks_tags
+from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
+from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds
-from serfd.events import Member, Status
+from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
-from serfd.serf.patterns import matcher
+from serfd.host.specs import hookimpl
 from serfd.storage import atomic_file
+from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
 
@@ -35,11 +36,6 @@ RELOAD_RETRY_MIN = Seconds(1.0)
 """The pause after a failed reload; it doubles with each further failure."""
 RELOAD_RETRY_MAX = Seconds(60.0)
 """The longest pause after a failed reload."""
-
-_PLACE = "{}"
-
-Command: TypeAlias = str | tuple[str, ...]
-"""A program with its arguments, or a command line for the shell."""
 
 
 class RenderError(Exception):
@@ -102,20 +98,19 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
             return
         if not os.path.isabs(self.target):
             raise ValueError(f"target is {self.target!r}, expected an absolute path")
-        for tag, pattern in self.tags.items():
-            try:
-                matcher(pattern, whole=True)
-            except ValueError as error:
-                raise ValueError(f"tags: the pattern of {tag!r}: {error}") from None
-        lacks_tags(self.exclude)
+        _selection(self)
         if not 0 <= self.wait <= self.wait_max:
             raise ValueError("wait must not be longer than wait_max")
         if min(self.check_timeout, self.reload_timeout) <= 0:
             raise ValueError("check_timeout and reload_timeout must be longer than 0")
-        if self.check and not any(_PLACE in part for part in argv_of(self.check)):
+        if self.check and not any("{}" in part for part in argv_of(self.check)):
             raise ValueError("check must contain {} in place of the new file's path")
         if not re.fullmatch("0?[0-7]{3}", self.mode):
             raise ValueError(f"mode is {self.mode!r}, expected three octal digits like '0644'")
+
+
+def _selection(settings: FileSettings) -> Selection:
+    return Selection(statuses=settings.statuses, tags=settings.tags, exclude=settings.exclude)
 
 
 def _common(settings: FileSettings) -> FileSettings:
@@ -165,9 +160,14 @@ class GeneratedFile:
         self._reload_due = False
         self._reload_retry = RELOAD_RETRY_MIN
         self._has_ended: Deferred[None] | None = None
+        self._watch = self._new_watch()
+        self._me = agent.watch(lambda each: each.name == agent.name, self._follow, trusted=False)
+        self._ends = [self._me.close, agent.on_trust_change(self._follow)]
+        self._used: object = None
+        """The `_inputs` of the last rendering; None before the first."""
 
     def start(self) -> None:
-        """Bring the file up to date now."""
+        """Bring the file up to date now, and whenever the selected members or this node change."""
         self._schedule(0)
 
     def changed(self) -> None:
@@ -180,12 +180,20 @@ class GeneratedFile:
 
     def take(self, settings: FileSettings, render: Render) -> None:
         """Use new settings immediately."""
-        self._settings = _common(settings)
+        old, new = self._settings, _common(settings)
+        self._settings, self._used = new, None
+        if (_selection(old), old.allow_empty) != (_selection(new), new.allow_empty):
+            self._watch.close()
+            self._watch = self._new_watch()
         self._render = render
         self._schedule(0)
 
     async def stop(self) -> None:
         """Wait for the work that is running and start no more; cancelling cancels that work."""
+        self._used = None
+        self._watch.close()
+        for end in self._ends:
+            end()
         self._cancel_timer()
         if (running := self._running) is not None:
             self._work = _Work.STOPPING
@@ -197,6 +205,17 @@ class GeneratedFile:
                 raise
 
     # Scheduling.
+
+    def _new_watch(self) -> Watch:
+        is_kept = not self._settings.allow_empty
+        return self._agent.watch(_selection(self._settings), self._follow, trusted=is_kept)
+
+    def _inputs(self) -> object:
+        return self._watch.version, self._me.version, self._agent.trust
+
+    def _follow(self, _: object = None) -> None:
+        if self._used not in (None, self._inputs()):
+            self.changed()
 
     def _schedule(self, delay: float) -> None:
         self._cancel_timer()
@@ -252,14 +271,11 @@ class GeneratedFile:
     async def _write(self) -> float | None:
         """Render the content, write it if it differs, and return the seconds until a retry."""
         settings, agent = self._settings, self._agent
-        members = agent.members(
-            status=[Status[status.upper()] for status in settings.statuses], tags=settings.tags
-        )
-        members = list(filter(lacks_tags(settings.exclude), members))
+        members, self._used = self._watch.members, self._inputs()
+        trust, is_complete = agent.trust, self._watch.is_complete
         path, has_content = await agent.in_thread(_found, settings.target)
-        if self._refuses(members, has_content=has_content):
-            # A change usually ends the refusal, but not if a join finds that this node is alone.
-            return RETRY if agent.awaits_others else None
+        if self._refuses(members, trust, would_lose=has_content and not is_complete):
+            return None
         marker = _beside(path, agent.plugin, "reload-due") if settings.reload else ""
         old, new = await self._rendered(path, marker, members)
         if new == old:
@@ -292,30 +308,20 @@ class GeneratedFile:
         self._reload_retry = RELOAD_RETRY_MIN
         return None
 
-    def _refuses(self, members: Sequence[Member], *, has_content: bool) -> bool:
-        """Whether the file must stay unchanged because this node does not see the cluster.
-
-        A file rendered then would lack members that are alive but out of sight.
-        """
-        agent, before = self._agent, self._refusal
-        if agent.awaits_others and has_content:
-            self._refusal = "no other member has been met yet, leaving it unchanged until then"
-        elif self._settings.allow_empty:
-            self._refusal = ""
-        elif not members:
-            self._refusal = (
-                "no member is selected, leaving it unchanged (allow_empty = true would write it)"
-            )
-        elif agent.is_isolated and has_content:
-            self._refusal = (
-                "no other member is alive, leaving it unchanged (allow_empty = true would write it)"
-            )
-        else:
-            self._refusal = ""
-        if self._refusal and self._refusal != before:
-            level = logging.INFO if agent.awaits_others else logging.WARNING
-            agent.logger.log(level, "%s: %s", self._settings.target, self._refusal)
-        return bool(self._refusal)
+    def _refuses(self, members: Sequence[Member], trust: Trust, *, would_lose: bool) -> bool:
+        """Whether the file must stay; `would_lose`: it may have members that are out of sight."""
+        before, allow_empty = self._refusal, self._settings.allow_empty
+        is_blind = trust is Trust.JOINING or not (trust or allow_empty)
+        is_empty = not (members or allow_empty)
+        self._refusal = trust.reason if is_blind else "no member is selected" * is_empty
+        if self._refusal not in ("", before):
+            is_usual = trust in (Trust.JOINING, Trust.LEFT)
+            self._agent.logger.log(
+                logging.INFO if is_usual else logging.WARNING, "%s: %s, leaving it unchanged%s",
+                self._settings.target, self._refusal,
+                "" if is_usual else " (allow_empty = true would write it)",
+            )  # fmt: skip
+        return is_empty or (is_blind and would_lose)
 
     async def _rendered(
         self, path: str, marker: str, members: Sequence[Member]
@@ -393,6 +399,30 @@ class GeneratedFile:
         raise RenderError(f"its {what} failed: {how}")
 
 
+class FilePlugin:
+    """The base of a plugin that only keeps a file; it adds `Settings` and `renderer`."""
+
+    def __init__(self, agent: PluginAgent, settings: Any) -> None:
+        self.agent = agent
+        self.file = GeneratedFile(agent, settings, self.renderer(settings))
+
+    def renderer(self, settings: Any) -> Render:
+        """Return the function that renders the file with these settings."""
+        raise NotImplementedError("a FilePlugin must define `renderer`")
+
+    @hookimpl
+    def start(self) -> None:
+        self.file.start()
+
+    @hookimpl
+    def reload(self, settings: Any) -> None:
+        self.file.take(settings, self.renderer(settings))
+
+    @hookimpl
+    async def stop(self) -> None:
+        await self.file.stop()
+
+
 class FollowedFile(GeneratedFile):
     """`GeneratedFile` as 0.1.0 named it, with `make` for `render`."""
 
@@ -406,13 +436,6 @@ class FollowedFile(GeneratedFile):
 
 CannotMake = RenderError
 """The name in 0.1.0."""
-
-
-def argv_of(command: Command, path: str = _PLACE) -> Sequence[str]:
-    if isinstance(command, str):
-        quoted = path if path == _PLACE else shlex.quote(path)
-        return ("/bin/sh", "-c", command.replace(_PLACE, quoted))
-    return [part.replace(_PLACE, path) for part in command]
 
 
 def _beside(path: str, plugin: str, kind: str) -> str:

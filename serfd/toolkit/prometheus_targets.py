@@ -2,12 +2,9 @@
 
 import re
 
+from serfd.address import ports_in
 from serfd.events import Member
 from serfd.text import readable
-
-PORT_MAX = 65535
-TARGETS_MAX = 16
-"""The most targets of one member."""
 
 _PREFIX = "__meta_serf_"
 _NO_LABEL = re.compile("[^a-zA-Z0-9_]")
@@ -32,21 +29,15 @@ def prometheus_group(
     return {"targets": targets, "labels": _labels(member)}
 
 
-def is_port(text: str) -> bool:
-    """Whether this is a port number, 1 to 65535."""
-    return re.fullmatch("[0-9]{1,5}", text) is not None and 1 <= int(text) <= PORT_MAX
-
-
 def _ports(member: Member, port: int | None, port_tag: str) -> list[int]:
     text = member.tags.get(port_tag) if port_tag else None
     if text is None:
         if port is None:
             raise ValueError(f"it has no tag {port_tag!r}")
         return [port]
-    ports = [part.strip() for part in text.split(",")]
-    if len(ports) > TARGETS_MAX or not all(is_port(port) for port in ports):
+    if not (ports := ports_in(text)):
         raise ValueError(f"its tag {port_tag!r} is {text!r}, expected a port")
-    return [int(port) for port in dict.fromkeys(ports)]
+    return ports
 
 
 def _labels(member: Member) -> dict[str, str]:

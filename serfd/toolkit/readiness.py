@@ -7,13 +7,13 @@ from serfd.events import Status
 def why_not_ready(agent: ClusterAgent, *, members_min: int = 1) -> str:
     """Return why this node is not ready, or an empty string if it is.
 
-    It is ready if it is alive, not isolated, and sees `members_min` living members, itself
+    It is ready if it is alive, trusts its view, and sees `members_min` living members, itself
     included.
     """
     me = agent.me.status
     if me is not Status.ALIVE:
         return f"this node is {me.text}"
-    if agent.is_isolated:
-        return "isolated: others failed or were there before a restart, none is alive"
+    if not agent.trust:
+        return agent.trust.reason
     alive = agent.status_counts()[Status.ALIVE]
     return f"{alive} members are alive, expected at least {members_min}" * (alive < members_min)

@@ -17,8 +17,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import Clock
 
 from serfd.agent.agent import Agent
+from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
-from serfd.events import Event, Member, Status
+from serfd.events import Event, Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.metrics import Metrics
 from serfd.package_files import bundled_plugins
@@ -82,6 +83,8 @@ class Node(Agent):
         self.started_at = 0.0
         self.listeners: list[Callable[[Event], None]] = []
         self.changes = 0
+        self.seen: dict[str, Member] = {}
+        self.watches = Watches(self, lambda: self.trust)
         self.put(member("me", 1))
 
     @property
@@ -91,6 +94,14 @@ class Node(Agent):
     @property
     def awaits_others(self) -> bool:
         return self.waiting
+
+    @property
+    def trust(self) -> Trust:
+        return Trust.JOINING if self.waiting else Trust.ISOLATED if self.isolated else Trust.TRUSTED
+
+    def take_changed(self, notify):
+        before, self.seen = self.seen, dict(self.known)
+        return [name for name in before | self.seen if before.get(name) != self.seen.get(name)]
 
     def members(self) -> list[Member]:
         return list(self.known.values())
@@ -147,6 +158,7 @@ class Node(Agent):
 
     def pass_time(self, seconds: float) -> None:
         """Advance the clock from call to call, so that each runs at its exact time."""
+        self.watches.update()
         end = self.reactor.seconds() + seconds
         while calls := [c for c in self.reactor.getDelayedCalls() if c.getTime() <= end]:
             self.reactor.advance(max(0.0, calls[0].getTime() - self.reactor.seconds()))

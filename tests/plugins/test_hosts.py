@@ -183,7 +183,6 @@ def test_the_file_follows_the_members_under_the_plugins_name(tmp_path):
     before = "127.0.0.1 localhost\n# BEGIN serfd inner\n10.0.0.1 me.c me\n"
     assert target.read_text() == before + "# END serfd inner\n"
     node.put(member("n2", 2))
-    plugin.member_join()
     node.pass_time(0.5)
     assert target.read_text() == before + "10.0.0.2 n2.c n2\n# END serfd inner\n"
     plugin.reload(hosts.Plugin.Settings(target=str(target)))

@@ -1,8 +1,9 @@
 """The plugin `http`: lists of members, and requests that wait for a change."""
 
+import sys
+
 import pytest
 
-from plugins.http.directory import KEPT_MAX
 from serfd.testing import SerfCluster
 from tests.plugins.http_clients import Client, ask, follow, get
 
@@ -203,7 +204,8 @@ def test_a_wait_ends_immediately_if_the_list_differs_and_otherwise_after_its_tim
     assert (reply.status, names(reply.json)) == (200, ["n1", "n2", "n3"])
 
 
-def test_waits_have_a_limit_and_a_client_that_disconnects_makes_room(cluster):
+def test_waits_have_a_limit_and_a_client_that_disconnects_makes_room(cluster, monkeypatch):
+    limit(cluster, monkeypatch, WAITS_MAX=64)
     waiting = [wait(cluster, "status=alive") for _ in range(64)]
     assert {client.received() for client in waiting} == {b""}
     refused = wait(cluster, "status=alive").reply()
@@ -219,7 +221,28 @@ def test_a_part_of_a_list_has_another_index_when_members_follow_it(cluster):
     assert get(cluster, "/v1/members?limit=1")["index"] != first["index"]
 
 
-def test_the_number_of_lists_that_are_kept_is_limited(cluster):
-    for number in range(KEPT_MAX + 10):
-        get(cluster, f"/v1/members?after={number}")
-    assert len(cluster.plugin()._directory._kept) <= KEPT_MAX
+def limit(cluster, monkeypatch, **limits):
+    """Lower limits of the running plugin, and return its lists."""
+    listings = cluster.plugin()._directory.listings
+    for name, value in limits.items():
+        monkeypatch.setattr(sys.modules[listings.__module__], name, value)
+    return listings
+
+
+def test_the_number_of_lists_that_are_kept_is_limited(cluster, monkeypatch):
+    listings = limit(cluster, monkeypatch, KEPT_MAX=3)
+    waiting = wait(cluster, "status=alive")
+    for number in range(10):
+        get(cluster, f"/v1/members?name=n{number}")
+    assert len(listings._kept) == 3
+    cluster.join("n9")
+    assert "n9" in names(waiting.reply().json)
+
+
+def test_a_long_list_is_encoded_in_slices_within_the_limit_of_memory(cluster, monkeypatch):
+    limit(cluster, monkeypatch, SLICE=1, KEPT_SIZE_MAX=10)
+    assert names(get(cluster, "/v1/members?status=alive")) == ["n1", "n2", "n3"]
+    waiting = wait(cluster, "status=alive")
+    assert ask(cluster, "GET", "/v1/members").status == 429
+    waiting.close()
+    assert ask(cluster, "GET", "/v1/members").status == 200

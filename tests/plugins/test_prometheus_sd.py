@@ -104,7 +104,6 @@ def test_the_file_follows_the_members_and_prometheus_accepts_it(tmp_path):
     plugin.start()
     node.pass_time(0)
     node.put(member("n2", 2, {"weird tag!": "a\nb\0\udc80"}), SIX)
-    plugin.member_join()
     node.pass_time(0.5)
     assert [g["targets"] for g in json.loads(target.read_text())] == [
         ["10.0.0.1:9100"], ["10.0.0.2:9100"],

@@ -157,27 +157,14 @@ def test_the_file_follows_the_members(tmp_path):
     one = Running(tmp_path, "{{ members | map(attribute='name') | join(' ') }}")
     assert one.content == "me"
     one.node.put(member("n2"))
-    one.plugin.member_join()
     one.node.pass_time(0.5)
     assert one.content == "me n2"
-
-
-@pytest.mark.parametrize(
-    "hook",
-    ["member_join", "member_leave", "member_failed", "member_update", "member_reap", "events_lost"],
-)
-def test_every_hook_updates_the_file(tmp_path, hook):
-    one = Running(tmp_path, "{{ members | length }}")
-    one.node.put(member("n2"))
-    getattr(one.plugin, hook)()
-    one.node.pass_time(0.5)
-    assert one.content == "2"
 
 
 def test_an_error_keeps_the_old_file_and_is_logged(tmp_path, caplog):
     one = Running(tmp_path, "good")
     one.path.write_text("line\n{{ wrong }}")
-    one.plugin.member_join()
+    one.node.put(member("n2"))
     one.node.pass_time(0.5)
     assert one.content == "good"
     assert f"{one.path}:2: UndefinedError: 'wrong' is undefined" in caplog.text

@@ -206,7 +206,7 @@ def test_the_file_stays_while_no_other_member_is_alive(generated, caplog):
     one.settle(member("n2", status=Status.FAILED))
     one.settle(member("n3", status=Status.FAILED))
     assert one.content == "me\nn2\n"
-    assert caplog.text.count("no other member is alive, leaving it unchanged") == 1
+    assert caplog.text.count("no other member answers, leaving it unchanged") == 1
     one.node.isolated = False
     one.settle(member("n3"))
     assert one.content == "me\nn3\n"

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.events import Member, Status
-from serfd.toolkit.prometheus_targets import is_port, prometheus_group
+from serfd.hooks import is_port, prometheus_group
 from tests.plugins.generated_files import member
 
 

@@ -12,7 +12,7 @@ from tests.plugins.generated_files import Node, agent_of, member
     [
         (Status.ALIVE, False, 1, ""),
         (Status.ALIVE, False, 2, "1 members are alive, expected at least 2"),
-        (Status.ALIVE, True, 1, "isolated: others failed or were there before a restart"),
+        (Status.ALIVE, True, 1, "isolated"),
         (Status.LEAVING, False, 1, "this node is leaving"),
         (Status.LEFT, True, 1, "this node is left"),
     ],

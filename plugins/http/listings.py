@@ -1,0 +1,182 @@
+"""Answers that consist of one part for each member, and the requests that wait for a change.
+
+A change of a member outdates only its own part. Parts are encoded when they are needed, in slices,
+so that no list holds up the daemon.
+"""
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import Any, TypeAlias
+
+from twisted.internet.defer import Deferred
+
+from serfd.hooks import Agent, HttpAnswer, Member, Selection
+
+from .router import Refused
+
+WAITS_MAX = 1024
+"""Requests that wait for a change at the same time."""
+WAIT_TIME_MAX = 600
+"""Seconds that a request may wait."""
+KEPT_MAX = 2048
+KEPT_SIZE_MAX = 64 << 20
+"""The most lists that are kept, and their bytes; a single longer list is kept alone."""
+OUTDATED_MAX = 1000
+"""A list that nobody waits for is dropped when this many of its members have changed."""
+SLICE = 200
+"""Members that are encoded in one turn."""
+
+Response: TypeAlias = HttpAnswer | Deferred[HttpAnswer]
+
+
+def json_list(parts: Sequence[bytes]) -> bytes:
+    """Return encoded values as an array."""
+    return b"".join((b"[", b",".join(parts), b"]"))
+
+
+class Listing:
+    """The answer to one question."""
+
+    def __init__(
+        self,
+        encode: Callable[[Member], bytes],
+        assemble: Callable[[Sequence[bytes]], bytes] = json_list,
+        *,
+        needs_trust: bool = True,
+    ) -> None:
+        """`encode` returns a member's part, or nothing; `assemble` gets them sorted by name."""
+        self.encode = encode
+        self.assemble = assemble
+        self.needs_trust = needs_trust
+        self.parts: dict[str, bytes] = {}
+        self.outdated: set[str] = set()
+        self.is_assembled = False
+        self.body = b""
+        self.size = 0
+        self.index = 0
+        """Grows when `body` changes. It follows the clock, so that a restart does not lower it."""
+        self.waits: dict[Deferred[Listing], Callable[[Listing], bool] | None] = {}
+        """With each request, whether its client has this answer; None if any answer will do."""
+
+
+class Listings:
+    """The lists that clients have asked for."""
+
+    def __init__(self, agent: Agent, *, fails_if_isolated: bool) -> None:
+        self._agent = agent
+        self._fails_if_isolated = fails_if_isolated
+        self._watch = agent.watch(Selection(), self._follow, trusted=False)
+        agent.on_trust_change(lambda _: list(map(self._plan, self._kept.values())))
+        self._kept: dict[Hashable, Listing] = {}
+        """The most recently used comes last."""
+        self._due: dict[Listing, None] = {}
+        self._size = self._waiting = self._index = 0
+
+    def answer(
+        self,
+        question: Hashable,
+        make: Callable[[], Listing],
+        respond: Callable[[Listing], HttpAnswer],
+        is_known: Callable[[Listing], bool] | None = None,
+        seconds: float = 0,
+    ) -> Response:
+        """Respond once the list is not the known one, or after `seconds`. Raises Refused."""
+        self._follow()
+        listing = self._kept.pop(question, None)
+        if listing is None:
+            listing = make()
+            listing.outdated.update(self._watch.by_name)
+        self._kept[question] = listing
+        is_known = is_known if seconds > 0 else None
+        if self._advance(listing) and not (is_known and is_known(listing)):
+            return respond(listing)
+        if is_known and self._waiting >= WAITS_MAX:
+            raise Refused(429, f"limit reached: {WAITS_MAX} requests are waiting for a change")
+
+        def expire() -> None:
+            listing.waits[wait] = None
+            self._plan(listing)
+
+        def forget(result: Any) -> Any:
+            self._waiting -= 1
+            del listing.waits[wait]
+            if timer.active():
+                timer.cancel()
+            return result
+
+        wait: Deferred[Listing] = Deferred()
+        listing.waits[wait] = is_known
+        self._waiting += 1
+        timer = self._agent.reactor.callLater(max(seconds, 0), expire)
+        self._plan(listing)
+        return wait.addBoth(forget).addCallback(respond)
+
+    def _follow(self, _: object = None) -> None:
+        changes = self._watch.changes()
+        for question, listing in tuple(self._kept.items()) if changes else ():
+            self._outdate(question, listing, changes)
+
+    def _outdate(self, question: Hashable, listing: Listing, names: Iterable[str]) -> None:
+        listing.outdated.update(names)
+        self._plan(listing)
+        if len(listing.outdated) > OUTDATED_MAX and not listing.waits:
+            self._size -= self._kept.pop(question).size
+
+    def _plan(self, listing: Listing) -> None:
+        if listing.waits:
+            if not self._due:
+                self._agent.reactor.callLater(0, self._take_turn)
+            self._due[listing] = None
+
+    def _take_turn(self) -> None:
+        """Work on one list, and leave the others to later turns."""
+        self._follow()
+        listing = next(iter(self._due))
+        del self._due[listing]
+        if self._due:
+            self._agent.reactor.callLater(0, self._take_turn)
+        try:
+            if not (listing.waits and self._advance(listing)):
+                return self._plan(listing)
+        except Refused as refusal:
+            for wait in tuple(listing.waits):
+                wait.errback(refusal)
+        for wait, is_known in tuple(listing.waits.items()):
+            if not (wait.called or (is_known and is_known(listing))):
+                wait.callback(listing)
+
+    def _advance(self, listing: Listing) -> bool:
+        """Encode one slice, and return whether the list is up to date. Raises Refused."""
+        self._make_room(listing)
+        if listing.needs_trust and self._fails_if_isolated and not (trust := self._agent.trust):
+            # After an error, clients keep the list that they have.
+            raise Refused(503, f"the list may be incomplete: {trust.reason}")
+        parts, members = listing.parts, self._watch.by_name if listing.outdated else {}
+        for _ in range(min(SLICE, len(listing.outdated))):
+            name = listing.outdated.pop()
+            old, new = (
+                parts.get(name, b""),
+                listing.encode(members[name]) if name in members else b"",
+            )
+            if new != old:
+                parts[name], listing.is_assembled = new, False
+                if not new:
+                    del parts[name]
+                growth = 2 * (len(new) - len(old))  # once more in the body
+                listing.size += growth
+                self._size += growth
+        if not (listing.outdated or listing.is_assembled):
+            listing.is_assembled = True
+            body = listing.assemble([parts[name] for name in sorted(parts)])
+            if body != listing.body:
+                self._index = max(self._index + 1, int(self._agent.wall_clock() * 1000))
+                listing.body, listing.index = body, self._index
+        return not listing.outdated
+
+    def _make_room(self, wanted: Listing) -> None:
+        while len(self._kept) > KEPT_MAX or self._size > max(KEPT_SIZE_MAX, wanted.size):
+            idle = (
+                key for key, each in self._kept.items() if not each.waits and each is not wanted
+            )
+            if (oldest := next(idle, None)) is None:
+                raise Refused(429, f"limit reached: watched lists take {KEPT_SIZE_MAX >> 20} MiB")
+            self._size -= self._kept.pop(oldest).size

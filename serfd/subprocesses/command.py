@@ -1,0 +1,15 @@
+"""Commands as settings give them."""
+
+import shlex
+from collections.abc import Sequence
+from typing import TypeAlias
+
+Command: TypeAlias = str | tuple[str, ...]
+"""A program with its arguments, or a command line for the shell."""
+
+
+def argv_of(command: str | Sequence[str], path: str | None = None) -> Sequence[str]:
+    """Return the program and its arguments; `path` takes the place of each `{}`."""
+    if isinstance(command, str):
+        command, path = ("/bin/sh", "-c", command), path and shlex.quote(path)
+    return command if path is None else [part.replace("{}", path) for part in command]
