@@ -171,7 +171,7 @@ def _run(argv: Sequence[str], title: str) -> int:
     files = given.texts("config")
     if given.flag("check"):
         config = read()
-        service = _import_service(lean=True)(config, read, files=files)
+        service = _import_service()(config, read, files=files)
         return _print(f"{service.check()}\n")
     if title:
         process_title.show_as(title)
@@ -183,7 +183,7 @@ def _run(argv: Sequence[str], title: str) -> int:
     # than everything before.
     with _listen_for_rpc(tables) as rpc:
         config = _checked(tables, as_serf=as_serf)
-        service = _import_service(lean=not _has_own_plugins(config))(config, read, files=files)
+        service = _import_service()(config, read, files=files)
         return service.run(rpc, ignored=given.arguments)
 
 
@@ -240,52 +240,13 @@ def _listen_for_rpc(tables: Tables) -> RpcSocket:
         raise
 
 
-def _has_own_plugins(config: Config) -> bool:
-    """Whether plugins run that are not bundled with serfd, and may use any library."""
-    files = {str(table.get("plugin", name)) for name, table in config.plugins.items()}
-    bundled = {name.removesuffix(".py") for name in os.listdir(package_files.bundled_plugins())}
-    return bool(config.plugin_dirs) or not files <= bundled
+def _import_service() -> type[Service]:
+    """Import most of the daemon, which takes nearly all of the start."""
+    from serfd.net.lazy_imports import lean_imports
 
-
-def _import_service(*, lean: bool) -> type[Service]:
-    """Import most of the daemon, which takes nearly all of the start; see `_import_twisted`."""
-    import gc
-
-    # Imports leave hardly any garbage, and looking for it would take a tenth of their time.
-    gc.disable()
-    try:
-        _import_twisted(lean=lean)
+    with lean_imports():
         from serfd.daemon.service import Service
-    finally:
-        gc.freeze()  # Nor need later collections look at the modules.
-        gc.enable()
     return Service
-
-
-def _import_twisted(*, lean: bool) -> None:
-    """Import Twisted without modules that the daemon does not need.
-
-    `twisted.python.compat` imports http.cookiejar for a deprecated alias. If `lean`, asyncio does
-    not get ssl (4 MB; Twisted only uses its futures), and the reactor does not get pyOpenSSL
-    (14 MB, if it is installed). Then `asyncio.open_connection(ssl=...)` and `reactor.connectSSL`
-    do not work in this process. RPC over TLS and the bundled plugins do not need them: they use
-    Twisted's endpoints and import the modules themselves, which is possible afterwards.
-    """
-    import importlib
-    import types
-
-    assert "twisted" not in sys.modules
-    stand_ins: dict[str, Any] = {
-        "http.cookiejar": types.ModuleType("http.cookiejar"),
-        **({"ssl": None, "OpenSSL": None} if lean else {}),
-    }
-    missing = {name: module for name, module in stand_ins.items() if name not in sys.modules}
-    sys.modules.update(missing)
-    try:
-        importlib.import_module("serfd.net.reactor")
-    finally:
-        for name in missing:
-            del sys.modules[name]
 
 
 def read_config(given: options.Parsed, *, as_serf: bool = False) -> Config:

@@ -1,0 +1,71 @@
+"""Puts off what Twisted and asyncio import for TLS until it is used.
+
+That saves 4 MB, or 18 MB if pyOpenSSL is installed. A stand-in imports its module at the first use,
+so TLS works in every plugin, and a library that needs more of a module than expected gets it.
+"""
+
+import gc
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from importlib.util import find_spec
+from types import ModuleType
+from typing import Any
+
+_SSL_AGAIN = ("SSLWantReadError", "SSLSyscallError")
+"""The names that asyncio reads from ssl during its import, for its constant `SSLAgainErrors`."""
+
+
+@contextmanager
+def lean_imports() -> Iterator[None]:
+    """Import Twisted's reactor with stand-ins; the block imports the rest of the program."""
+    stand_ins = [_StandIn("http.cookiejar")]
+    if find_spec("_ssl"):
+        stand_ins.append(_Ssl("ssl"))
+    if find_spec("OpenSSL"):
+        stand_ins += [_TwistedTls("twisted.protocols.tls"), _StandIn("twisted.internet.ssl")]
+    # Imports leave hardly any garbage, and looking for it would take a tenth of their time.
+    gc.disable()
+    try:
+        for each in stand_ins:
+            sys.modules.setdefault(each.__name__, each)
+        import_module("twisted.internet.epollreactor")
+        for each in stand_ins:
+            each.withdraw()
+        yield
+    finally:
+        gc.freeze()  # Nor need later collections look at the modules.
+        gc.enable()
+
+
+class _StandIn(ModuleType):
+    def withdraw(self) -> None:
+        if sys.modules.get(self.__name__) is self:
+            del sys.modules[self.__name__]
+
+    def real(self) -> ModuleType:
+        self.withdraw()
+        return import_module(self.__name__)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return getattr(self.real(), name)
+
+
+class _TwistedTls(_StandIn):
+    def TLSMemoryBIOFactory(self, *args: Any, **kwargs: Any) -> Any:
+        return self.real().TLSMemoryBIOFactory(*args, **kwargs)
+
+
+class _Ssl(_StandIn):
+    def real(self) -> ModuleType:
+        ssl = super().real()
+        if user := sys.modules.get("asyncio.sslproto"):
+            vars(user)["SSLAgainErrors"] = tuple(getattr(ssl, name) for name in _SSL_AGAIN)
+        return ssl
+
+    def __getattr__(self, name: str) -> Any:
+        is_early = name in _SSL_AGAIN and sys.modules.get("ssl") is self
+        return None if is_early else super().__getattr__(name)
