@@ -115,7 +115,7 @@ def open_journal(plugin: LoadedPlugin) -> Journal:
     """Open the journal of a durable plugin's mailbox. Raises ConfigError."""
     from serfd.host.journal import FILE, SqliteJournal  # SQLite takes 1 MB
 
-    return SqliteJournal(plugin.agent.state_dir / FILE)
+    return SqliteJournal(plugin.agent.state_dir / FILE, plugin.agent.reactor)
 
 
 def server_tls(config: Config) -> "ServerTls | None":

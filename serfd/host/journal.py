@@ -8,14 +8,13 @@ disk at each change, some milliseconds in which the node answers no packets.
 
 import errno
 import logging
-import math
 import sqlite3
-import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgpack
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from serfd.agent.mailbox import Changes, Lost, Pending
 from serfd.errors import ConfigError
@@ -36,24 +35,25 @@ class SqliteJournal:
     While the disk is full, changes are kept in memory and tried again later.
     """
 
-    def __init__(self, path: Path, seconds: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, path: Path, clock: IReactorTime) -> None:
         """Open or create the file; a corrupt file is renamed and replaced.
 
-        `seconds` is the clock for retries. Raises ConfigError if the file cannot be used; a full or
+        `clock` schedules retries. Raises ConfigError if the file cannot be used; a full or
         faulty disk is only logged.
         """
         self._path = path
-        self._seconds = seconds
+        self._clock = clock
         self._database: sqlite3.Connection | None = None
         self._rows: set[int] = set()
         """The keys of events that have a row."""
         self._offset = 0
-        """Added to a key to get its row, because rows that could not be loaded come before."""
+        """Added to a new key to get its row, because rows that could not be loaded come before."""
+        self._last_loaded = 0
         self._last_row = 0
         """The highest key in the file when it was opened."""
         self._behind: dict[int, Pending | None] = {}
         """By key, the events still to be written; None for those still to be removed."""
-        self._next_try = -math.inf
+        self._next_try: IDelayedCall | None = None
         self._is_failing = False
         try:
             self._database = self._open()
@@ -63,11 +63,10 @@ class SqliteJournal:
             self._failed(error)
 
     def load(self) -> Mapping[int, Pending]:
-        """Return the events that waited. Those that cannot be read are logged and removed."""
+        """Return the events that waited. Those that cannot be read are logged and stay."""
         pending: dict[int, Pending] = {}
         if self._database is None:
             return pending
-        unreadable: list[int] = []
         try:
             rows = self._database.execute("SELECT key, body FROM letters ORDER BY key").fetchall()
         except sqlite3.Error as error:
@@ -77,13 +76,13 @@ class SqliteJournal:
             self._failed(error)
             return pending
         for key, body in rows:
-            self._rows.add(key)
             try:
                 pending[key] = decode(body)
             except (ValueError, TypeError, KeyError, msgpack.exceptions.UnpackException) as error:
-                log.error("%s: a waiting event cannot be read: %r", self._path, error)
-                unreadable.append(key)
-        self.change(dict.fromkeys(unreadable))
+                log.error("%s: row %d cannot be read, and is kept: %r", self._path, key, error)
+        self._rows = set(pending)
+        self._last_loaded = max(pending, default=0)
+        self._offset = self._last_row - self._last_loaded
         return pending
 
     def change(self, changes: Changes) -> None:
@@ -93,7 +92,7 @@ class SqliteJournal:
                 self._behind.pop(key, None)
             else:
                 self._behind[key] = pending
-        if not self._behind or self._seconds() < self._next_try:
+        if not self._behind or self._next_try is not None:
             return
         try:
             self._catch_up()
@@ -101,17 +100,25 @@ class SqliteJournal:
             self._failed(error)
             return
         self._behind.clear()
-        self._next_try = -math.inf
         if self._is_failing:
             self._is_failing = False
             log.info("%s: can be written again, waiting events are on disk", self._path)
 
     def close(self) -> None:
         """Try a last time to write what is not written yet, and close the file."""
-        self._next_try = -math.inf
-        self.change({})
+        self._try_again()
+        self._cancel_retry()
         if self._database is not None:
             self._database.close()
+
+    def _try_again(self) -> None:
+        self._cancel_retry()
+        self.change({})
+
+    def _cancel_retry(self) -> None:
+        if self._next_try is not None and self._next_try.active():
+            self._next_try.cancel()
+        self._next_try = None
 
     def _open(self) -> sqlite3.Connection:
         """Open or create the file. Raises OSError, sqlite3.Error, ConfigError."""
@@ -165,7 +172,7 @@ class SqliteJournal:
             if len(self._behind) > 1:
                 execute("BEGIN")
             for key, pending in self._behind.items():
-                row = key + self._offset
+                row = key if key <= self._last_loaded else key + self._offset
                 if pending is None:
                     execute("DELETE FROM letters WHERE key = ?", (row,))
                 else:
@@ -183,7 +190,7 @@ class SqliteJournal:
                 self._rows.add(key)
 
     def _failed(self, error: Exception) -> None:
-        self._next_try = self._seconds() + RETRY
+        self._next_try = self._clock.callLater(RETRY, self._try_again)
         if not self._is_failing:
             self._is_failing = True
             log.error(

@@ -338,7 +338,7 @@ class VirtualDaemon:
         _ = self.host.stop().addCallback(lambda _: self._cluster.kill(self._process.key))
 
     def _journal(self, plugin: LoadedPlugin) -> SqliteJournal:
-        journal = SqliteJournal(plugin.agent.state_dir / FILE)
+        journal = SqliteJournal(plugin.agent.state_dir / FILE, plugin.agent.reactor)
         self._journals.append(journal)
         return journal
 

@@ -5,11 +5,12 @@ import resource
 import signal
 import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import msgpack
 import pytest
+from twisted.internet.task import Clock
 
 from serfd.agent.mailbox import MAILBOX_SIZE, Lost, Mailbox, Pending
 from serfd.errors import ConfigError
@@ -54,24 +55,24 @@ def test_a_member_that_an_older_serfd_has_written_is_read() -> None:
 
 def test_waiting_events_are_there_in_order_when_the_file_is_opened_again(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path)
+    journal = SqliteJournal(path, Clock())
     mailbox = Mailbox(journal)
     for pending in EVENTS:
         mailbox.put(pending)
     mailbox.take().done()
     mailbox.close()
-    again = Mailbox(SqliteJournal(path))
+    again = Mailbox(SqliteJournal(path, Clock()))
     assert [again.take().pending for _ in EVENTS[1:]] == EVENTS[1:]
     assert path.stat().st_mode & 0o777 == 0o600
 
 
 def test_a_loss_is_written_too(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    mailbox = Mailbox(SqliteJournal(path))
+    mailbox = Mailbox(SqliteJournal(path, Clock()))
     for number in range(MAILBOX_SIZE + 5):
         mailbox.put(user_event(number))
     mailbox.close()
-    again = Mailbox(SqliteJournal(path))
+    again = Mailbox(SqliteJournal(path, Clock()))
     assert len(again) == MAILBOX_SIZE + 1
     assert again.take().pending == Lost(5)
 
@@ -80,18 +81,18 @@ def test_a_file_that_is_in_use_or_cannot_be_created_is_an_error_that_names_it(
     tmp_path: Path,
 ) -> None:
     path = tmp_path / "m.sqlite"
-    first = SqliteJournal(path)
+    first = SqliteJournal(path, Clock())
     first.change({1: user_event(1)})
     with pytest.raises(ConfigError, match=r"m\.sqlite cannot be opened: database is locked"):
-        SqliteJournal(path)
+        SqliteJournal(path, Clock())
     with pytest.raises(ConfigError, match="No such file or directory"):
-        SqliteJournal(tmp_path / "nowhere" / "m.sqlite")
+        SqliteJournal(tmp_path / "nowhere" / "m.sqlite", Clock())
 
 
 def test_a_corrupt_file_is_renamed(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "m.sqlite"
     path.write_bytes(b"no database at all" * 1000)
-    mailbox = Mailbox(SqliteJournal(path))
+    mailbox = Mailbox(SqliteJournal(path, Clock()))
     mailbox.put(user_event(1))
     assert len(mailbox) == 1
     assert (tmp_path / "m.broken").read_bytes().startswith(b"no database")
@@ -101,14 +102,14 @@ def test_a_corrupt_file_is_renamed(tmp_path: Path, caplog: pytest.LogCaptureFixt
 
 def test_a_file_with_a_damaged_page_is_renamed(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path)
+    journal = SqliteJournal(path, Clock())
     for key in range(1, 200):
         journal.change({key: user_event(key)})
     journal.close()
     content = bytearray(path.read_bytes())
     content[3 * 4096 : 4 * 4096] = bytes(4096)
     path.write_bytes(content)
-    journal = SqliteJournal(path)
+    journal = SqliteJournal(path, Clock())
     assert journal.load() == {}
     journal.change({1: user_event(1)})
     journal.close()
@@ -117,8 +118,8 @@ def test_a_file_with_a_damaged_page_is_renamed(tmp_path: Path) -> None:
 
 
 def test_events_that_a_faulty_disk_hides_at_the_start_are_kept(tmp_path: Path) -> None:
-    path, now = tmp_path / "m.sqlite", Now()
-    journal = SqliteJournal(path)
+    path, now = tmp_path / "m.sqlite", Clock()
+    journal = SqliteJournal(path, Clock())
     journal.change({1: user_event(1), 2: user_event(2)})
     journal.close()
     journal = SqliteJournal(path, now)
@@ -127,31 +128,44 @@ def test_events_that_a_faulty_disk_hides_at_the_start_are_kept(tmp_path: Path) -
     mailbox = Mailbox(journal)
     assert len(mailbox) == 0
     mailbox.put(user_event(3))
-    now.seconds = RETRY
+    now.advance(RETRY)
     mailbox.put(user_event(4))
     mailbox.close()
     assert kept_in(path) == [user_event(number) for number in (1, 2, 3, 4)]
 
 
-def test_an_event_that_cannot_be_read_is_removed(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize("damaged", [1, 2, 3])
+def test_a_row_that_cannot_be_read_is_kept(tmp_path, caplog, damaged):
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path)
-    for key in (1, 2, 3):
-        journal.change({key: user_event(key)})
+    journal = SqliteJournal(path, Clock())
+    journal.change({key: user_event(key) for key in (1, 2, 3)})
     journal.close()
-    with sqlite3.connect(path) as database:
-        database.execute("UPDATE letters SET body = x'93a3' WHERE key = 2")
-    database.close()
-    assert list(SqliteJournal(path).load()) == [1, 3]
-    assert "cannot be read" in caplog.text
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute("UPDATE letters SET body = x'93a3' WHERE key = ?", [damaged])
+    mailbox = Mailbox(SqliteJournal(path, Clock()))
+    mailbox.put(user_event(4))
+    assert mailbox.empty() == [user_event(key) for key in (1, 2, 3, 4) if key != damaged]
+    mailbox.close()
+    assert f"row {damaged} cannot be read" in caplog.text
+    with closing(sqlite3.connect(path)) as database:
+        assert database.execute("SELECT * FROM letters").fetchall() == [(damaged, b"\x93\xa3")]
+
+
+def test_a_full_disk_is_tried_again_without_a_further_event(tmp_path):
+    clock = Clock()
+    journal = SqliteJournal(tmp_path / "m.sqlite", clock)
+    with full_disk():
+        journal.change({1: user_event(1)})
+        clock.advance(RETRY)
+    clock.advance(RETRY)
+    assert journal.load() == {1: user_event(1)}
+    assert not clock.getDelayedCalls()
 
 
 def test_a_failing_disk_is_logged_and_events_are_still_delivered(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    journal = SqliteJournal(tmp_path / "m.sqlite")
+    journal = SqliteJournal(tmp_path / "m.sqlite", Clock())
     mailbox = Mailbox(journal)
     assert journal._database is not None
     journal._database.execute("PRAGMA max_page_count = 1")
@@ -172,17 +186,8 @@ def full_disk(room: int = 0) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-class Now:
-    """A clock that the test sets."""
-
-    seconds = 0.0
-
-    def __call__(self) -> float:
-        return self.seconds
-
-
 def kept_in(path: Path) -> list[Pending]:
-    journal = SqliteJournal(path)
+    journal = SqliteJournal(path, Clock())
     kept = list(journal.load().values())
     journal.close()
     return kept
@@ -191,16 +196,16 @@ def kept_in(path: Path) -> list[Pending]:
 def test_on_a_full_disk_events_are_kept_in_memory_and_written_when_there_is_room(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path, now = tmp_path / "m.sqlite", Now()
+    path, now = tmp_path / "m.sqlite", Clock()
     with full_disk():
         mailbox = Mailbox(SqliteJournal(path, now))
         for number in range(300):
             mailbox.put(user_event(number))
         mailbox.take().done()
-        now.seconds = RETRY
+        now.advance(RETRY)
         mailbox.put(user_event(300))
     assert caplog.text.count("cannot be written, keeping waiting events in memory") == 1
-    now.seconds = 2 * RETRY
+    now.advance(RETRY)
     mailbox.put(user_event(301))
     mailbox.close()
     assert kept_in(path) == [user_event(number) for number in range(1, 302)]
@@ -210,7 +215,7 @@ def test_wherever_the_disk_becomes_full_no_event_is_lost_or_comes_twice(tmp_path
     for room in range(0, 40_000, 3_000):
         path = tmp_path / f"{room}.sqlite"
         with full_disk(room):
-            mailbox = Mailbox(SqliteJournal(path, Now()))
+            mailbox = Mailbox(SqliteJournal(path, Clock()))
             for number in range(12):
                 mailbox.put(user_event(number))
                 if number % 3 == 0:
@@ -220,8 +225,8 @@ def test_wherever_the_disk_becomes_full_no_event_is_lost_or_comes_twice(tmp_path
 
 
 def test_waiting_events_are_read_even_on_a_full_disk(tmp_path: Path) -> None:
-    path, now = tmp_path / "m.sqlite", Now()
-    journal = SqliteJournal(path)
+    path, now = tmp_path / "m.sqlite", Clock()
+    journal = SqliteJournal(path, Clock())
     journal.change({1: user_event(1)})
     journal.change({2: user_event(2)})
     journal.close()
@@ -236,8 +241,8 @@ def test_waiting_events_are_read_even_on_a_full_disk(tmp_path: Path) -> None:
 
 
 def test_events_that_could_not_be_read_at_the_start_come_before_later_ones(tmp_path: Path) -> None:
-    path, now = tmp_path / "m.sqlite", Now()
-    journal = SqliteJournal(path)
+    path, now = tmp_path / "m.sqlite", Clock()
+    journal = SqliteJournal(path, Clock())
     journal.change({1: user_event(1)})
     journal.close()
     hidden = path.rename(tmp_path / "hidden")
@@ -245,7 +250,7 @@ def test_events_that_could_not_be_read_at_the_start_come_before_later_ones(tmp_p
         late = SqliteJournal(path, now)
         late.change({1: user_event(2)})
     hidden.rename(path)
-    now.seconds = RETRY
+    now.advance(RETRY)
     late.change({2: user_event(3)})
     late.change({1: None})
     late.close()
@@ -255,12 +260,12 @@ def test_events_that_could_not_be_read_at_the_start_come_before_later_ones(tmp_p
 def test_a_disk_that_becomes_full_is_logged_once_and_events_are_written_later(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path, now = tmp_path / "m.sqlite", Now()
+    path, now = tmp_path / "m.sqlite", Clock()
     mailbox = Mailbox(SqliteJournal(path, now))
     mailbox.put(user_event(0))
     with full_disk():
         for number in range(1, 300):
-            now.seconds += 1.0
+            now.advance(1)
             mailbox.put(user_event(number))
         delivery = mailbox.take()
         assert delivery.pending == user_event(0)
@@ -272,7 +277,7 @@ def test_a_disk_that_becomes_full_is_logged_once_and_events_are_written_later(
 
 def _live_until_killed(path: Path, notes: int, after: int) -> None:
     """Put, take and handle events; be killed at step `after`, SQLite's or the plugin's."""
-    journal = SqliteJournal(path)
+    journal = SqliteJournal(path, Clock())
     mailbox = Mailbox(journal)
     left = after
 
@@ -317,7 +322,7 @@ def test_a_kill_at_any_step_loses_no_event_that_was_not_handled(tmp_path: Path) 
             notes_read = notes.read().splitlines()
         put = {int(line[4:]) for line in notes_read if line.startswith("put")}
         ran = {int(line[4:]) for line in notes_read if line.startswith("ran")}
-        journal = SqliteJournal(path)
+        journal = SqliteJournal(path, Clock())
         waiting = {
             pending.ltime for pending in journal.load().values() if isinstance(pending, UserEvent)
         }
