@@ -1,5 +1,6 @@
 """Joins that the node's owner asked for (spec/serf 7)."""
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -42,12 +43,24 @@ class Joins:
         self._membership = membership
         self._leaving = leaving
         self._effects = effects
-        self._without_replay = 0
+        self._running: Counter[bool] = Counter()
+        """The joins in progress, by their `replay`."""
+        self.skips_history = False
+        """Whether this node is to join without replay, and does not know what it has handled."""
 
     @property
-    def ignores_past_events(self) -> bool:
-        """Whether a join in progress ignores the user events from before it."""
-        return self._without_replay > 0
+    def is_before_first(self) -> bool:
+        """Whether this node cannot tell past events from new ones until it has met another."""
+        return self.skips_history and not self._memberlist.contact.has_met
+
+    def ignores_past_events(self, *, join: bool) -> bool:
+        """Whether the events in a peer's state are ignored; `join`: it belongs to a join.
+
+        A member that has known this node may send its state before this node could join.
+        """
+        if self.is_before_first and not self._running[True]:
+            return True
+        return join and self._running[False] > 0
 
     def start(self, addresses: Sequence[Address], *, replay: bool) -> Command[Joined]:
         """Exchange state with each address. With `replay`, recent user events are emitted."""
@@ -56,13 +69,13 @@ class Joins:
             error = CommandError("Serf can't Join after Leave or Shutdown")
             self._effects.append(Finish(command, error))
             return command
-        self._without_replay += not replay
+        self._running[replay] += 1
         self._memberlist.join(addresses, ticket=JoinAsked(command, replay))
         return command
 
     def over(self, asked: JoinAsked, join: JoinRun) -> None:
         """All addresses of a join were tried."""
-        self._without_replay -= not asked.replay
+        self._running[asked.replay] -= 1
         if join.contacted and self._leaving.stage is Stage.ALIVE:
             self._membership.send_join_intent()
         self._effects.append(Finish(asked.command, Joined(join.contacted, join.failures)))

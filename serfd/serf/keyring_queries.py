@@ -67,6 +67,8 @@ class KeyringQueries:
         """One entry for each `SaveKeyring`: the query to answer afterwards, if there is one."""
         self._obeyed_from: int | None = None
         """The Lamport time of queries when this node joined; None until a member has sent it."""
+        self.restarted_at = 0
+        """The Lamport time of queries in the snapshot; the joined member may be behind it."""
 
     def change(self, query: str, key: str) -> Command[KeyResult]:
         """Ask all members to install, use, remove or list keys; `key` is base64."""
@@ -152,7 +154,7 @@ class KeyringQueries:
     def _is_old(self, change: QueryMessage) -> bool:
         if not self._keyring.keys or self._sender.is_own(change):
             return False
-        return self._obeyed_from is None or change.ltime < self._obeyed_from
+        return self._obeyed_from is None or change.ltime < max(self._obeyed_from, self.restarted_at)
 
     def _save(self, waiting: tuple[HeardQuery, KeyResponse] | None) -> None:
         """Save the keyring; `waiting` is a query to answer afterwards, with the response."""

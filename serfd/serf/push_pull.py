@@ -65,6 +65,8 @@ class PushPullMerger:
                 self._events.clock.time,
                 list(self._events.seen),
                 self._queries.clock.time,
+                self._events.handled.encoded() if self._events.clock.time > 1 else b"",
+                self._queries.handled.encoded() if self._queries.clock.time > 1 else b"",
             )
         )
 
@@ -94,9 +96,10 @@ class PushPullMerger:
         ):
             if time > 0:
                 take(clock.witness, time - 1)
+        asked = asked and len(self._members) > 1  # A node may join itself.
         self._keyring_queries.clock_learned(remote.query_ltime, asked=asked, join=join)
-        if asked:
-            self._queries.clock_learned(remote.query_ltime)
+        if asked or self._joins.is_before_first:
+            self._queries.clock_learned(remote.query_ltime, remote.handled_queries, asked=asked)
         left = set(remote.left_members)
         for count, name in enumerate(remote.left_members, 1):
             if not count % STEP_MEMBERS:
@@ -115,13 +118,14 @@ class PushPullMerger:
             if name not in left and (record is None or record.status_ltime < ltime):
                 take(self._membership.join_intent, JoinIntent(ltime, name))
         past = 0
-        if join and self._joins.ignores_past_events:
-            # Past events are those that the peer knows, and all before the first of them. Others
-            # are still on their way, or come from the other side of a partition.
+        if self._joins.ignores_past_events(join=join):
+            # Past events are those that the peer knows, and all before its knowledge begins.
+            # Others are still on their way, or come from the other side of a partition.
             # Not beyond the clock, which a forged time cannot move as far: later events must pass.
             past = min(remote.event_ltime, self._events.clock.time)
             first = min((ltime for ltime, events in remote.events if events), default=past)
-            self._events.start_at(past, ignore_before=min(first, past))
+            self._events.start_at(past)
+            self._events.handled.joined(remote.handled_events, clock=past, guess=first)
         taken = 0
         late = False
 

@@ -15,6 +15,7 @@ from serfd.gossip.peer import socket_address
 from serfd.limits import Bucket, Rates
 from serfd.metrics import Metrics
 from serfd.serf.deadlines import HeardOver, SerfTimers
+from serfd.serf.handled import Handled, mark
 from serfd.serf.heard_queries import HeardQueries
 from serfd.serf.lamport import LamportClock
 from serfd.serf.members import Members
@@ -97,9 +98,8 @@ class QueryReceiver:
         self.clock = LamportClock()
         self.compile_budget = CompileBudget()
         self._seen: RecentRing[int] = RecentRing()
-        self._ltime_min = 0
-        self._joined_at: int | None = None
-        """The Lamport time of queries when this node joined; None until a member has sent it."""
+        self.handled = Handled()
+        self._has_joined = False
         self._heard = HeardQueries()
         self._repeatable: OrderedDict[tuple[int, int], HeardQuery] = OrderedDict()
         self._relays = Rates(RELAYS_RATE, RELAYS_BURST)
@@ -113,18 +113,16 @@ class QueryReceiver:
             "repeatable queries": (len(self._repeatable), REPEATABLE_MAX),
         }
 
-    def ignore_before(self, ltime: int) -> None:
-        """Ignore queries before `ltime`: they were handled before the restart."""
-        self._ltime_min = max(self._ltime_min, ltime)
-
-    def clock_learned(self, ltime: int) -> None:
-        """A member that this node asked knows queries before `ltime`.
+    def clock_learned(self, ltime: int, handled: bytes, *, asked: bool) -> None:
+        """A member has handled these queries, all before `ltime`.
 
         When this node has just joined, they are not meant for it: after a restart, a recorded query
-        would otherwise reach its handlers again. Later, other members may lag behind this one.
+        would otherwise reach its handlers again.
         """
-        if self._joined_at is None:
-            self._joined_at = min(ltime, self.clock.time)
+        if not self._has_joined:
+            self._has_joined = asked  # A state that was not asked for may be a recorded one.
+            ltime = min(ltime, self.clock.time)
+            self.handled.joined(handled, clock=ltime, guess=ltime)
 
     def heard(self, message: QueryMessage) -> bool:
         """A query arrived. Return whether it is new, so that it must be passed on.
@@ -133,16 +131,16 @@ class QueryReceiver:
         """
         check_size(message)
         self.clock.witness(message.ltime)
-        if message.ltime < self._ltime_min:
-            return False
         if not self._seen.is_new(message.ltime, message.id, self.clock.time):
             if message.flags & NO_BROADCAST:
                 self._repeat(message)
             return False
         self._metrics.count_one_of("serf.queries", message.name)
         is_internal = message.name.startswith(INTERNAL)
-        if not is_internal and message.ltime < (self._joined_at or 0):
-            return True
+        if not is_internal:
+            if (its_mark := mark(message.ltime, b"%d" % message.id)) in self.handled:
+                return True
+            self.handled.add(its_mark)
         # A stranger can make up any name, so all names that are not members' share one budget.
         known = self._members.get(message.source_node) is not None
         asker = message.source_node if known else None

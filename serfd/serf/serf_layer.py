@@ -149,6 +149,8 @@ class SerfLayer:
             log=log,
         )
         self.joins = Joins(self.memberlist, self.membership, self.leaving, effects=effects)
+        is_meant_to_join = bool(config.start_join or config.retry_join or config.discover)
+        self.joins.skips_history = is_meant_to_join and not config.replay_on_join
         self.event_receiver = EventReceiver(
             self.memberlist,
             coalesce_period=config.user_coalesce_period,
@@ -227,7 +229,7 @@ class SerfLayer:
             self.memberlist,
             self.reconnector,
             self.leaving,
-            is_meant_to_join=bool(config.start_join or config.retry_join or config.discover),
+            is_meant_to_join=is_meant_to_join,
             timers=timers,
             time=time,
             log=log,
@@ -418,15 +420,16 @@ class SerfLayer:
         self.membership.clock.witness(past.clock)
         self.event_receiver.clock.witness(past.event_clock)
         self.query_receiver.clock.witness(past.query_clock)
+        snapshot.keep(events=self.event_receiver.handled, queries=self.query_receiver.handled)
+        self.keyring_queries.restarted_at = past.query_clock + 1
         if past.event_clock:
-            self.event_receiver.start_at(past.event_clock + 1, ignore_before=past.event_clock + 1)
-        if past.query_clock:
-            self.query_receiver.ignore_before(past.query_clock + 1)
+            self.event_receiver.start_at(past.event_clock + 1)
         self.memberlist.local.incarnation = past.incarnation
         places = snapshot.places_to_rejoin(self.memberlist.local.address)
         for name, address in places:
             self.reconnector.seek(name, address)
         self.memberlist.contact.lacks_state |= bool(places)
+        self.joins.skips_history &= not places
         self.rejoin.start(places)
 
     def _handle(self, message: SerfMessage, source: Address) -> Topic | None:
@@ -437,6 +440,8 @@ class SerfLayer:
                 topic = Topic.INTENT
             case JoinIntent() if self.membership.join_intent(message):
                 topic = Topic.INTENT
+            case UserEventMessage() | QueryMessage() if self.joins.is_before_first:
+                pass  # It may have been handled before a restart.
             case UserEventMessage() if self.event_receiver.heard(UserEvent(*message)):
                 topic = Topic.EVENT
             case QueryMessage() if self.query_receiver.heard(message):

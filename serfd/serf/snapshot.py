@@ -5,11 +5,13 @@ they skip.
 """
 
 import re
-from collections.abc import Iterable
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from serfd.gossip.incarnations import NEWCOMER_MAX
 from serfd.gossip.member_table import MEMBERS_MAX
+from serfd.serf.handled import is_encoding
 from serfd.serf.lamport import LEAP_MAX
 from serfd.wire.gomsgpack import as_bytes
 from serfd.wire.swim_messages import name_fault
@@ -56,6 +58,8 @@ class Remembered(NamedTuple):
     """Bytes of all lines."""
     warnings: list[str]
     """Log lines about invalid lines."""
+    handled: Mapping[str, Sequence[bytes]] = {}
+    """Encoded marks, by `event-clock` and `query-clock`; none if that clock ran on without them."""
 
 
 def replay(
@@ -70,6 +74,7 @@ def replay(
     lost: dict[str, str] = {}
     clocks = dict.fromkeys(_CLOCKS, 0)
     incarnation = 0
+    marks = _Marks()
     leave_ignored = False
     size = 0
     warnings = _Warnings()
@@ -106,6 +111,8 @@ def replay(
                     incarnation = number
                 else:
                     warnings.add("Failed to convert incarnation", line)
+            case "#handled1" if colon:
+                marks.add(rest)
             case "leave" if not colon and rejoin_after_leave:
                 leave_ignored = True
             case "leave" if not colon:
@@ -113,6 +120,7 @@ def replay(
                 nodes.clear()
                 lost.clear()
                 clocks = dict.fromkeys(_CLOCKS, 0)
+                marks = _Marks()
             case "coordinate" if colon:
                 # Very old agents wrote these.
                 continue
@@ -130,6 +138,7 @@ def replay(
         leave_ignored,
         size,
         warnings.lines(),
+        marks.covering(clocks),
     )
 
 
@@ -225,6 +234,13 @@ class Snapshot:
                 lines.append(f"{word}: {time}")
         return self._written(lines)
 
+    def handled(self, word: str, time: int, marks: bytes) -> list[str]:
+        """With these encoded marks, those of a clock are complete up to its Lamport `time`."""
+        if self._has_left and not self._keeps_nodes:
+            return []
+        time = max(time, self._clocks[word])
+        return self._written([f"#handled1: {word} {time} {b64encode(marks).decode()}"])
+
     def incarnation(self, incarnation: int) -> list[str]:
         """This node's incarnation. With a higher one, a restarted node is believed immediately."""
         # `replay` rejects higher incarnations.
@@ -276,6 +292,30 @@ def _keep_lost(lost: dict[str, str], name: str, address: str, lost_max: int) -> 
     lost[name] = address
     if len(lost) > lost_max:
         del lost[next(iter(lost))]
+
+
+class _Marks:
+    """The marks in a snapshot. Serf and older versions move its clocks on without adding any."""
+
+    def __init__(self) -> None:
+        self._marks: dict[str, list[bytes]] = {}
+        self._times: dict[str, int] = {}
+        self._is_damaged = False
+
+    def add(self, text: str) -> None:
+        try:
+            word, time, base64 = text.split(" ")
+            self._times[word], encoded = int(time), b64decode(base64, validate=True)
+        except ValueError:
+            self._is_damaged = True
+            return
+        self._is_damaged |= word not in _CLOCKS or not is_encoding(encoded)
+        self._marks.setdefault(word, []).append(encoded)
+
+    def covering(self, clocks: Mapping[str, int]) -> dict[str, list[bytes]]:
+        if self._is_damaged:
+            return {}
+        return {word: self._marks[word] for word, to in self._times.items() if to >= clocks[word]}
 
 
 class _Warnings:

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from random import Random
 
 from serfd.effects import Address, Effect, WriteSnapshot
+from serfd.serf.handled import Handled
 from serfd.serf.members import Record
 from serfd.serf.serf_log import SerfLog
 from serfd.serf.snapshot import Remembered, Snapshot, replay
@@ -32,10 +33,22 @@ class SnapshotWriter:
         """Lines that were not yet passed on to be written."""
         self._clocks = (0, 0, 0, 0)
         """The arguments of the last `note`."""
+        self._handled: dict[str, Handled] = {}
+        self._marked_to: dict[str, int] = {}
         if self.past.leave_ignored:
             log.info("Ignoring previous leave in snapshot")
         for warning in self.past.warnings:
             log.warning("%s", warning)
+
+    def keep(self, *, events: Handled, queries: Handled) -> None:
+        """Restore these marks, and write their changes from now on."""
+        self._handled = {"event-clock": events, "query-clock": queries}
+        self._marked_to = {
+            "event-clock": self.past.event_clock,
+            "query-clock": self.past.query_clock,
+        }
+        for word, handled in self._handled.items():
+            handled.restore(self.past.handled.get(word, ()), clock=self._marked_to[word] + 1)
 
     def places_to_rejoin(self, own: Address) -> list[tuple[str, Address]]:
         """Return the members that had failed, then those that were alive, each in random order.
@@ -66,6 +79,11 @@ class SnapshotWriter:
 
     def note(self, *, member: int, event: int, query: int, incarnation: int) -> Effect | None:
         """Return what must be written before anything else is done, given the current clocks."""
+        for word, time in (("event-clock", event - 1), ("query-clock", query - 1)):
+            if self._handled[word].unsaved or time > self._marked_to[word]:
+                self._marked_to[word] = time
+                marks = self._handled[word].take_unsaved()
+                self._lines += self._snapshot.handled(word, time, marks)
         clocks = (member, event, query, incarnation)
         if clocks != self._clocks:
             self._clocks = clocks
@@ -77,7 +95,10 @@ class SnapshotWriter:
             return None
         lines = self._take()
         if self._snapshot.is_compaction_due:
-            return WriteSnapshot(tuple(self._snapshot.compacted()), replace=True)
+            compacted = self._snapshot.compacted()
+            for word, handled in self._handled.items():
+                compacted += self._snapshot.handled(word, 0, handled.encoded())
+            return WriteSnapshot(tuple(compacted), replace=True)
         return WriteSnapshot(lines)
 
     def _places(self, nodes: Mapping[str, str], own: Address) -> list[tuple[str, Address]]:

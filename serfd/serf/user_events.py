@@ -13,6 +13,7 @@ from serfd.limits import Bucket
 from serfd.metrics import Metrics
 from serfd.serf.coalesce import UserCoalescer
 from serfd.serf.deadlines import Due, SerfTimers
+from serfd.serf.handled import MARKS_MAX, Handled, mark
 from serfd.serf.lamport import LamportClock
 from serfd.serf.recent_ring import RecentRing
 from serfd.timers import Time
@@ -133,7 +134,9 @@ class EventReceiver:
         self.clock = LamportClock()
         self.seen: RecentRing[tuple[str, bytes]] = RecentRing()
         """Name and payload of the latest events."""
-        self._ltime_min = 0
+        self.handled = Handled()
+        self._coalescing: deque[bytes] = deque(maxlen=MARKS_MAX + 1)
+        """Marks of events that count as handled only when the coalescer is flushed."""
         self._missing: int | None = None
         """The missing event for which a timer is set."""
         self._asked = 0
@@ -160,15 +163,15 @@ class EventReceiver:
         held = (self._order.missing, self._coalescer.held_from)
         return min((ltime for ltime in held if ltime is not None), default=self.clock.time)
 
-    def start_at(self, ltime: int, *, ignore_before: int) -> None:
-        """Wait for no event before `ltime`, and ignore events before `ignore_before` completely."""
-        self._ltime_min = max(self._ltime_min, ignore_before)
+    def start_at(self, ltime: int) -> None:
+        """Wait for no event before `ltime`."""
         self._deliver(self._order.start_after(ltime - 1))
         self._watch_missing()
 
     def ignore(self, event: UserEvent) -> None:
         """Regard an event as seen, without emitting it."""
-        self._is_new(event)
+        if self._is_new(event):
+            self.handled.add(_mark(event))
 
     def heard(self, event: UserEvent) -> bool:
         """A user event arrived. Return whether it is new.
@@ -177,10 +180,13 @@ class EventReceiver:
         """
         if not self._is_new(event):
             return False
-        self._metrics.count_one_of("serf.events", event.name)
+        is_new = _mark(event) not in self.handled
+        if is_new:
+            self._metrics.count_one_of("serf.events", event.name)
+        # An event that was handled before a restart still closes its gap in the order.
         self._deliver(self._order.take(event))
         self._watch_missing()
-        return True
+        return is_new
 
     def is_late(self, ltime: int) -> bool:
         """Whether later events were emitted already."""
@@ -217,15 +223,15 @@ class EventReceiver:
     def emit_coalesced(self) -> None:
         """Emit the events that were held back in order to coalesce them."""
         self._effects += [Emit(event) for event in self._coalescer.flush()]
+        while self._coalescing:
+            self.handled.add(self._coalescing.popleft())
 
     def _is_new(self, event: UserEvent) -> bool:
-        """Remember an event. Return whether it is new and not from before this node's time."""
+        """Remember an event. Return whether it is new to this process."""
         size = len(as_bytes(event.name)) + len(event.payload)
         if size > EVENT_SIZE_MAX:
             raise WireError(f"a user event of {size} bytes, at most {EVENT_SIZE_MAX} are possible")
         self.clock.witness(event.ltime)
-        if event.ltime < self._ltime_min:
-            return False
         return self.seen.is_new(
             event.ltime, (event.name, event.payload), self.clock.time, size=size
         )
@@ -247,12 +253,21 @@ class EventReceiver:
     def _deliver(self, events: list[UserEvent]) -> None:
         """Emit events, or hold them back in order to coalesce them."""
         for event in events:
+            if (its_mark := _mark(event)) in self.handled:
+                continue
             if self._coalescer.take(event, self._time.now):
+                self._coalescing.append(its_mark)
                 due = self._coalescer.window.due
                 assert due is not None
                 self._timers.set(Due.USER_EVENTS, due)
             else:
+                self.handled.add(its_mark)
                 self._effects.append(Emit(event))
+
+
+def _mark(event: UserEvent) -> bytes:
+    name = as_bytes(event.name)
+    return mark(event.ltime, b"%d:%b%b" % (len(name), name, event.payload))
 
 
 class _Waiting(NamedTuple):

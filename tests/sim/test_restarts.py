@@ -1,0 +1,85 @@
+"""A restarted node handles new events and queries, whatever their time, and no old one twice."""
+
+import pytest
+from msgspec.structs import replace
+
+from serfd.events import Query, UserEvent
+from serfd.serf.handled import MARKS_MAX, Handled, mark
+from tests.one_node import OneNode
+from tests.serf.messages import query, user_event
+from tests.serf.test_snapshot_writer import written
+from tests.sim.clusters import make
+
+
+def send(cluster, key, name):
+    cluster.user_event(key, name)
+    cluster.query(key, f"{name}?")
+    cluster.run(0.05)
+
+
+def handled(process):
+    return [event.name for _, event in process.events if isinstance(event, UserEvent | Query)]
+
+
+@pytest.mark.parametrize("snapshots", [False, True])
+@pytest.mark.parametrize("restarts", [1, 3])
+def test_a_sender_whose_clock_is_behind_is_heard(snapshots, restarts):
+    cluster = make(3, 1, snapshots=snapshots)
+    cluster.config = replace(cluster.config, retry_join=["n0", "n1"])
+    with cluster.cut(["n0", "n1"], ["n2"]):
+        for number in range(5):
+            send(cluster, "n1", f"old{number}")
+        for key, via in [("n0", "n1"), ("n1", "n0"), ("n0", "n1")][:restarts]:
+            process = cluster.restart(key, rejoin=False)
+            cluster.run(0.3)  # The old messages are still being gossiped.
+            cluster.join(key, key, via)
+            cluster.run(0.1)
+        send(cluster, "n2", "new")
+    cluster.run(100)
+    assert sorted(handled(process)) == ["new", "new?"]
+
+
+def test_a_state_that_arrives_before_the_join_repeats_nothing():
+    cluster = make(2, 1)
+    cluster.config = replace(cluster.config, retry_join=["n1"])
+    send(cluster, "n1", "old")
+    process = cluster.restart("n0", rejoin=False)
+    cluster.run_until(cluster.all_list_all, 100)
+    send(cluster, "n1", "new")
+    assert sorted(handled(process)) == ["new", "new?"]
+
+
+@pytest.mark.parametrize(
+    ("appended", "new"),
+    [
+        ([], [3, 8]),
+        (["#" * 200_000], [3, 8]),
+        (["event-clock: 8", "query-clock: 8"], []),
+        (["#handled1: event-clock 7 AAA"], [8]),
+        (["leave"], [3, 7, 8]),
+    ],
+    ids=["as written", "compacted", "continued by Serf", "damaged", "left"],
+)
+def test_a_snapshot_tells_what_was_handled(appended, new):
+    one = OneNode("n2", remembered=[])
+    one.hear_serf(user_event(7), query(ltime=7))
+    lines = written(one) + appended
+    later = written(OneNode("n2", remembered=lines))
+    one = OneNode("n2", remembered=later if "event-clock: 7" in later else lines + later)
+    for ltime in (3, 7, 8):
+        one.hear_serf(user_event(ltime), query(ltime=ltime))
+    one.run_until(1.0)
+    events = [getattr(effect, "event", None) for effect in one.effects]
+    for kind in (UserEvent, Query):
+        assert [event.ltime for event in events if isinstance(event, kind)] == new
+
+
+def test_messages_whose_marks_were_dropped_are_old_after_a_restart():
+    before, after = Handled(), Handled()
+    marks = [mark(5 + number // 100, b"%d" % number) for number in range(MARKS_MAX + 150)]
+    for one in marks:
+        before.add(one)
+    after.restore([before.encoded()], clock=100)
+    assert all(one in after for one in marks)
+    assert mark(7, b"new") not in after
+    assert mark(5, b"new") not in before
