@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from .blocking import Events as Events
     from .blocking import View as View
     from .blocking import connect as connect
-    from .dial import TlsFiles as TlsFiles
     from .errors import CannotConnect as CannotConnect
     from .errors import ConnectionClosed as ConnectionClosed
     from .errors import NoAnswer as NoAnswer
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from .refusals import TooLong as TooLong
     from .refusals import UnknownLogLevel as UnknownLogLevel
     from .refusals import UnsupportedCommand as UnsupportedCommand
+    from .tls_files import TlsFiles as TlsFiles
     from .values import Answer as Answer
     from .values import Coordinate as Coordinate
     from .values import Dropped as Dropped
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 _HOMES = {
     "blocking": "Client Events View connect",
-    "dial": "TlsFiles",
+    "tls_files": "TlsFiles",
     "errors": "CannotConnect ConnectionClosed NoAnswer Refused RpcError SerfError WrongToken",
     "refusals": (
         "AlreadyAnswered AuthenticationRequired InvalidFilter JoinFailed KeyCommandFailed Leaving "

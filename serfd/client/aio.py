@@ -14,7 +14,6 @@ from .commands import Request
 from .dial import (
     RPC_ADDR,
     UNIX_PREFIX,
-    TlsFiles,
     keep_alive,
     lookup_failure,
     socket_path,
@@ -26,6 +25,7 @@ from .errors import SerfError
 from .link import Link
 from .sessions import Answers, Events, LogLines, Session, View
 from .tls import refusing_alert, tls_context, tls_failure
+from .tls_files import TlsFiles
 
 __all__ = ["Answers", "Client", "Events", "LogLines", "View", "connect"]
 

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from typing import Any, Concatenate, ParamSpec, TypeVar
 
     from .commands import Request
-    from .dial import TlsFiles
     from .roster import Roster
+    from .tls_files import TlsFiles
 
     Arguments = ParamSpec("Arguments")
     Result = TypeVar("Result")

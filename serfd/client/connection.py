@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from typing import Any, Concatenate, ParamSpec, TypeVar
 
     from .commands import Request
-    from .dial import TlsFiles
     from .protocol import Message
+    from .tls_files import TlsFiles
 
     Arguments = ParamSpec("Arguments")
     Raw = TypeVar("Raw")

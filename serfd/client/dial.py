@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from .tls import TlsSocket
+    from .tls_files import TlsFiles
 
 RPC_PORT = 7373
 RPC_ADDR = f"127.0.0.1:{RPC_PORT}"
@@ -27,20 +28,6 @@ SOCKET_PATH_MAX = 107
 
 PAUSE_MAX = 10.0
 """Seconds between two attempts to reconnect, when the agent has been away for a while."""
-
-
-class TlsFiles:
-    """Paths of the PEM files for a connection over TLS."""
-
-    __slots__ = ("authority", "certificate", "key")
-
-    def __init__(self, authority: str, certificate: str = "", key: str = "") -> None:
-        self.authority = authority
-        """The certificate of the authority that must have signed the agent's certificate."""
-        self.certificate = certificate
-        """The client's own certificate, for an agent that requires one; may be empty."""
-        self.key = key or certificate
-        """The key of `certificate`; by default, it is in the same file."""
 
 
 def dial(address: str, timeout: float, tls: TlsFiles | None) -> _socket.socket | TlsSocket:

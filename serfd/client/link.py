@@ -7,10 +7,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol, TypeVar
 
-from .dial import UNIX_PREFIX, TlsFiles, login_hint
+from .dial import UNIX_PREFIX, login_hint
 from .errors import SerfError
 from .protocol import Message
 from .protocol import Protocol as RpcProtocol
+from .tls_files import TlsFiles
 from .values import Dropped
 
 T = TypeVar("T")

@@ -11,7 +11,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from . import commands, values
 from .commands import Request
-from .dial import TlsFiles, network_text, pauses
+from .dial import network_text, pauses
 from .errors import (
     CannotConnect,
     ConnectionClosed,
@@ -24,6 +24,7 @@ from .errors import (
 )
 from .link import Driver, Inbox, Link
 from .roster import Roster
+from .tls_files import TlsFiles
 
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")

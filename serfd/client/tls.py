@@ -14,7 +14,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     import _socket
 
-    from .dial import TlsFiles
+    from .tls_files import TlsFiles
 
 _NOT_YET_VALID, _EXPIRED = 9, 10
 _OTHER_PURPOSE = 26

@@ -21,7 +21,6 @@ from .commands import Request
 from .dial import (
     RPC_ADDR,
     UNIX_PREFIX,
-    TlsFiles,
     keep_alive,
     lookup_failure,
     socket_path,
@@ -32,6 +31,7 @@ from .dial import (
 from .errors import CannotConnect, SerfError
 from .link import Link
 from .sessions import Answers, Events, LogLines, Session, View
+from .tls_files import TlsFiles
 
 __all__ = ["Answers", "Client", "Events", "LogLines", "View", "connect"]
 

@@ -10,8 +10,8 @@ import sys
 
 from serfd.address import RPC_ADDR
 from serfd.client.connection import Connection
-from serfd.client.dial import TlsFiles
 from serfd.client.errors import Refused, RpcError, SerfError, parsed
+from serfd.client.tls_files import TlsFiles
 from serfd.text import escape_lines
 from serfd.user_files import SIZE_MAX, decode, read_text, trimmed, why_unreadable
 

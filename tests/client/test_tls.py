@@ -11,9 +11,9 @@ from datetime import timedelta
 import pytest
 
 from serfd.client.connection import Connection
-from serfd.client.dial import TlsFiles
 from serfd.client.errors import CannotConnect, ConnectionClosed, RpcError
 from serfd.client.tls import TlsSocket
+from serfd.client.tls_files import TlsFiles
 from tests.certificates import Authority
 from tests.recorded_agent import HELLO, RecordedAgent, reply
 
