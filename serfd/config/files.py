@@ -123,6 +123,12 @@ def _beside(path: str, table: dict[str, Any]) -> dict[str, Any]:
     folders, tls = table.get("plugin_dirs"), table.get("rpc_tls")
     if isinstance(folders, list):
         table["plugin_dirs"] = [found(folder) for folder in folders]
+        # A plugin that is missing there may still be under the working directory.
+        table["plugin_dirs"] += [
+            folder
+            for folder, first in zip(folders, table["plugin_dirs"], strict=True)
+            if first is not folder and os.path.isdir(folder) and not os.path.samefile(first, folder)
+        ]
     if isinstance(tls, dict):
         table["rpc_tls"] = {key: found(file) for key, file in tls.items()}
     return table

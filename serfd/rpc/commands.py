@@ -38,7 +38,7 @@ from serfd.rpc.messages import (
 )
 from serfd.rpc.records import EventFilter, RecordSender
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE
-from serfd.serf.patterns import NoPatterns, PatternTooLong, rpc_matcher
+from serfd.serf.patterns import PatternTooLong, rpc_matcher
 from serfd.serf.query_values import QueryParams
 
 log = logging.getLogger("serfd.agent.ipc")
@@ -379,7 +379,7 @@ def _by_tag(tag: str, pattern: str) -> Callable[[Member], bool]:
 def _matcher(pattern: str) -> Callable[[str], bool]:
     try:
         return rpc_matcher(pattern)
-    except (PatternTooLong, NoPatterns) as error:
+    except PatternTooLong as error:
         raise CommandError(str(error)) from None
     except ValueError as error:
         raise BadRequest(f"Failed to compile regex: error parsing regexp: {error}") from None

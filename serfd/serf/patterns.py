@@ -2,8 +2,9 @@
 
 import re
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
-from functools import lru_cache
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import suppress
+from functools import cache, lru_cache
 from typing import Any
 
 from serfd.limits import Bucket, Rates
@@ -24,19 +25,12 @@ ALL_RATE, ALL_BURST = 0.03, 0.008
 
 NEEDED = "the package google-re2: pip install 'serfd[patterns]'"
 
+_TOO_LARGE = "pattern too large - compile failed"  # RE2's words
 _REPEAT = re.compile(rb"\{([0-9]{1,4}),?([0-9]{0,4})\}")
 
 
 class PatternTooLong(ValueError):
     """A pattern of more than `PATTERN_MAX` bytes."""
-
-
-class NoPatterns(ValueError):
-    """RE2 is not installed, so a pattern can be neither used nor checked."""
-
-    def __init__(self) -> None:
-        """The message says what to install."""
-        super().__init__(f"patterns need {NEEDED}")
 
 
 def price(pattern: bytes) -> float:
@@ -73,12 +67,9 @@ class CompileBudget:
         if pattern in self._paid:
             self._paid.move_to_end(pattern)
             return True
-        cost = price(pattern)
-        # A pattern over `PRICE_MAX` is never compiled, so it costs nothing.
-        if cost <= PRICE_MAX and not (
-            self._askers.of(asker).take(now, cost) and self._all.take(now, cost)
-        ):
-            return False
+        for cost in _instalments(pattern):
+            if not (self._askers.of(asker).take(now, cost) and self._all.take(now, cost)):
+                return False
         self.allow(pattern)
         return True
 
@@ -92,8 +83,8 @@ class CompileBudget:
 def matcher(pattern: str, *, whole: bool) -> Callable[[str], bool]:
     """Return a function that tests a string: all of it with `whole`, otherwise any part.
 
-    Raises PatternTooLong, NoPatterns if RE2 is not installed, and ValueError for a pattern that is
-    invalid, with RE2's reason, or that takes too long to compile.
+    Raises PatternTooLong, and ValueError for a pattern that is invalid or takes too long to
+    compile.
     """
     encoded = _checked(pattern)
     if _is_word(pattern):
@@ -108,8 +99,6 @@ def rpc_matcher(pattern: str) -> Callable[[str], bool]:
         return pattern.__eq__
     try:
         return _test(b"^" + encoded + b"$", whole=False)
-    except NoPatterns:
-        raise
     except ValueError as error:
         raise ValueError(str(error).replace(f"^{pattern}$", pattern)) from None
 
@@ -121,39 +110,66 @@ def _checked(pattern: str) -> bytes:
             f"a regular expression of {len(encoded)} bytes, at most {PATTERN_MAX} are possible"
         )
     if price(encoded) > PRICE_MAX:
-        raise ValueError("pattern too large - compile failed")  # RE2's words
+        raise ValueError(_TOO_LARGE)
     return encoded
 
 
 def _is_word(pattern: str) -> bool:
-    """Nearly all patterns are plain words. They need no engine, which takes 2.6 MB of memory."""
+    """Nearly all patterns are plain words. They need no engine, which takes 3 MB of memory."""
     return pattern.replace("-", "").replace("_", "").isalnum()
 
 
 def _test(pattern: bytes, *, whole: bool) -> Callable[[str], bool]:
-    result = compiled(pattern)
+    result = compiled(pattern, whole=whole)
     if isinstance(result, str):
         raise ValueError(result)
-    find = result.fullmatch if whole else result.search
-    return lambda value: find(value.encode("utf-8", "surrogateescape")) is not None
+    # Bytes, because a name from the network may not be valid UTF-8.
+    return lambda value: bool(result(value.encode("utf-8", "surrogateescape")))
+
+
+def _instalments(pattern: bytes) -> Iterator[float]:
+    """Yield the seconds to pay for a pattern. Work over `PRICE_MAX` is not done, so it is free."""
+    if (first := price(pattern)) > PRICE_MAX:
+        return
+    yield first
+    if not _is_word(pattern.decode("utf-8", "replace")) and _re2() is None:
+        from serfd.serf.rust_regex import rewritten
+
+        with suppress(ValueError):
+            if first < (total := rewritten(pattern)[1]) <= PRICE_MAX:
+                yield total - first
 
 
 @lru_cache(KEPT_MAX)
-def compiled(pattern: bytes) -> Any:
-    """Return RE2's pattern, or as a string why the pattern is invalid.
+def compiled(pattern: bytes, *, whole: bool) -> Callable[[bytes], object] | str:
+    """Return a function that tests a value, or as a string why the pattern is invalid.
 
     Both are kept: to find out again that a pattern is invalid would take as long.
     """
-    try:
-        import re2  # only when the first pattern is used
-    except ImportError:
-        raise NoPatterns from None
+    if (re2 := _re2()) is None:
+        from serfd.serf.rust_regex import compile_rewritten, rewritten
+
+        try:
+            text, cost = rewritten(pattern)
+            return compile_rewritten(text, whole=whole) if cost <= PRICE_MAX else _TOO_LARGE
+        except ValueError as error:
+            return str(error)
     options = re2.Options()
     options.max_mem = MEMORY_MAX
     options.log_errors = False
     options.never_capture = True
     try:
-        # Bytes, because a name from the network may not be valid UTF-8.
-        return re2.compile(pattern, options)
+        result: re.Pattern[bytes] = re2.compile(pattern, options)
     except re2.error as error:
-        return error.args[0].decode("utf-8", "replace")
+        return str(error.args[0], "utf-8", "replace")
+    return result.fullmatch if whole else result.search
+
+
+@cache
+def _re2() -> Any:
+    """Import RE2, the extra `patterns`; None if it is not installed."""
+    try:
+        import re2
+    except ImportError:
+        return None
+    return re2

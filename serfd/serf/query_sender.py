@@ -24,7 +24,6 @@ from serfd.serf.query_values import (
     QUERY_TIMEOUT_MAX,
     OpenQuery,
     QueryParams,
-    check_patterns,
     encode_filters,
     is_meant,
 )
@@ -136,7 +135,6 @@ class QuerySender:
         internal = name.startswith(INTERNAL) and name != PING
         if not internal and len(self._asked) >= QUERIES_OPEN_MAX:
             raise CommandError(f"{QUERIES_OPEN_MAX} queries are open already; try later")
-        check_patterns(params)
         timeout = min(params.timeout or self.default_timeout, QUERY_TIMEOUT_MAX)
         local = memberlist.local
         message = QueryMessage(

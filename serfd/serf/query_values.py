@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from serfd.errors import CommandError, WireError
 from serfd.events import Query, QueryAnswer, QueryDone
-from serfd.serf.patterns import NoPatterns, matcher
+from serfd.serf.patterns import matcher
 from serfd.wire.gomsgpack import as_bytes, pack, string, unpack, unpack_list
 from serfd.wire.serf_messages import IS_ACK, QueryMessage, QueryResponse
 
@@ -65,21 +65,6 @@ def encode_filters(params: QueryParams) -> tuple[bytes, ...]:
     for tag in params.tags:
         filters.append(bytes((_BY_TAG,)) + pack({"Expr": params.tags[tag], "Tag": tag}))
     return tuple(filters)
-
-
-def check_patterns(params: QueryParams) -> None:
-    """Raise CommandError if the query has patterns and this node cannot evaluate them.
-
-    Such a node could not know whose answers to wait for. An invalid pattern is sent and matches no
-    node, as in Serf.
-    """
-    for pattern in params.tags.values():
-        try:
-            matcher(pattern, whole=False)
-        except NoPatterns as error:
-            raise CommandError(str(error)) from None
-        except ValueError:
-            continue
 
 
 def is_meant(

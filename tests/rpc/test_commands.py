@@ -1,5 +1,4 @@
 import inspect
-import sys
 
 import pytest
 
@@ -195,13 +194,6 @@ def test_a_bad_regular_expression_closes_the_connection(pattern, reason, connect
 def test_filters_have_limits(body, error, connect):
     reply = connect().ask("members-filtered", body)
     assert reply == [{"Error": error, "Seq": 1}, {}]
-
-
-def test_without_re2_a_pattern_is_refused_with_the_missing_package(connect, monkeypatch):
-    monkeypatch.setitem(sys.modules, "re2", None)
-    reply = connect().ask("members-filtered", {"Name": "never-compiled-before.*"})
-    missing = "patterns need the package google-re2: pip install 'serfd[patterns]'"
-    assert reply == [{"Error": missing, "Seq": 1}, {}]
 
 
 def test_filtering_many_members_lets_others_have_their_turn(connect, agent, clock):

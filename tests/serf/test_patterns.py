@@ -1,23 +1,33 @@
 """Go's regular expressions: what they match, which are refused, and what they cost."""
 
 import sys
-from collections.abc import Iterator
+from random import Random
 
 import pytest
+import re2
 
-from serfd.errors import CommandError, WireError
+from serfd.serf import patterns
 from serfd.serf.patterns import (
     ASKER_BURST,
     PATTERN_MAX,
     CompileBudget,
-    NoPatterns,
     PatternTooLong,
     compiled,
     matcher,
     price,
     rpc_matcher,
 )
-from serfd.serf.query_values import QueryParams, check_patterns, encode_filters, is_meant
+
+
+@pytest.fixture(autouse=True, params=["re2", "rust"])
+def engine(request, monkeypatch):
+    if request.param == "rust":
+        monkeypatch.setitem(sys.modules, "re2", None)
+    patterns._re2.cache_clear()
+    compiled.cache_clear()
+    yield
+    patterns._re2.cache_clear()
+    compiled.cache_clear()
 
 
 @pytest.mark.parametrize(
@@ -124,42 +134,46 @@ def test_the_owners_patterns_cost_nothing() -> None:
     assert all(budget.pay(b"web-%d" % number, "n2", 0.0) for number in range(100))
 
 
-@pytest.fixture
-def without_re2(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    compiled.cache_clear()
-    monkeypatch.setitem(sys.modules, "re2", None)
-    yield
-    compiled.cache_clear()
+@pytest.mark.parametrize(
+    "pattern", ["((a{100}){100}){100}", r"\pL{50}", r"(.{30}){30}" * 9, r"(\Qabc\E.){1000}"]
+)
+def test_a_short_pattern_that_expands_is_refused(pattern):
+    with pytest.raises(ValueError, match=r"too large|repetition"):
+        matcher(pattern, whole=False)
 
 
-@pytest.mark.usefixtures("without_re2")
-@pytest.mark.parametrize("whole", [True, False])
-def test_without_re2_plain_words_work_and_patterns_name_the_missing_package(whole: bool) -> None:
-    assert matcher("web", whole=whole)("web")
-    assert not matcher("web", whole=whole)("db")
-    with pytest.raises(NoPatterns, match=r"need the package google-re2: .* 'serfd\[patterns\]'"):
-        matcher("web-.*", whole=whole)
+@pytest.mark.parametrize("engine", ["rust"], indirect=True)
+def test_an_asker_pays_for_what_a_pattern_expands_to():
+    budget = CompileBudget()
+    assert [budget.pay(b"(.{15}){15}%d" % n, "a", 0.0) for n in range(2)] == [True, False]
 
 
-@pytest.mark.usefixtures("without_re2")
-def test_without_re2_a_filter_with_a_pattern_is_invalid_and_one_with_a_word_works() -> None:
-    filters = encode_filters(QueryParams(tags={"role": "web.*"}))
-    with pytest.raises(WireError, match=r"pattern 'web\.\*': patterns need the package google-re2"):
-        is_meant(filters, "n1", {"role": "web"}, may_compile=lambda pattern: True)
-    assert is_meant(
-        encode_filters(QueryParams(tags={"role": "web"})),
-        "n1",
-        {"role": "web-1"},
-        may_compile=lambda pattern: True,
-    )
+PIECES = [
+    *"aaabbAé1_- .^$|()[]{}*+?&~<#,", "(?i)a", "(?s:", "(?m)^", "(?:", "(a|b)", "[^a]", "[a-c]",
+    "[^", "[[:alpha:]]", "[:^digit:]", "[a&&b]", "[]a]", r"[\d-b]", r"[^\W1]", "{2}", "{1,2}",
+    "{,2}", "{0}", "{2,1}", r"\d", r"\w", r"\W", r"\s", r"\b", r"\A", r"\z", r"\.", r"\<", r"\n",
+    r"\1", r"\141", r"\x61", r"\x{e9}", r"\p{Latin}", r"\PN", r"\p{^Lu}", r"\Q.*\E", r"\Z", "(?x)",
+]  # fmt: skip
+VALUES = ["", *"abAéÉ1٣_- .[]{&<\n\v", "aa", "ab", "a\n", "a\nb", "éa", "a b", ".*", "a{,2}"]
 
 
-@pytest.mark.usefixtures("without_re2")
-def test_without_re2_a_query_with_a_pattern_is_refused_and_one_with_a_word_is_sent() -> None:
-    with pytest.raises(CommandError, match="patterns need the package google-re2"):
-        check_patterns(QueryParams(tags={"zone": "eu", "role": "web.*"}))
-    check_patterns(QueryParams(tags={"role": "web"}))
-
-
-def test_with_re2_an_invalid_pattern_of_a_query_is_sent_as_serf_does() -> None:
-    check_patterns(QueryParams(tags={"role": "("}))
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["rust"], indirect=True)
+def test_both_engines_accept_and_match_the_same():
+    chance = Random(1)
+    options = re2.Options()
+    options.log_errors = False
+    valid = 0
+    for _ in range(2000):
+        pattern = "".join(chance.choices(PIECES, k=chance.randint(1, 4)))
+        whole = chance.random() < 0.5
+        try:
+            expected = getattr(re2.compile(pattern, options), "fullmatch" if whole else "search")
+        except re2.error:
+            with pytest.raises(ValueError, match=r"\w"):
+                matcher(pattern, whole=whole)
+            continue
+        found = matcher(pattern, whole=whole)
+        assert list(filter(found, VALUES)) == list(filter(expected, VALUES)), pattern
+        valid += 1
+    assert 700 < valid < 2000
