@@ -1,0 +1,188 @@
+"""What programs and configurations can rely on, read from whichever serfd is imported."""
+
+import dis
+import enum
+import inspect
+import json
+import re
+from collections import defaultdict
+from functools import cache
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Literal, get_args, get_origin
+
+import msgspec
+
+import serfd
+from serfd.hooks import METRICS
+from serfd.testing import SerfCluster
+
+ROOT = Path(serfd.__file__).parents[1]
+MODULES = ["hooks", "testing", "testing_pytest", "aio", "tx", "client", "client.aio", "client.tx"]
+BUILT_BY_SERFD = {"Agent", "Answers", "Client", "Events", "LogLines", "View"}
+"""Programs get instances of these classes, but never call their constructors."""
+FOR_THE_HOST = {f"serfd.hooks.Agent.{name}" for name in ("serve", "use_ports", "follow")}
+PROTOCOLS = re.compile(r"__(a?(enter|exit|iter|next)|await|call|len|contains)__")
+REQUIRES = "requires "
+"""Starts the only kind of fact that may disappear, but must not appear."""
+
+
+@cache
+def surface():
+    """Return the facts about each subject, such as the arguments of a function."""
+    found = defaultdict(set)
+    for part in (names, settings, commands, served):
+        for subject, *facts in part():
+            found[subject].update(facts)
+    return dict(found)
+
+
+def wherever(name, *modules):
+    """Return something that has had another home in each release."""
+    for module in modules:
+        try:
+            return getattr(import_module(f"serfd.{module}"), name)
+        except (ImportError, AttributeError):
+            continue
+    raise LookupError(f"{name} is in none of {modules}")
+
+
+def names():
+    for name in MODULES:
+        if find_spec(f"serfd.{name.partition('.')[0]}") is None:
+            continue
+        module = import_module(f"serfd.{name}")
+        if name == "testing_pytest":
+            yield module.__name__, *{"serf_cluster"} & vars(module).keys()
+            continue
+        for each in getattr(module, "__all__", None) or " ".join(module._HOMES.values()).split():
+            yield from described(f"{module.__name__}.{each}", getattr(module, each))
+    for hook, passed in wherever("HOOKS", "host.specs", "hooks.specs").items():
+        yield f"hook {hook}", *passed
+
+
+def described(subject, value):
+    yield (subject,)
+    if not getattr(value, "__module__", "").startswith("serfd"):
+        return
+    if inspect.isroutine(value):
+        yield subject, *arguments(value)
+    elif isinstance(value, enum.EnumType):
+        yield subject, *(f"{each.name}={each.value!r}" for each in value)
+    elif isinstance(value, type) and subject.rpartition(".")[2] not in BUILT_BY_SERFD:
+        yield subject, *arguments(value)
+    if isinstance(value, type):
+        if issubclass(value, BaseException):
+            yield subject, *(f"is {base.__name__}" for base in value.__mro__[1:-2])
+        for name in attributes(value):
+            if f"{subject}.{name}" not in FOR_THE_HOST:
+                yield subject, f".{name}"
+                if inspect.isroutine(method := getattr(value, name, None)) and name[0] != "_":
+                    yield f"{subject}.{name}", *arguments(method)
+
+
+def attributes(kind):
+    found = set()
+    for base in kind.__mro__:
+        if base.__module__.startswith("serfd"):
+            found.update(vars(base), inspect.get_annotations(base))
+            if inspect.isfunction(base.__init__):
+                steps = dis.get_instructions(base.__init__)
+                found.update(step.argval for step in steps if step.opname == "STORE_ATTR")
+    return {name for name in found if name[0] != "_" or PROTOCOLS.fullmatch(name)}
+
+
+def arguments(function):
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except (TypeError, ValueError):  # inherited from a built-in class
+        return
+    for place, each in enumerate(each for each in parameters if each.name != "self"):
+        if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
+            yield "*" if each.kind is each.VAR_POSITIONAL else "**"
+            continue
+        if each.kind is not each.KEYWORD_ONLY:
+            yield f"{place}:{each.name}"
+        if each.kind is not each.POSITIONAL_ONLY:
+            yield each.name
+        is_required = each.default is each.empty
+        yield REQUIRES + each.name if is_required else f"{each.name}={shown(each.default)}"
+
+
+def shown(value):
+    """Return a default as text that a new field or another kind of sequence does not change."""
+    if isinstance(value, msgspec.Struct) or hasattr(value, "_fields") or callable(value):
+        return "..."
+    return re.sub(" at 0x[0-9a-f]+", "", repr(list(value) if isinstance(value, tuple) else value))
+
+
+def settings():
+    yield from table("setting ", wherever("Config", "config.settings", "config"))
+    yield "keys of Serf's JSON", *wherever("KEYS", "config.serf_json", "serf_config")
+    for path in ROOT.glob("plugins/[a-z]*"):
+        module = import_module(f"plugins.{path.stem}")
+        kind = getattr(getattr(module, "Plugin", module), "Settings", None)
+        yield from table(f"setting plugins.{path.stem}.", kind)
+
+
+def table(prefix, kind):
+    subject = prefix.rstrip(". ")
+    if get_origin(kind) is Literal:
+        yield subject, *map(repr, get_args(kind))
+    elif isinstance(kind, type) and issubclass(kind, msgspec.Struct):
+        for field in msgspec.structs.fields(kind):
+            name, default = field.encode_name, field.default
+            if field.default_factory is not msgspec.NODEFAULT:
+                default = field.default_factory()
+            yield subject, name, REQUIRES + name if field.required else f"{name}={shown(default)}"
+            yield from table(f"{prefix}{name}.", field.type)
+    else:
+        for inner in get_args(kind):
+            yield from table(prefix, inner)
+
+
+def commands():
+    yield "command serfd", *flags(wherever("OPTIONS", "daemon.main", "daemon"))
+    for name, command in wherever("COMMANDS", "ctl.command_table", "ctl").items():
+        yield f"command serfctl {name}", *flags(command.options)
+    yield "RPC", *wherever("COMMANDS", "rpc.commands")
+
+
+def flags(options):
+    for option in options:
+        yield f"-{option.name}" if option.flag else f"-{option.name} VALUE"
+        yield from (f"-{option.name} {choice}" for choice in option.choices)
+        if option.many:
+            yield f"-{option.name} ..."
+
+
+def served():
+    for name, description in METRICS.items():
+        yield f"metric {name}", description.kind
+    if not (ROOT / "plugins/http").exists():
+        return
+    with SerfCluster(1) as cluster:
+        cluster.load("http", consul={})
+        api = json.loads(get(cluster, "127.0.0.1:7380", "/openapi.json")[1])
+        cluster.load("metrics", listen="127.0.0.1:7381")
+        for path in ("/metrics", "/health", "/ready"):
+            yield f"route of metrics {path}", str(get(cluster, "127.0.0.1:7381", path)[0])
+        exported = get(cluster, "127.0.0.1:7381", "/metrics")[1].decode()
+    for name, kind in re.findall(r"^# TYPE ((?:serf|memberlist)\S+) (\w+)", exported, re.M):
+        yield f"metric {name}", kind
+    for path, methods in api["paths"].items():
+        for method, route in methods.items():
+            options = (each["name"] for each in route.get("parameters", ()))
+            yield f"route {method.upper()} {path}", *options
+    for name, schema in api["components"]["schemas"].items():
+        yield f"JSON {name}", *schema.get("properties", ())
+
+
+def get(cluster, where, path):
+    """Return the status and the body of a plugin's HTTP response."""
+    client = cluster.connect(where)
+    client.send(f"GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
+    cluster.run(0.1)
+    head, _, body = client.received.partition(b"\r\n\r\n")
+    return int(head.split()[1]), body
