@@ -4,7 +4,6 @@ import logging
 import socket
 import sys
 from collections.abc import Sequence
-from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from serfd import __version__
@@ -21,7 +20,6 @@ from serfd.metrics import Metrics
 from serfd.net.load_tls import load_tls
 from serfd.net.unix_port import UnixPort
 from serfd.rpc.server import RpcFactory
-from serfd.serf.patterns import NEEDED
 from serfd.serf.serf_layer import BROADCAST_TIMEOUT_MIN
 from serfd.telemetry.sender import Telemetry
 from serfd.telemetry.sinks import Sink
@@ -139,5 +137,3 @@ def warn_of_settings(config: Config) -> None:
         )
     if config.rejoin_after_leave and not config.snapshot_path:
         _log.warning("'RejoinAfterLeave' enabled without snapshot file")
-    if find_spec("re2") is None:
-        _log.warning("A pattern in a query or filter will match no node: it needs %s", NEEDED)

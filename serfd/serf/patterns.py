@@ -23,8 +23,6 @@ ASKER_RATE, ASKER_BURST = 0.01, 0.004
 ALL_RATE, ALL_BURST = 0.03, 0.008
 """The same for all askers together."""
 
-NEEDED = "the package google-re2: pip install 'serfd[patterns]'"
-
 _TOO_LARGE = "pattern too large - compile failed"  # RE2's words
 _REPEAT = re.compile(rb"\{([0-9]{1,4}),?([0-9]{0,4})\}")
 
