@@ -16,11 +16,22 @@ from twisted.internet.protocol import DatagramProtocol
 
 from serfd.address import UNIX_PREFIX, map_host, unix_path
 from serfd.effects import Address
-from serfd.net.sockets import bind_tcp, bind_udp, bind_unix, remove_socket, resolve_address
+from serfd.net.sockets import (
+    ANYWHERE,
+    bind_tcp,
+    bind_udp,
+    bind_unix,
+    remove_socket,
+    resolve_address,
+)
 from serfd.net.transport import UdpPort, peer_address
 from serfd.net.unix_port import UnixPort
 
 Received: TypeAlias = Callable[[bytes, Address], object]
+
+_IP_PKTINFO = 8
+"""Linux's number, which Python 3.11 does not name."""
+_PKTINFO_SPACE = socket.CMSG_SPACE(20)
 
 
 class OpenPort(Protocol):
@@ -30,7 +41,10 @@ class OpenPort(Protocol):
     """`127.0.0.1:7380`, `[::1]:7380` or `unix:/run/serfd/http.sock`."""
 
     def send(self, data: bytes, to: Address) -> None:
-        """Send a datagram from a UDP port. If the system refuses it, it is lost."""
+        """Send a datagram from a UDP port. If the system refuses it, it is lost.
+
+        If `to` is the source of a received datagram, it leaves from the address that was asked.
+        """
 
     def close(self, *, keep: bool = False) -> "Deferred[None]":
         """Close the port. Fires when it is closed.
@@ -120,7 +134,10 @@ class PortOpener:
         """Receive datagrams at `HOST:PORT`. Raises ConfigError."""
         place = _Place(socket.SOCK_DGRAM, *resolve_address(key, where, default_port=0))
         bound = self._take(place) or _Bound(bind_udp(place.host, place.port, key=key))
-        served = UdpPort(bound.socket.dup(), _Datagrams(received), self._reactor)
+        own = bound.socket.dup()
+        if place.host in (ANYWHERE, "::"):
+            own = _WildcardSocket(own)
+        served = UdpPort(own, _Datagrams(received, own), self._reactor)
         return _Port(self._unused, place, bound, served)
 
     def close_unused(self) -> None:
@@ -153,6 +170,10 @@ class _Port:
 
     def send(self, data: bytes, to: Address) -> None:
         host = map_host(to.host) if self._is_ipv6 else to.host
+        if isinstance(to, _Source):
+            with suppress(OSError):  # a broadcast address was asked, or one that is gone
+                self._bound.socket.sendmsg([data], [to.asked], 0, (host, to.port))
+                return
         with suppress(OSError):  # as if the network had lost it
             self._bound.socket.sendto(data, (host, to.port))
 
@@ -167,9 +188,47 @@ class _Port:
         return maybeDeferred(served.stopListening).addCallback(lambda _: None)
 
 
+class _Source(Address):
+    """The source of a datagram; it drops answers from any address but the one that it asked."""
+
+    asked: tuple[int, int, bytes]
+    """The control message that sends from that address."""
+
+
+class _WildcardSocket(socket.socket):
+    """A socket on all addresses, which notes the one that the last datagram was sent to."""
+
+    asked: tuple[int, int, bytes] | None = None
+
+    def __init__(self, bound: socket.socket) -> None:
+        super().__init__(fileno=bound.detach())
+        self.settimeout(0)
+        if self.family == socket.AF_INET6:
+            self.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        else:
+            self.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+
+    def recvfrom(self, size: int, flags: int = 0, /) -> tuple[bytes, Any]:
+        data, controls, _, source = self.recvmsg(size, _PKTINFO_SPACE, flags)
+        self.asked = None
+        for level, kind, info in controls:
+            # Routing chooses the interface, unless an address is link-local: ip(7), ipv6(7).
+            if level == socket.IPPROTO_IP:
+                info = bytes(4) + info[4:]
+            elif not (source[3] or info.startswith(b"\xfe\x80")):
+                info = info[:16] + bytes(4)
+            self.asked = level, kind, info
+        return data, source
+
+
 class _Datagrams(DatagramProtocol):
-    def __init__(self, received: Received) -> None:
+    def __init__(self, received: Received, own: socket.socket) -> None:
         self._received = received
+        self._wildcard = own if isinstance(own, _WildcardSocket) else None
 
     def datagramReceived(self, datagram: bytes, addr: tuple[str, int]) -> None:
-        self._received(datagram, peer_address(addr[0], addr[1]))
+        source = peer_address(addr[0], addr[1])
+        if self._wildcard is not None and self._wildcard.asked is not None:
+            source = _Source(*source)
+            source.asked = self._wildcard.asked
+        self._received(datagram, source)

@@ -176,3 +176,21 @@ def test_an_address_in_use_is_named_with_the_plugin(
 def test_a_datagram_that_the_system_refuses_is_lost(opener: PortOpener) -> None:
     port = opener.listen_udp(KEY, "127.0.0.1:0", lambda *_: None)
     port.send(b"x" * 70_000, Address("127.0.0.1", 9))
+
+
+@pytest.mark.parametrize("has_ipv6", sorted({False, socket.has_dualstack_ipv6()}))
+def test_an_answer_leaves_from_the_address_that_was_asked(
+    has_ipv6, opener, run_until, close, monkeypatch
+):
+    monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: has_ipv6)
+    received = []
+    port = opener.listen_udp(KEY, "0.0.0.0:0", lambda *datagram: received.append(datagram))
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(30)
+        for host in ("127.0.0.7", "127.0.0.8"):
+            client.sendto(host.encode(), (host, int(port.address.rpartition(":")[2])))
+        run_until(lambda: len(received) == 2)
+        for asked, source in received:
+            port.send(b"answer", source)
+            assert client.recvfrom(99)[1][0] == asked.decode()
+    close(port)
