@@ -15,10 +15,10 @@ import json
 import math
 import re
 from base64 import b64encode
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from itertools import count
+from itertools import compress, count
 from random import Random
 from typing import Annotated, Any, NamedTuple
 from uuid import UUID
@@ -31,13 +31,15 @@ from serfd.hooks import (
     HttpReply,
     HttpTarget,
     Member,
+    MemberEvent,
     Meta,
     Owners,
+    Query,
     Seconds,
+    Selection,
     Struct,
     UserEvent,
     hookimpl,
-    matcher,
 )
 
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
@@ -49,7 +51,12 @@ USED_OF_HOOK = 0.95
 SETTLED = Seconds(30.0)
 """A member is relied on to report once it has been alive for this long."""
 TAKEOVER = Seconds(120.0)
-"""Events that another member should report are kept for this long, in case that member fails."""
+"""Events that another member should report are kept for this long, in case that member fails; for
+`hook_timeout` if that is longer."""
+LEAVE_NOTICE = Seconds(5.0)
+"""A member that leaves may have stopped reporting this long before the others know."""
+SKIPPED_MAX = 16_384
+"""Waiting events that are remembered as another member's; older ones are posted here too."""
 LEFT_TO_OTHERS_MAX = 1024
 """Events kept in case another member fails; also, events taken over that wait to be posted."""
 
@@ -64,7 +71,8 @@ class Report(NamedTuple):
     """An event to be posted."""
 
     id: str
-    time: str
+    time: float
+    """Seconds since 1970."""
     event: str
     """`member-failed`, `user` …"""
     what: Sequence[Member] | UserEvent
@@ -76,10 +84,17 @@ class Report(NamedTuple):
         names = [member.name for member in self.what]
         return f"{self.event} of {names[0]!r}" + f" and {len(names) - 1} more" * (len(names) > 1)
 
+    def subjects(self) -> Sequence[object]:
+        """Return a key for the user event or for each member, which merging does not change."""
+        if isinstance(self.what, UserEvent):
+            return [self.what]
+        return [(self.event, each.name, each.since, *each.tags.items()) for each in self.what]
+
     def body(self, node: str) -> bytes:
         """Return the JSON to post. Bytes that are not valid UTF-8 become U+FFFD."""
+        time = datetime.fromtimestamp(self.time, UTC).isoformat(timespec="milliseconds")
         fields: dict[str, Any] = {
-            "id": self.id, "time": self.time, "node": node, "event": self.event,
+            "id": self.id, "time": time.replace("+00:00", "Z"), "node": node, "event": self.event,
         }  # fmt: skip
         if isinstance(self.what, UserEvent):
             event = self.what
@@ -149,22 +164,31 @@ class Plugin:
                     raise ValueError(f"headers: the value of {name!r} must be printable ASCII")
             if self.timeout <= 0:
                 raise ValueError("timeout must be longer than 0")
-            for tag, pattern in self.once_tags.items():
-                try:
-                    matcher(pattern, whole=True)
-                except ValueError as error:
-                    raise ValueError(f"once_tags: the pattern of {tag!r}: {error}") from None
+            try:
+                Selection(tags=self.once_tags)
+            except ValueError as error:
+                raise ValueError(f"once_{error}") from None
             target(self)
 
     def __init__(self, agent: Agent, settings: Settings, rng: Random | None = None) -> None:
         self._agent = agent
         self._settings = settings
-        self._rng = rng or Random()
+        self._rng = rng
         self._target = target(settings)
         self._bucket = Bucket(settings.rate)
         self._reporters = Reporters(agent, settings.once_tags)
         self._orphans: deque[Report] = deque()
-        """Reports taken over from members that have failed."""
+        """Reports taken over from members that have failed or left."""
+        self._skipped: Counter[object] = Counter()
+        """The subjects in the mailbox that were another member's to report when they arrived."""
+        self._not_before = -math.inf
+        """Until when the receiver wants no request."""
+        self._failed_at = -math.inf
+        """When an attempt last failed."""
+        self._is_candidate = Selection(tags=settings.once_tags)
+        self._has_reported = False
+        if settings.once:
+            agent.follow(self._arrived)
 
     @hookimpl
     async def member_join(self, members: Sequence[Member]) -> None:
@@ -178,8 +202,7 @@ class Plugin:
 
     @hookimpl
     async def member_failed(self, members: Sequence[Member]) -> None:
-        """Post failures, and what the failed members should have reported."""
-        self._take_over(self._reporters.left_to(members))
+        """Post failures."""
         await self._happened("member-failed", members)
 
     @hookimpl
@@ -203,20 +226,67 @@ class Plugin:
         self._agent.logger.warning("%d user events were dropped and will not be posted", count)
 
     async def _happened(self, event: str, what: Sequence[Member] | UserEvent) -> None:
+        report = self._report(event, what)
+        if report is not None and self._settings.once:
+            report = self._unskipped(report)
+        if report is not None:
+            await self._deliver(report)
+
+    def _report(self, event: str, what: Sequence[Member] | UserEvent) -> Report | None:
+        """Return the report of an event; None if such events are not posted."""
         name = what.name if isinstance(what, UserEvent) else ""
         if not {"*", event, f"{event}:", f"{event}:{name}"}.intersection(self._settings.events):
-            return
-        identity = str(UUID(int=self._rng.getrandbits(128), version=4))
-        time = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        report = Report(identity, time, event, what)
-        own = self._reporters.own_part(report) if self._settings.once else report
-        if own is not None:
-            await self._deliver(own)
+            return None
+        identity = str(UUID(int=self._random.getrandbits(128), version=4))
+        return Report(identity, self._agent.wall_clock(), event, what)
 
-    def _take_over(self, left: Iterable[Report]) -> None:
-        """Post these reports one by one, while current events are posted as well."""
+    @property
+    def _random(self) -> Random:
+        return self._rng or self._agent.random
+
+    def _arrived(self, event: MemberEvent | UserEvent | Query) -> None:
+        """Decide who reports an event. All members do so now: after a wait, their views differ."""
+        if isinstance(event, Query):
+            return
+        if isinstance(event, UserEvent):
+            report = self._report("user", event)
+        else:
+            report = self._report(event.name, event.members)
+            if event.name in ("member-failed", "member-leave"):
+                self._take_over(event)
+        if report is not None:
+            own = self._reporters.own_part(report)
+            self._has_reported |= own is not None
+            self._skipped.update({*report.subjects()} - {*(own.subjects() if own else ())})
+            while len(self._skipped) > SKIPPED_MAX:
+                del self._skipped[next(iter(self._skipped))]
+
+    def _unskipped(self, report: Report) -> Report | None:
+        """Return what was not left to another member; after a restart, that is all that waited."""
+        is_own = []
+        for subject in report.subjects():
+            skips = self._skipped.pop(subject, 0)
+            if skips > 1:
+                self._skipped[subject] = skips - 1
+            is_own.append(not skips)
+        if not (self._has_reported or self._is_candidate(self._agent.me)):
+            return None
+        if isinstance(report.what, UserEvent):
+            return report if is_own[0] else None
+        members = list(compress(report.what, is_own))
+        others = [member for member in members if member.name != self._agent.name]
+        # The members that this node met before the plugin's start come with its own join.
+        is_meeting = report.event == "member-join" and len(others) < len(members)
+        return report._replace(what=others) if others and not is_meeting else None
+
+    def _take_over(self, gone: MemberEvent) -> None:
+        """Post what these members may not have, one by one, beside the current events."""
+        within = self._reporters.memory
+        has_backlog = self._agent.reactor.seconds() - self._failed_at < within
+        if gone.name == "member-leave" and not has_backlog:
+            within = LEAVE_NOTICE
         is_idle = not self._orphans
-        own = [part for part in map(self._reporters.own_part, left) if part is not None]
+        own = self._reporters.inherit(gone.members, within)
         room = LEFT_TO_OTHERS_MAX - len(self._orphans)
         self._orphans.extend(own[:room])
         if dropped := own[room:]:
@@ -238,14 +308,19 @@ class Plugin:
         deadline = clock.seconds() + USED_OF_HOOK * self._agent.hook_timeout
         body = report.body(self._agent.name)
         for attempts in count(1):
+            if (asked := min(self._not_before, deadline) - clock.seconds()) > 0:
+                await deferLater(clock, asked)
             await deferLater(clock, self._bucket.take(clock.seconds()))
             reply = await self._try(report, body, deadline - clock.seconds())
             if reply.is_accepted:
                 metrics.count("posted")
                 return
             metrics.count("failed")
+            self._failed_at = clock.seconds()
+            if reply.is_retryable:
+                self._not_before = max(self._not_before, clock.seconds() + reply.pause)
             backoff = min(BACKOFF_MAX, BACKOFF_MIN * 2.0 ** min(attempts - 1, 10))
-            pause = max(backoff * self._rng.uniform(0.5, 1.0), reply.pause)
+            pause = backoff * self._random.uniform(0.5, 1.0)
             left = deadline - clock.seconds()
             if 0 < left - self._settings.timeout < pause:
                 pause = left - self._settings.timeout  # just in time for one more attempt
@@ -259,13 +334,15 @@ class Plugin:
                 return
             log.warning(
                 "Failed to post %s to %s, retrying in %.1f s: %s",
-                report, self._target.name, pause, reply.problem,
+                report, self._target.name, max(pause, reply.pause), reply.problem,
             )  # fmt: skip
             await deferLater(clock, pause)
 
     async def _try(self, report: Report, body: bytes, left: float) -> HttpReply:
         clock = self._agent.reactor
         limit = min(left, self._settings.timeout)
+        if self._not_before - clock.seconds() > max(0.0, left):
+            return HttpReply("Retry-After is longer than hook_timeout allows")
         if limit <= 0:
             return HttpReply("no time left")
         headers = {"Idempotency-Key": report.id, **signature(self._settings.secret, body)}
@@ -330,15 +407,20 @@ class Reporters:
         self._left: deque[tuple[float, str, Report]] = deque(maxlen=LEFT_TO_OTHERS_MAX)
         """The time, the member responsible, and its report."""
 
-    def own_part(self, report: Report) -> Report | None:
+    @property
+    def memory(self) -> float:
+        """Seconds for which reports that were left to others are kept."""
+        return max(TAKEOVER, self._agent.hook_timeout)
+
+    def own_part(self, report: Report, *, besides: Collection[str] = ()) -> Report | None:
         """Return the part that this node reports, if any; the rest is left to others."""
         if isinstance(report.what, UserEvent):
             event = report.what
             key = _bytes(f"user\0{event.ltime}\0{event.name}\0") + event.payload
-            parts = {self.first(key): report}
+            parts = {self.first(key, about=besides): report}
         else:
             members: dict[str, list[Member]] = {}
-            names = [member.name for member in report.what]
+            names = {*besides, *(member.name for member in report.what)}
             for member in report.what:
                 first = self.first(_bytes(f"{report.event}\0{member.name}"), about=names)
                 members.setdefault(first, []).append(member)
@@ -346,18 +428,32 @@ class Reporters:
         own = parts.pop(self._agent.name, None)
         parts.pop("", None)
         now = self._agent.reactor.seconds()
-        while self._left and self._left[0][0] < now - TAKEOVER:
+        while self._left and self._left[0][0] < now - self.memory:
             self._left.popleft()
         self._left.extend((now, first, part) for first, part in parts.items())
         return own
 
-    def left_to(self, failed: Iterable[Member]) -> list[Report]:
-        """Remove and return the recent reports that were left to these members."""
-        names = {member.name for member in failed}
-        oldest = self._agent.reactor.seconds() - TAKEOVER
-        left = [each for each in self._left if each[0] >= oldest]
-        self._left = deque((each for each in left if each[1] not in names), LEFT_TO_OTHERS_MAX)
-        return [report for _, first, report in left if first in names]
+    def inherit(self, gone: Iterable[Member], within: float) -> list[Report]:
+        """Share out what was left to these members in the last seconds; return this node's part."""
+        agent, names = self._agent, {member.name for member in gone}
+        oldest = agent.reactor.seconds() - within
+        orphans = [report for at, first, report in self._left if first in names and at >= oldest]
+        if not orphans:
+            return []
+        self._left = deque((e for e in self._left if e[1] not in names), LEFT_TO_OTHERS_MAX)
+        earliest = min(report.time for report in orphans) - SETTLED
+        joined = {
+            member.name: member.since
+            for member in agent.members()
+            if member.since is not None and member.since > earliest and member.name != agent.name
+        }
+        own = []
+        for report in orphans:
+            # A member that joined after an event has never seen it.
+            late = {name for name, since in joined.items() if since > report.time - SETTLED}
+            if (part := self.own_part(report, besides=late)) is not None:
+                own.append(part)
+        return own
 
     def first(self, event: bytes, *, about: Collection[str] = ()) -> str:
         """Return the member that reports an event; empty if no member can.

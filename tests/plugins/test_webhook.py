@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from serfd.config.durations import Seconds
@@ -131,7 +132,10 @@ class Hosted:
         return self._called(getattr(self.plugin, event.replace("-", "_"))(members))
 
     def user(self, name: str, payload: bytes = b"", ltime: int = 7) -> "Deferred[None]":
-        return self._called(self.plugin.user_event(UserEvent(ltime, name, payload, coalesce=True)))
+        event = UserEvent(ltime, name, payload, coalesce=True)
+        for listener in self.node.listeners:
+            listener(event)
+        return self._called(self.plugin.user_event(event))
 
     def _called(self, hook: Any) -> "Deferred[None]":
         called = Deferred.fromCoroutine(hook)
@@ -347,8 +351,7 @@ def test_delays_between_attempts_double_up_to_a_minute_and_are_random(receiver):
         ("0", 1),
         ("soon", 1),
         ("-4", 1),
-        # Short enough to leave time for another attempt.
-        ("1000", 0.95 * 30 - 10),
+        ("25", 25),
     ],
 )
 def test_retry_after_delays_the_next_attempt(header, waited, hosted, receiver):
@@ -359,6 +362,19 @@ def test_retry_after_delays_the_next_attempt(header, waited, hosted, receiver):
     hosted.node.pass_time(waited / 2 + 0.02)
     assert len(receiver.requests) == 2
     assert finished.called
+
+
+def test_retry_after_holds_back_later_events_too(hosted, receiver, caplog):
+    receiver.answers = [(429, {"retry-after": "40"})]
+    first = hosted.happens("member-join", member("n2"))
+    hosted.node.pass_time(29)
+    assert first.called
+    assert "Retry-After is longer than hook_timeout" in caplog.messages[-1]
+    hosted.happens("member-join", member("n3"))
+    hosted.node.pass_time(10.9)
+    assert len(receiver.posts()) == 1
+    hosted.node.pass_time(0.2)
+    assert receiver.post()["members"][0]["name"] == "n3"
 
 
 def test_an_unreachable_receiver_is_retried_until_the_hook_must_return(receiver, caplog):
@@ -646,7 +662,7 @@ def test_at_least_one_member_reports_an_event_even_if_their_views_differ(data):
         others = data.draw(st.sets(st.sampled_from(NAMES)))
         node.put(*map(member, {name, *others}))
         reporters = webhook.Reporters(agent_of(node, "webhook"), {})
-        reports += reporters.own_part(webhook.Report("", "", "user", event)) is not None
+        reports += reporters.own_part(webhook.Report("", 0, "user", event)) is not None
     assert reports >= 1
 
 
@@ -726,7 +742,48 @@ def test_events_taken_over_from_a_failed_reporter_keep_their_times(receiver):
     assert all(datetime.fromisoformat(post["time"]) < before for post in taken)
 
 
+@pytest.mark.parametrize(
+    ("event", "status", "taken"),
+    [("member-failed", 204, True), ("member-leave", 400, True), ("member-leave", 204, False)],
+)
+def test_what_a_member_may_not_have_posted_is_not_left_to_a_newcomer(
+    event, status, taken, receiver
+):
+    cluster = Cluster(f"http://{receiver.address}", "n1", "n2")
+    receiver.answer = (status, {})
+    for number in range(20):
+        cluster.nodes["n1"].user("deploy", b"%d" % number)
+    cluster.receive("n1", "member-join", replace(member("n3"), since=datetime.now(UTC).timestamp()))
+    cluster.pass_time(40)
+    cluster.receive("n1", event, *failed_members("n2"))
+    cluster.pass_time(10)
+    posted = sorted(int(post["text"]) for post in receiver.posts() if "text" in post)
+    assert (posted == list(range(20))) is taken
+
+
 # In a cluster
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_events_that_wait_are_not_left_to_a_member_that_joins(restarts, serf_cluster, receiver):
+    cluster = serf_cluster(2)
+    cluster.fail("n2")
+    settings = {"events": ["user"], "once": True, "durable": True, "hook_timeout": "10m"}
+    cluster.load("webhook", url=f"http://{receiver.address}", **settings)
+    receiver.answers = [(503, {"Retry-After": "100"})]
+    for number in range(12):
+        cluster.simulation.user_event("n1", str(number), b"", coalesce=False)
+    cluster.simulation.pass_time(1)
+    cluster.simulation.restart("n2")
+    cluster.simulation.pass_time(80)
+    assert cluster.member("n2").status is Status.ALIVE
+    assert len(receiver.posts()) == 1
+    if restarts:
+        with cluster.errors_allowed():
+            cluster.stop()
+        cluster.restart("n1")
+    cluster.run(30)
+    assert [int(post["name"]) for post in receiver.posts()] == list(range(12))
 
 
 def test_a_durable_plugin_posts_unsent_events_after_a_restart(serf_cluster, receiver):
