@@ -9,27 +9,30 @@ gives the node the tag health=passing, or health=critical after three checks tha
 
 import re
 from collections.abc import Mapping, Sequence
-from random import Random
+from functools import cached_property
 from typing import Annotated
 
 from serfd.hooks import (
     Agent,
+    CheckPlan,
+    CheckSettings,
+    Health,
     HttpAnswer,
     HttpRequest,
     Member,
     Meta,
     Query,
+    Rounds,
     Seconds,
     Struct,
     hookimpl,
 )
 
-from .announcer import TAG, Announcer, Maintenance
-from .checks import INTERVAL_MIN, CheckSettings
-from .pace import check_rate
+from .announcer import TAG, Announcer, Maintenance, state_file
 from .reports import answer_query, answer_request
-from .rounds import Rounds
-from .verdict import Health
+
+RATE_MAX = 5.0
+"""Checks that may start per second."""
 
 _NAME = re.compile("[A-Za-z0-9_.-]{1,64}")
 
@@ -67,44 +70,39 @@ class Plugin:
                 raise ValueError("checks is empty, expected a table [plugins.health.checks.NAME]")
             if self.hold < 0:
                 raise ValueError("hold must not be negative")
+            CheckPlan.limit_rate(self.plans().values(), RATE_MAX)
+
+        def plans(self) -> Mapping[str, CheckPlan]:
+            """Return the checks with this table's defaults. Raises ValueError."""
+            plans = {}
             for name, check in self.checks.items():
                 try:
-                    self._validate(name, check)
+                    if not _NAME.fullmatch(name):
+                        raise ValueError("a name has at most 64 letters, digits, '_', '.' and '-'")
+                    plans[name] = CheckPlan.of(
+                        check,
+                        interval=self.interval,
+                        timeout=self.timeout,
+                        failures=self.failures,
+                        successes=self.successes,
+                    )
                 except ValueError as error:
                     raise ValueError(f"check {name!r}: {error}") from None
-            check_rate(
-                self.pace_of(check)[0] for check in self.checks.values() if check.ttl is None
-            )
-
-        def _validate(self, name: str, check: CheckSettings) -> None:
-            if not _NAME.fullmatch(name):
-                raise ValueError("a name has at most 64 letters, digits, '_', '.' and '-'")
-            check.validate()
-            interval, timeout = self.pace_of(check)
-            if interval < INTERVAL_MIN:
-                raise ValueError(
-                    f"interval is {interval:g} s, expected at least {INTERVAL_MIN:g} s"
-                )
-            if timeout <= 0:
-                raise ValueError("timeout must be longer than 0")
-
-        def pace_of(self, check: CheckSettings) -> tuple[float, float]:
-            """Return interval and timeout of a check, in seconds."""
-            interval = self.interval if check.interval is None else check.interval
-            timeout = self.timeout if check.timeout is None else check.timeout
-            return interval, min(interval, timeout)
+            return plans
 
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
         self._maintenance = Maintenance(agent)
         self._announcer = Announcer(agent)
-        self._rounds = Rounds(agent, Random(), self._changed)
-        self._take(settings)
-
-    def _take(self, settings: Settings) -> None:
         self._settings = settings
-        self._announcer.hold = settings.hold
-        self._rounds.take(settings)
+        self._is_complete = False
+        """Whether every check has had a result."""
+
+    @cached_property
+    def _rounds(self) -> Rounds:
+        """Made at the start, when a plugin that this one replaces has stored its reports."""
+        file = state_file(self._agent, "reports.json")
+        return Rounds(self._agent, lambda _: self._changed(), rate=RATE_MAX, file=file)
 
     @hookimpl
     def first_tags(self) -> Mapping[str, str]:
@@ -115,7 +113,7 @@ class Plugin:
     def start(self) -> None:
         """Start the checks."""
         self._maintenance.follow_tag()
-        self._rounds.start()
+        self.reload(self._settings)
 
     @hookimpl
     def member_update(self, members: Sequence[Member]) -> None:
@@ -128,21 +126,22 @@ class Plugin:
 
     @hookimpl
     def reload(self, settings: Settings) -> None:
-        """Start the checks again with the new settings; each keeps its status until then."""
-        self._rounds.stop()
-        self._take(settings)
-        self._rounds.start()
+        """Run the checks with the new settings; each keeps its status until its next result."""
+        self._settings = settings
+        self._announcer.hold = settings.hold
+        self._rounds.reread_authorities()
+        self._rounds.run(settings.plans())
         self._changed()
 
     @hookimpl
-    def stop(self) -> None:
+    async def stop(self) -> None:
         """End the checks under way."""
-        self._rounds.stop()
+        await self._rounds.stop()
 
     @hookimpl
     def http_request(self, request: HttpRequest) -> HttpAnswer | None:
         """Return the results, or take the status that a program reports."""
-        return answer_request(request, self._rounds)
+        return answer_request(request, self._rounds, self._worst())
 
     @hookimpl
     def query(self, query: Query) -> str | None:
@@ -151,11 +150,22 @@ class Plugin:
 
     def _changed(self) -> None:
         """Announce the status of this node, if it is known."""
-        worst = self._rounds.worst()
+        worst = self._worst()
         if worst is None:
             if TAG in self._agent.tags:
                 return
             worst = Health.CRITICAL  # maintenance has ended, and a node without the tag seems well
         self._agent.metrics.gauge("status", worst)
-        unwell = self._rounds.unwell() if self._settings.services else {}
+        tagged = self._rounds.verdicts if self._settings.services else {}
+        unwell = {name: each.health for name, each in tagged.items() if each.health}
         self._announcer.announce(worst, unwell)
+
+    def _worst(self) -> Health | None:
+        """Return the worst status; None until each check has had a result.
+
+        Later, a check that a reload has added counts from its first result on.
+        """
+        verdicts = self._rounds.verdicts.values()
+        known = [each.health for each in verdicts if each.health is not None]
+        self._is_complete |= len(known) == len(self._settings.checks)
+        return max(known, default=None) if self._is_complete else None

@@ -7,9 +7,7 @@ from pathlib import Path
 
 from twisted.python.failure import Failure
 
-from serfd.hooks import Agent, ConfigError, write_atomically
-
-from .verdict import Health
+from serfd.hooks import Agent, ConfigError, Health, write_atomically
 
 TAG = "health"
 MAINTENANCE = "maint"
@@ -91,7 +89,7 @@ class Maintenance:
 
     def is_remembered(self) -> bool:
         """Whether there was maintenance when the daemon ended."""
-        file = self._file()
+        file = state_file(self._agent, MAINTENANCE)
         return self._agent.tags.get(TAG) == MAINTENANCE or (file is not None and file.exists())
 
     def follow_tag(self) -> bool:
@@ -99,7 +97,7 @@ class Maintenance:
         was_on, self._is_on = self._is_on, self._agent.tags.get(TAG) == MAINTENANCE
         if self._is_on == was_on:
             return False
-        file = self._file()
+        file = state_file(self._agent, MAINTENANCE)
         if file is not None:
             # Not in a thread: the file is empty.
             try:
@@ -114,8 +112,10 @@ class Maintenance:
             self._agent.logger.info("health=maint was set: keeping it until %s", until)
         return was_on is True
 
-    def _file(self) -> Path | None:
-        try:
-            return self._agent.state_dir / MAINTENANCE
-        except ConfigError:
-            return None
+
+def state_file(agent: Agent, name: str) -> Path | None:
+    """Return the path of one of the plugin's files; None without a `state_dir`."""
+    try:
+        return agent.state_dir / name
+    except ConfigError:
+        return None

@@ -7,11 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from serfd.hooks import HttpAnswer, HttpRequest, Query, Struct, problem
-
-from .checks import one_line
-from .rounds import Rounds
-from .verdict import Finding, Health, Verdict
+from serfd.hooks import Health, HttpAnswer, HttpRequest, Query, Rounds, Struct, problem
 
 ANSWER_MAX = 800
 """Bytes of an answer to a query, of which gossip carries 1,024 with everything around them."""
@@ -27,14 +23,13 @@ class Report(Struct, frozen=True, forbid_unknown_fields=True):
     note: str = ""
 
 
-def answer_request(request: HttpRequest, rounds: Rounds) -> HttpAnswer | None:
+def answer_request(request: HttpRequest, rounds: Rounds, worst: Health | None) -> HttpAnswer | None:
     """Answer `GET /v1/health`, `GET /v1/health/NAME` and `PUT /v1/health/NAME`."""
     _, _, _, *names = request.path.split("/")
     if not any(names):
         if request.method not in _READING:
             return problem(405, "only GET can be used here", headers={"Allow": "GET"})
-        worst = rounds.worst()
-        checks = {name: _shown(verdict) for name, verdict in rounds.verdicts.items()}
+        checks = {name: _shown(rounds, name) for name in rounds.verdicts}
         status = Health.CRITICAL if worst is None else worst
         return _json({"status": status.text, "checks": checks})
     name = "/".join(names)
@@ -47,10 +42,10 @@ def answer_request(request: HttpRequest, rounds: Rounds) -> HttpAnswer | None:
             report = msgspec.json.decode(request.body or b"{}", type=Report)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             return problem(400, f"the body is not valid: {error}")
-        rounds.report(name, _finding(report.status, report.note))
+        rounds.report(name, Health[report.status.upper()], report.note)
     elif request.method not in _READING:
         return problem(405, "only GET and PUT can be used here", headers={"Allow": "GET, PUT"})
-    return _json(_shown(rounds.verdicts[name]))
+    return _json(_shown(rounds, name))
 
 
 def answer_query(query: Query, rounds: Rounds) -> str:
@@ -63,20 +58,16 @@ def answer_query(query: Query, rounds: Rounds) -> str:
         return "expected NAME STATUS [NOTE], with the status passing, warning or critical"
     name, status, note = report.groups()
     if not rounds.is_reported(name):
-        return f"there is no check {one_line(name)!r} with a ttl"
-    rounds.report(name, _finding(status, note or ""))
+        return f"there is no check {name[:64]!r} with a ttl"
+    rounds.report(name, Health[status.upper()], note or "")
     return "ok"
 
 
-def _finding(status: str, note: str) -> Finding:
-    return Finding(Health[status.upper()], one_line(note))
-
-
-def _shown(verdict: Verdict) -> Mapping[str, str]:
+def _shown(rounds: Rounds, name: str) -> Mapping[str, str]:
     """Return the status of a check, and its latest result, which may not have changed it yet."""
-    health = Health.CRITICAL if verdict.health is None else verdict.health
+    verdict = rounds.verdicts[name]
     return {
-        "status": health.text,
+        "status": verdict.status.text,
         "latest": verdict.latest.health.text,
         "note": verdict.latest.note,
     }
@@ -85,7 +76,7 @@ def _shown(verdict: Verdict) -> Mapping[str, str]:
 def _summary(rounds: Rounds) -> str:
     """Return each check that is not passing, the worst first, as JSON that fits into an answer."""
     unwell = {
-        name: Health.CRITICAL if verdict.health is None else verdict.health
+        name: verdict.status
         for name, verdict in rounds.verdicts.items()
         if verdict.health is not Health.PASSING
     }

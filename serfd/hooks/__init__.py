@@ -45,6 +45,10 @@ from serfd.toolkit.generated_file import (
 )
 
 if TYPE_CHECKING:
+    from serfd.checks.plan import CheckPlan
+    from serfd.checks.rounds import Rounds
+    from serfd.checks.verdict import Health
+    from serfd.config.checks import CheckSettings
     from serfd.http.client import HttpPost, HttpReply, HttpTarget
     from serfd.http.messages import HttpAnswer, HttpPeer, HttpRequest, HttpStream, problem
     from serfd.http.server import HttpLimits, HttpServer, pages
@@ -112,6 +116,10 @@ __all__ = [
     "Holder",
     "HolderError",
     "run_command",
+    "CheckSettings",
+    "CheckPlan",
+    "Rounds",
+    "Health",
     "RunQueues",
     "QueuedRun",
     "RunLimits",
@@ -126,6 +134,10 @@ __all__ = [
 
 # These are imported when they are first used, because most plugins need none of them.
 _HOMES = {
+    "CheckSettings": "config.checks",
+    "CheckPlan": "checks.plan",
+    "Rounds": "checks.rounds",
+    "Health": "checks.verdict",
     "HttpServer": "http.server",
     "HttpLimits": "http.server",
     "pages": "http.server",

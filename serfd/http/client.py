@@ -3,17 +3,18 @@
 Plugins import it from `serfd.hooks`.
 """
 
-import re
-import ssl
-from base64 import b64encode
+import socket
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from socket import SHUT_RDWR, socket
-from typing import NamedTuple
-from urllib.parse import unquote, urlsplit
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from serfd.effects import Address
+from serfd.http.exchange import Exchange, Url, merged, tls_context
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
 __all__ = ["HttpTarget", "HttpPost", "HttpReply"]
 
@@ -59,87 +60,106 @@ class HttpTarget:
             verify: whether the server's certificate is checked.
             ca_file: trusted certificates, PEM; empty: those of the system.
         """
-        try:
-            if not re.fullmatch("[!-~]+", url):
-                raise ValueError
-            parts = urlsplit(url)
-            host, self._port = parts.hostname, parts.port
-            if parts.scheme not in ("http", "https") or not host:
-                raise ValueError
-        except ValueError:
-            raise ValueError("url is not of the form https://HOST[:PORT]/PATH") from None
-        self._host = host
-        self._path = (parts.path or "/") + f"?{parts.query}" * bool(parts.query)
-        # For many receivers, what follows the host is the secret that lets a client post.
-        self.name = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+        self._url = Url.parse(url)
+        self.name = self._url.origin
         """The address without its secrets, for logs."""
-        self._headers = {"Content-Type": "application/json", "User-Agent": "serfd"}
-        if parts.username is not None:
-            user = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
-            self._headers["Authorization"] = f"Basic {b64encode(user.encode()).decode()}"
-        self._headers |= headers
-        self._tls: ssl.SSLContext | None = None
-        if parts.scheme == "https":
-            self._tls = _tls_context(ca_file, verify=verify)
+        self._headers = merged(self._url.headers, {"Content-Type": "application/json"}, headers)
+        self._tls = tls_context(ca_file, verify=verify) if self._url.scheme == "https" else None
 
     def post(self, timeout: float) -> "HttpPost":
         """Prepare a request; each of its steps may take `timeout` seconds."""
-        if self._tls is None:
-            connection = HTTPConnection(self._host, self._port, timeout=timeout)
-        else:
-            connection = HTTPSConnection(self._host, self._port, timeout=timeout, context=self._tls)
-        return HttpPost(connection, self._path, self._headers)
+        return HttpPost(_Socket(self._url, self._tls, timeout), self._url.target, self._headers)
+
+
+class Connection(Protocol):
+    """A blocking connection that is yet to be made, such as one of `http.client`."""
+
+    host: str
+    port: int
+    sock: Any
+
+    def connect(self) -> None: ...
+
+    def close(self) -> None: ...
 
 
 class HttpPost:
     """One request, to be run in a thread."""
 
-    def __init__(self, connection: HTTPConnection, path: str, headers: dict[str, str]) -> None:
+    def __init__(self, connection: Connection, path: str, headers: dict[str, str]) -> None:
         self._connection = connection
         self._path = path
         self._headers = headers
 
     def run(self, body: bytes, headers: Mapping[str, str] = {}) -> HttpReply:
         """Make the request and block until the answer; an error is a reply without a status."""
+        connection = self._connection
+        host = {"Host": str(Address(connection.host, connection.port))}
+        headers = merged(host, self._headers, headers)
+        # The status decides: a receiver that has accepted a post must not get it again.
+        exchange = Exchange("POST", self._path, headers, body, body_max=0)
         try:
-            self._connection.request("POST", self._path, body, {**self._headers, **headers})
-            response = self._connection.getresponse()
-            pause = retry_after(response.headers.get("Retry-After", ""), datetime.now(UTC))
+            connection.connect()
+            connection.sock.sendall(exchange.request)
+            while (response := exchange.received(connection.sock.recv(65_536))) is None:
+                pass
+            pause = retry_after(response.headers.get("retry-after", ""), datetime.now(UTC))
             return HttpReply(f"status {response.status}", response.status, pause)
-        except (OSError, HTTPException) as error:
+        except OSError as error:
             return HttpReply(repr(error)[:200])
         finally:
             self._connection.close()
 
     def abort(self) -> None:
         """Let `run` fail. Any thread may call this at any time."""
-        connected: socket | None = self._connection.sock
+        connected = self._connection.sock
         if connected is not None:
             with suppress(OSError):  # the request may just have ended
                 # The method of the plain socket: that of a TLS socket is not thread-safe.
-                socket.shutdown(connected, SHUT_RDWR)
+                socket.socket.shutdown(connected, socket.SHUT_RDWR)
 
 
-def _tls_context(ca_file: str, *, verify: bool) -> ssl.SSLContext:
-    """Return the TLS settings of connections. Raises ValueError if `ca_file` cannot be used."""
-    try:
-        context = ssl.create_default_context(cafile=ca_file or None)
-    except OSError as error:  # ssl.SSLError among them
-        raise ValueError(f"ca_file: cannot use {ca_file}: {error}") from None
-    if not verify:
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    return context
+class _Socket:
+    """A `Connection` whose addresses share the time, so that a silent one does not use it up."""
+
+    def __init__(self, url: Url, tls: "SSLContext | None", timeout: float) -> None:
+        self.host, self.port = url.host, url.port
+        self.sock: Any = None
+        self._tls = tls
+        self._timeout = timeout
+
+    def connect(self) -> None:
+        found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
+        for tried, (family, kind, _, _, address) in enumerate(found, 1):
+            try:
+                self.sock = socket.socket(family, kind)
+                self.sock.settimeout(self._timeout / min(len(found), 4))
+                self.sock.connect(address)
+                break
+            except OSError:
+                self.close()
+                if tried == len(found):
+                    raise
+        self.sock.settimeout(self._timeout)
+        if self._tls is not None:
+            self.sock = self._tls.wrap_socket(
+                self.sock, server_hostname=self.host, do_handshake_on_connect=False
+            )
+            self.sock.do_handshake()
+
+    def close(self) -> None:
+        if self.sock is not None:
+            self.sock.close()
 
 
 def retry_after(value: str, now: datetime) -> float:
     """Convert the Retry-After header to seconds, within limits; 0 if invalid. RFC 9110, 10.2.3."""
     try:
-        seconds = (
-            float(value)
-            if value.isdecimal()
-            else (parsedate_to_datetime(value) - now).total_seconds()
-        )
-    except (ValueError, TypeError):
+        if value.isdecimal():
+            seconds = float(value)
+        else:
+            date = parsedate_to_datetime(value)
+            seconds = (date.replace(tzinfo=date.tzinfo or UTC) - now).total_seconds()
+    except (ValueError, OverflowError):
         return 0.0
     return min(max(0.0, seconds), RETRY_AFTER_MAX)

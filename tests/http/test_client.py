@@ -19,7 +19,7 @@ NOW = datetime(2026, 11, 23, 20, 0, tzinfo=UTC)
         (format_datetime(NOW + timedelta(seconds=90), usegmt=True), 90),
         (format_datetime(NOW - timedelta(seconds=90), usegmt=True), 0),
         (format_datetime(NOW + timedelta(days=9), usegmt=True), RETRY_AFTER_MAX),
-        ("Mon, 23 Nov 2026 20:01:00 -0000", 0),
+        ("Mon Nov 23 20:01:00 2026", 60), ("Monday, 23-Nov-26 20:01:00 GMT", 60),
         ("Mon, 99 Nov 2026 20:01:00 GMT", 0),
     ],
 )  # fmt: skip

@@ -42,11 +42,18 @@ def script(tmp_path):
     return exits_with
 
 
-def test_a_node_is_critical_until_its_first_check_has_passed(serf_cluster, script):
+def test_a_check_runs_at_once_and_soon_again_if_its_program_is_still_starting(serf_cluster, script):
     cluster = serf_cluster(2)
-    cluster.load("health", checks=script(0))
-    cluster.run(11)
-    assert changes(cluster) == ["critical", "passing"]
+    cluster.load("health", checks=script(0), interval="1h")
+    cluster.run(1)
+    assert tag(cluster) == "passing"
+    script(2)
+    cluster.restart("n1")
+    cluster.run(15)
+    assert tag(cluster) == "critical"
+    script(0)
+    cluster.run(16)
+    assert tag(cluster) == "passing"
 
 
 @pytest.mark.slow
@@ -73,7 +80,7 @@ def test_a_single_failure_is_not_announced(serf_cluster, script):
     cluster.run(2)
     script(0)
     cluster.run(60)
-    assert changes(cluster) == ["critical", "passing"]
+    assert changes(cluster) == ["passing"]
 
 
 @pytest.mark.slow
@@ -151,6 +158,24 @@ def test_a_program_that_stops_reporting_is_critical(serf_cluster):
     }
 
 
+def test_a_report_outlives_a_restart_and_a_reload_but_not_its_ttl(serf_cluster):
+    cluster = serf_cluster(2)
+    checks = {"app": {"ttl": "100s", "grace": "0s"}}
+    cluster.load("health", checks=checks)
+    for _ in range(2):
+        report(cluster, "app warning the queue is long")
+        cluster.run(40)
+    assert str(cluster.log).count("check 'app' is warning: the queue is long") == 1
+    cluster.restart("n1")
+    cluster.reload(checks=checks, interval="5s")
+    cluster.run(30)
+    assert tag(cluster) == "warning"
+    cluster.run(31)
+    assert tag(cluster) == "critical"
+    cluster.restart("n1")
+    assert tag(cluster) == "critical"
+
+
 # Maintenance
 
 
@@ -169,8 +194,7 @@ def test_maintenance_set_by_hand_is_kept_until_somebody_ends_it(serf_cluster):
     cluster.update_tags("n1", health=None)
     assert tag(cluster) == "passing"
     cluster.restart("n1")
-    assert tag(cluster) == "critical"
-    assert changes(cluster)[-3:] == ["maint", "passing", "critical"]
+    assert tag(cluster) == "passing"
 
 
 def test_maintenance_begins_even_if_it_cannot_be_written_down(serf_cluster):
@@ -329,6 +353,8 @@ def test_other_plugins_leave_out_members_that_are_not_well(serf_cluster, tmp_pat
         ({"checks": {"a": {"http": "http://db", "timeout": "0s"}}}, "check 'a': timeout must be"),
         ({"checks": {"a": {"http": "http://db", "expect": "("}}}, "expect: missing"),
         ({"checks": {"a": {"http": "https://db", "ca_file": "/no"}}}, "ca_file: cannot use /no"),
+        ({"checks": {"a": {"http": "http://db", "statuses": ["2xx"]}}}, "status '2xx', expected"),
+        ({"checks": {"a": {"http": "http://db", "method": "G T"}}}, "method or a header is not"),
         ({"checks": {"a": {"dns": "a..b"}}}, "dns is 'a..b'"),
         ({"checks": {"a": {"dns": "a", "server": "ns:53"}}}, "server is 'ns:53'"),
         ({"checks": {"a": {"systemd": "-a"}}}, "systemd is '-a'"),

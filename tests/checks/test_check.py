@@ -1,4 +1,4 @@
-"""The checks of the plugin `health`, against real programs and servers on loopback."""
+"""Health checks, against real programs and servers on loopback."""
 
 import ssl
 import struct
@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import pairwise
 from random import Random
 from socket import AF_INET, SOCK_DGRAM, SOCK_STREAM, socket
@@ -13,14 +14,16 @@ from time import monotonic
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred, execute, succeed
 from twisted.internet.process import reapAllProcesses
 
-from plugins.health.checks import Check, CheckSettings, tls_context
-from plugins.health.http import body_of, is_complete
-from plugins.health.pace import GAP, Pace
-from plugins.health.verdict import Finding, Health, Verdict
+from serfd.checks.check import Check
+from serfd.checks.pace import Pace
+from serfd.checks.verdict import Finding, Health, Verdict
+from serfd.config.checks import CheckSettings
+from serfd.effects import Address
 from serfd.host.plugin_agent import PluginAgent
+from serfd.http.client import HttpTarget
 from serfd.subprocesses.process import run_process
 from tests.certificates import Authority
 from tests.plugins.generated_files import Node
@@ -37,6 +40,7 @@ class RealNode(Node):
     def __init__(self, reactor) -> None:
         super().__init__()
         self.reactor = reactor
+        self.random = Random(1)
 
     def run(self, argv, **options):
         return run_process(self.reactor, argv, **options)
@@ -57,7 +61,7 @@ def run(reactor, run_until):
     def run(timeout=30.0, **settings):
         found.clear()
         agent = PluginAgent(RealNode(reactor), "health", None)
-        check = Check(agent, CheckSettings(**settings), timeout, Random(1), tls_context)
+        check = Check(agent, CheckSettings(**settings), timeout, {})
         _ = Deferred.fromCoroutine(check.run()).addBoth(found.append)
         run_until(is_over)
         reactor.iterate(0)  # closes the connection, for whose end the server waits
@@ -111,6 +115,9 @@ def server(*answers: bytes, tls: ssl.SSLContext | None = None) -> Iterator[str]:
         (b"HTTP/1.1 302 Found\r\nContent-Length: 0\r\n\r\n", "", (PASSING, "302 Found")),
         (b"HTTP/1.1 503 Busy\x1b[0m\r\n\r\n", "", (CRITICAL, "503 Busy [0m")),
         (b"SSH-2.0-OpenSSH_9.2\r\n\r\n", "", (CRITICAL, "no answer: it is not HTTP")),
+        (b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + OK, "fine", (PASSING, "200 OK")),
+        (OK.replace(b"\r", b""), "^fine$", (PASSING, "200 OK")),
+        (OK[:-1], "", (CRITICAL, "status 200, but the body is truncated")),
         (b"", "", (CRITICAL, "no answer: the connection was closed")),
     ],
 )
@@ -119,17 +126,64 @@ def test_an_answer_is_judged_by_its_status_and_body(run, answer, expect, finding
         assert run(http=f"http://{address}/health?full", expect=expect) == finding
 
 
-def test_the_end_of_an_answer_is_found_without_the_end_of_the_connection():
-    chunked = (
-        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nfi\r\n2;x=1\r\nne\r\n0\r\n\r\n"
-    )
-    endless = b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * 70_000
-    for answer in (OK, chunked, endless, b"HTTP/1.1 204 No Content\r\n\r\n"):
-        assert is_complete(answer)
-        assert not is_complete(answer[:20])
-    assert not is_complete(OK[:-1])
-    assert not is_complete(chunked[:-1])
-    assert body_of(chunked) == body_of(OK) == b"fine"
+@contextmanager
+def site():
+    """Yield the URL and the requests of a server that answers `/STATUS?LOCATION` as it says."""
+    requests = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            requests.append((self.command, self.headers, body))
+            status, _, location = self.path[1:].partition("?")
+            self.send_response_only(int(status))
+            self.send_header("LOCATION", location or self.path)
+            self.end_headers()
+
+        do_POST = do_GET
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as served:
+        threading.Thread(target=served.serve_forever, args=(0.01,)).start()
+        try:
+            yield f"http://127.0.0.1:{served.server_port}", requests
+        finally:
+            served.shutdown()
+
+
+def test_a_check_chooses_its_request_and_the_statuses_that_pass(run):
+    with site() as (url, requests):
+        sent = {"method": "POST", "headers": {"host": "shop"}, "body": "ü"}
+        assert run(http=f"{url}/401", statuses=(200, "401-403"), **sent).health is PASSING
+        ((method, headers, body),) = requests
+        assert (method, headers.get_all("Host"), body) == ("POST", ["shop"], "ü".encode())
+        assert run(http=f"{url}/204", statuses=(200,)).health is CRITICAL
+        assert run(http=f"{url}/429", warning_statuses=(429,)).health is WARNING
+
+
+def test_redirects_are_followed_without_giving_headers_to_another_server(run):
+    sent = {"method": "POST", "headers": {"Key": "k"}, "body": "b", "follow_redirects": True}
+    with site() as (url, requests), site() as (other, more):
+        assert run(http=f"{url}/307?/303?{other}/500", **sent).note == "500 Internal Server Error"
+        assert [(method, headers["Key"], body) for method, headers, body in requests + more] == [
+            ("POST", "k", b"b"), ("POST", "k", b"b"), ("GET", None, b""),
+        ]  # fmt: skip
+        assert run(http=f"{url}/302", **sent) == (CRITICAL, "more than 10 redirects")
+        assert "invalid Location" in run(http=f"{url}/302?mailto:x", **sent).note
+
+
+@pytest.mark.slow
+def test_a_name_is_reached_behind_an_address_that_refuses_and_one_that_is_silent(run, monkeypatch):
+    with site() as (url, _), socket() as full, socket() as filling:
+        port = int(url.rpartition(":")[2])
+        full.bind(("127.0.0.2", port))
+        full.listen(0)
+        filling.connect(full.getsockname())
+        addresses = [Address(f"127.0.0.{number}", port) for number in (3, 2, 1)]
+        monkeypatch.setattr("serfd.net.dial.resolve", lambda *_, **__: succeed(addresses))
+        found = [(AF_INET, SOCK_STREAM, 0, "", each) for each in addresses]
+        monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: found)
+        assert run(http=f"http://localhost:{port}/200") == (PASSING, "200 OK")
+        assert HttpTarget(f"http://localhost:{port}/200").post(1.5).run(b"").status == 200
 
 
 def test_a_server_that_answers_byte_by_byte_or_not_at_all_has_failed_in_time(run):
@@ -155,6 +209,8 @@ def test_a_server_must_have_a_valid_certificate(run, tmp_path):
     assert "certificate has expired" in ask("127.0.0.1", valid=timedelta(days=-1)).note
     assert "IP address mismatch" in ask("10.0.0.1").note
     assert "unable to get local issuer" in ask("127.0.0.1", ca_file="").note
+    assert ask("shop.example", server_name="shop.example") == (PASSING, "200 OK")
+    assert "Hostname mismatch" in ask("127.0.0.1", server_name="shop.example").note
     assert ask("10.0.0.1", verify=False) == (PASSING, "200 OK")
     with server(OK) as address:
         assert run(http=f"https://{address}/").health is CRITICAL
@@ -271,9 +327,9 @@ def test_a_status_changes_after_results_that_agree(results, statuses):
 
 
 def test_fifty_checks_never_start_together_and_always_within_their_interval():
-    pace = Pace(Random(7))
+    pace = Pace(Random(7), 5)
     starts: list[float] = []
-    waiting = [(pace.first(0.0, 10.0), number) for number in range(50)]
+    waiting = [(pace.first(0.0), number) for number in range(50)]
     last = dict.fromkeys(range(50), 0.0)
     while len(starts) < 5_000:
         now, number = min(waiting)
@@ -282,5 +338,5 @@ def test_fifty_checks_never_start_together_and_always_within_their_interval():
         starts.append(now)
         last[number] = now
         waiting.append((pace.next(now, now, 10.0), number))
-    assert min(later - earlier for earlier, later in pairwise(starts)) >= GAP - 1e-3
+    assert min(later - earlier for earlier, later in pairwise(starts)) >= 0.109
     assert starts[-1] / 100 >= 8.0

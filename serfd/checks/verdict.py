@@ -35,6 +35,11 @@ class Verdict:
         self._streak = 0
         """How many of the last results were worse than the status; if negative, better."""
 
+    @property
+    def status(self) -> Health:
+        """The status that counts: critical before the first result."""
+        return Health.CRITICAL if self.health is None else self.health
+
     def add(self, finding: Finding, *, failures: int = 1, successes: int = 1) -> None:
         """Take a result into account.
 

@@ -1,6 +1,5 @@
 """DNS checks: one question to one server over UDP."""
 
-import re
 import struct
 from collections.abc import Callable
 from typing import Any
@@ -8,19 +7,12 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import DatagramProtocol
 
-from .verdict import Finding, Health
+from serfd.checks.verdict import Finding, Health
 
-_NAME = re.compile(r"(?=.{1,253}\.?$)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?", re.ASCII)
 _HEADER = struct.Struct("!6H")
 _RECURSION_DESIRED, _RESPONSE = 0x0100, 0x8000
 _ADDRESS, _INTERNET = 1, 1
 _CODES = {1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
-
-
-def check_name(name: str) -> None:
-    """Raise ValueError if no DNS name looks like this."""
-    if not _NAME.fullmatch(name):
-        raise ValueError(f"dns is {name!r}, expected a name like 'db.example.org'")
 
 
 def encode_question(name: str, number: int) -> bytes:

@@ -1,0 +1,153 @@
+"""The kinds of checks, and how each of them runs."""
+
+import logging
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+
+from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.error import CannotListenError, ConnectError
+
+from serfd.checks import dns
+from serfd.checks.plan import parse_address, parse_statuses, request_of
+from serfd.checks.verdict import Finding, Health
+from serfd.config.checks import CheckSettings
+from serfd.http.exchange import tls_context
+from serfd.http.fetch import fetch
+from serfd.net.dial import dial
+from serfd.serf.patterns import matcher
+from serfd.subprocesses.command import argv_of
+from serfd.subprocesses.process import ProcessResult
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+OUTPUT_MAX = 4096
+"""Bytes of a command's output to keep, counted from its end."""
+NOTE_MAX = 200
+"""Characters of a note; the rest is cut off."""
+
+TlsContexts: TypeAlias = "dict[tuple[str, bool], SSLContext]"
+"""By `ca_file` and `verify`."""
+
+
+class CheckOwner(Protocol):
+    """What checks need of a plugin's `Agent`."""
+
+    logger: logging.Logger
+
+    @property
+    def reactor(self) -> Any: ...
+
+    @property
+    def metrics(self) -> Any: ...
+
+    @property
+    def random(self) -> Random: ...
+
+    @property
+    def wall_clock(self) -> Callable[[], float]: ...
+
+    @property
+    def later(self) -> Callable[..., Callable[[], None]]: ...
+
+    @property
+    def in_thread(self) -> Callable[..., Deferred[Any]]: ...
+
+    def run(
+        self, argv: Sequence[str], *, timeout: float, output_max: int
+    ) -> Deferred[ProcessResult]: ...
+
+
+class Check:
+    """A check that can run again and again."""
+
+    def __init__(
+        self, agent: CheckOwner, settings: CheckSettings, timeout: float, contexts: TlsContexts
+    ) -> None:
+        """`timeout` is in seconds; `contexts` is a cache that checks share."""
+        self._agent = agent
+        self._settings = settings
+        self._timeout = timeout
+        self._contexts = contexts
+        self._expected: Callable[[str], bool] | None = None
+        if settings.expect:
+            self._expected = matcher(settings.expect, whole=False)
+
+    async def run(self) -> Finding:
+        """Run the check once; whatever goes wrong is a finding, after `timeout` at the latest."""
+        running = Deferred.fromCoroutine(self._run())
+        try:
+            finding = await running.addTimeout(self._timeout, self._agent.reactor)
+        except TimeoutError:
+            return Finding(Health.CRITICAL, f"no answer within {self._timeout:g} s")
+        except (OSError, ValueError, ConnectError, CannotListenError) as error:
+            return Finding(Health.CRITICAL, one_line(str(error)))
+        return finding._replace(note=one_line(finding.note))
+
+    async def _run(self) -> Finding:
+        settings, reactor = self._settings, self._agent.reactor
+        if settings.http:
+            return await self._http()
+        if settings.tcp:
+            (await dial(reactor, *parse_address("tcp", settings.tcp))).close()
+            return Finding(Health.PASSING, "connected")
+        if settings.dns:
+            server = parse_address("server", settings.server)
+            return await dns.ask(reactor, server, settings.dns, self._agent.random.getrandbits(16))
+        if settings.systemd:
+            result = await self._command(("systemctl", "is-active", "--", settings.systemd))
+            return Finding(Health.CRITICAL if result.status else Health.PASSING, output_of(result))
+        return judge_command(await self._command(argv_of(settings.command)))
+
+    async def _http(self) -> Finding:
+        settings = self._settings
+        response = await fetch(
+            self._agent.reactor,
+            request_of(settings),
+            tls=self._tls,
+            follow_redirects=settings.follow_redirects,
+        )
+        note = f"{response.status} {response.reason}".strip()
+        if any(response.status in each for each in parse_statuses(settings.warning_statuses)):
+            return Finding(Health.WARNING, note)
+        if not any(response.status in each for each in parse_statuses(settings.statuses)):
+            return Finding(Health.CRITICAL, note)
+        if self._expected and not self._expected(response.body.decode("utf-8", "replace")):
+            return Finding(Health.CRITICAL, f"{note}, but the body is not as expected")
+        return Finding(Health.PASSING, note)
+
+    async def _tls(self) -> "SSLContext":
+        key = ca_file, verify = self._settings.ca_file, self._settings.verify
+        if key not in self._contexts:
+            # In a thread: reading the certificates of all authorities takes many milliseconds.
+            self._contexts[key] = await self._agent.in_thread(tls_context, ca_file, verify=verify)
+        return self._contexts[key]
+
+    async def _command(self, argv: Sequence[str]) -> ProcessResult:
+        result = await self._agent.run(argv, timeout=self._timeout, output_max=OUTPUT_MAX)
+        if result.timed_out:
+            raise TimeoutError
+        return result
+
+
+def judge_command(result: ProcessResult) -> Finding:
+    """Return what the exit status of a program means, in the convention of Nagios."""
+    note = output_of(result)
+    if result.status in (Health.PASSING, Health.WARNING):
+        return Finding(Health(result.status), note)
+    if result.status == Health.CRITICAL:
+        return Finding(Health.CRITICAL, note)
+    return Finding(Health.CRITICAL, f"{result.status_text}: {note}" if note else result.status_text)
+
+
+def output_of(result: ProcessResult) -> str:
+    """Return the first line that a program has written, or of the end of a long output."""
+    lines = (result.stdout.strip() or result.stderr.strip()).splitlines()
+    return lines[0].decode("utf-8", "replace") if lines else ""
+
+
+def one_line(text: str) -> str:
+    """Return the text without control characters, at most `NOTE_MAX` characters."""
+    text = "".join(c if c.isprintable() else " " for c in text[: NOTE_MAX + 1]).strip()
+    return text if len(text) <= NOTE_MAX else text[: NOTE_MAX - 1] + "…"

@@ -1,0 +1,54 @@
+"""The times at which checks start: at random, and never two at the same time."""
+
+from bisect import bisect_left, insort
+from math import inf
+from random import Random
+
+GAPS = 0.55
+"""The share of time that the gaps between starts take at the highest rate; with more, there would
+not always be a free moment early enough."""
+EARLIEST = 0.8
+"""The share of its interval after which a check may start again."""
+
+
+class Pace:
+    """Chooses when checks start."""
+
+    def __init__(self, rng: Random, rate: float) -> None:
+        """At most `rate` checks will start per second."""
+        self._gap = GAPS / rate
+        self._last_first = -inf
+        self._rng = rng
+        self._taken: list[float] = []
+        """The times of the starts that are still to come, and of the last one, ascending."""
+
+    def first(self, now: float) -> float:
+        """Return when a check starts for the first time: at the next free moment."""
+        self._last_first = self._reserve(now, earliest=max(now, self._last_first), wanted=now)
+        return self._last_first
+
+    def next(self, now: float, started: float, interval: float) -> float:
+        """Return when a check starts again that started at `started`: never after its interval."""
+        wanted = started + interval * self._rng.uniform(EARLIEST, 1.0)
+        return self._reserve(now, earliest=now, wanted=wanted)
+
+    def _reserve(self, now: float, *, earliest: float, wanted: float) -> float:
+        """Return the last free moment until `wanted`, or the first one after it."""
+        del self._taken[: bisect_left(self._taken, now - self._gap)]
+        time = wanted
+        while time >= earliest and (near := self._near(time)) is not None:
+            time = near - self._gap
+        if time < earliest:
+            time = max(earliest, wanted)
+            while (near := self._near(time)) is not None:
+                time = near + self._gap
+        insort(self._taken, time)
+        return time
+
+    def _near(self, time: float) -> float | None:
+        """Return a reserved time that is too close to this one, or None."""
+        place = bisect_left(self._taken, time)
+        for other in self._taken[max(0, place - 1) : place + 1]:
+            if abs(time - other) < self._gap - 1e-6:  # what rounding may take away
+                return other
+        return None

@@ -1,0 +1,188 @@
+"""`Rounds`: runs each check again and again, and knows the status of each."""
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from msgspec import Struct
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.python.failure import Failure
+
+from serfd.checks.check import Check, CheckOwner, TlsContexts, one_line
+from serfd.checks.pace import Pace
+from serfd.checks.plan import CheckPlan
+from serfd.checks.verdict import Finding, Health, Verdict
+from serfd.storage.state_file import StateFile
+
+FIRST_RETRY = 10.0
+"""Seconds after which a check that has been critical from its start runs again, however long its
+interval: its program may be starting too. The time doubles with each run."""
+SAVE_DELAY = 1.0
+"""Seconds until a report that changes no status is stored."""
+
+
+class _Report(Struct, frozen=True):
+    health: Health
+    note: str
+    time: float
+    """Seconds since 1970."""
+
+
+class Rounds:
+    """Runs checks at their times, and takes the reports for those with a `ttl`."""
+
+    def __init__(
+        self, agent: CheckOwner, changed: Callable[[str], None], *, rate: float, file: Path | None
+    ) -> None:
+        """Call `run` next.
+
+        Args:
+            agent: a plugin's agent, or the like.
+            changed: is called with a check's name after each of its results.
+            rate: the most checks that will start per second.
+            file: keeps reports across a restart.
+        """
+        self._agent = agent
+        self._changed = changed
+        self._pace = Pace(agent.random, rate)
+        # Shared, because each has a copy of all certificate authorities: more than 1 MB.
+        self._contexts: TlsContexts = {}
+        self._plans: dict[str, CheckPlan] = {}
+        self._timers: dict[str, Callable[[], None]] = {}
+        """For each check a function that cancels its next start, or the end of its `ttl`."""
+        self._running: dict[str, Deferred[Finding]] = {}
+        self._retries: dict[str, float] = {}
+        """The next pause of each check that has been critical from its start."""
+        self._file: StateFile[dict[str, _Report]] = StateFile(
+            file, lambda: self._reports, agent.in_thread
+        )
+        self._reports: dict[str, _Report] = self._file.load(dict[str, _Report]) or {}
+        self._cancel_save: Callable[[], None] | None = None
+        self.verdicts: dict[str, Verdict] = {}
+
+    def run(self, plans: Mapping[str, CheckPlan]) -> None:
+        """Run exactly these checks; new and changed ones start at once. A name keeps its status."""
+        before, self._plans = self._plans, dict(plans)
+        self.verdicts = {name: self.verdicts.get(name) or Verdict() for name in plans}
+        for name in before.keys() - plans.keys():
+            self._halt(name)
+        if obsolete := [name for name in self._reports if not self.is_reported(name)]:
+            for name in obsolete:
+                del self._reports[name]
+            self._save()
+        for name, plan in plans.items():
+            if plan != before.get(name):
+                self._halt(name)
+                self._begin(name, plan)
+
+    def reread_authorities(self) -> None:
+        """Let the checks read their `ca_file` again."""
+        self._contexts.clear()
+
+    def stop(self) -> Deferred[str]:
+        """End all checks; fires when the reports are stored."""
+        for name in self._plans:
+            self._halt(name)
+        self._plans = {}
+        self._drop_planned_save()
+        return self._file.save() if self._reports else succeed("")
+
+    def is_reported(self, name: str) -> bool:
+        """Whether there is a check of this name whose program reports its status itself."""
+        return name in self._plans and self._plans[name].check.ttl is not None
+
+    def report(self, name: str, health: Health, note: str) -> None:
+        """Take the status that a program has reported, which needs no confirmation."""
+        finding = Finding(health, one_line(note))
+        self._reports[name] = _Report(*finding, self._agent.wall_clock())
+        if health is not self.verdicts[name].health:
+            self._save()
+        elif self._cancel_save is None:
+            self._cancel_save = self._agent.later(SAVE_DELAY, self._save)
+        self._halt(name)
+        self._timers[name] = self._agent.later(self._lifetime(name), self._missed, name)
+        self._record(name, finding)
+
+    def _begin(self, name: str, plan: CheckPlan) -> None:
+        if plan.check.ttl is None:
+            now = self._agent.reactor.seconds()
+            check = Check(self._agent, plan.check, plan.timeout, self._contexts)
+            self._retries[name] = FIRST_RETRY
+            self._later(name, self._pace.first(now) - now, check)
+            return
+        left = self._lifetime(name)
+        if (report := self._reports.get(name)) is not None:
+            left -= max(0.0, self._agent.wall_clock() - report.time)
+            if left > 0 and self.verdicts[name].health is None:
+                self.verdicts[name].add(Finding(report.health, report.note))
+        self._timers[name] = self._agent.later(max(0.0, left), self._missed, name)
+
+    def _halt(self, name: str) -> None:
+        self._retries.pop(name, None)
+        if name in self._timers:
+            self._timers.pop(name)()
+        if name in self._running:
+            self._running.pop(name).cancel()
+
+    def _record(
+        self, name: str, finding: Finding, *, failures: int = 1, successes: int = 1
+    ) -> None:
+        verdict = self.verdicts[name]
+        before = verdict.health
+        verdict.add(finding, failures=failures, successes=successes)
+        if verdict.health is not before:
+            logger = self._agent.logger
+            log = logger.info if finding.health is Health.PASSING else logger.warning
+            log("check %r is %s: %s", name, finding.health.text, finding.note or "no output")
+        self._changed(name)
+
+    # Reports.
+
+    def _lifetime(self, name: str) -> float:
+        """Return for how many seconds a report is valid."""
+        check = self._plans[name].check
+        assert check.ttl is not None
+        return check.ttl + (check.ttl / 2 if check.grace is None else check.grace)
+
+    def _missed(self, name: str) -> None:
+        del self._timers[name]
+        self._record(name, Finding(Health.CRITICAL, f"no report for {self._lifetime(name):g} s"))
+
+    def _save(self) -> None:
+        self._drop_planned_save()
+        _ = self._file.save()
+
+    def _drop_planned_save(self) -> None:
+        cancel, self._cancel_save = self._cancel_save, None
+        if cancel is not None:
+            cancel()
+
+    # Checks that serfd runs.
+
+    def _later(self, name: str, delay: float, check: Check) -> None:
+        self._timers[name] = self._agent.later(delay, self._start, name, check)
+
+    def _start(self, name: str, check: Check) -> None:
+        """Run a check. Not in the call of the timer, which would delay the end of the daemon."""
+        del self._timers[name]
+        started = self._agent.reactor.seconds()
+        running = self._running[name] = Deferred.fromCoroutine(check.run())
+        _ = running.addBoth(self._ended, name, check, started)
+
+    def _ended(self, finding: Finding | Failure, name: str, check: Check, started: float) -> None:
+        agent = self._agent
+        if isinstance(finding, Failure):
+            if finding.check(CancelledError):
+                return
+            agent.logger.error("check %r failed", name, extra={"details": finding})
+            finding = Finding(Health.CRITICAL, "internal error: see serfd's log")
+        if self._running.pop(name, None) is None:
+            return
+        plan, now = self._plans[name], agent.reactor.seconds()
+        interval, retry = plan.interval, self._retries.pop(name, plan.interval)
+        if finding.health is Health.CRITICAL and retry < interval:
+            interval, self._retries[name] = retry, 2 * retry
+        self._later(name, self._pace.next(now, started, interval) - now, check)
+        agent.metrics.count("checks")
+        agent.metrics.count("failed", finding.health is not Health.PASSING)
+        agent.metrics.sample("seconds", now - started)
+        self._record(name, finding, failures=plan.failures, successes=plan.successes)

@@ -1,0 +1,86 @@
+"""HTTP requests on the reactor: with a thread each, a few hanging servers would delay all."""
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
+from string import punctuation
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote, urljoin
+
+from serfd.http.exchange import BadResponse, Exchange, Response, Url, merged
+from serfd.net.dial import Stream, TlsStream, dial
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+BODY_MAX = 65_536
+"""Bytes of a response's body; the rest is not read."""
+REDIRECTS_MAX = 10
+"""Redirects that one request follows."""
+
+
+class Request(NamedTuple):
+    """What to send where."""
+
+    url: Url
+    method: str = "GET"
+    headers: Mapping[str, str] = {}
+    body: bytes = b""
+    server_name: str = ""
+    """The name that the server's certificate must have; empty: the URL's host."""
+
+    def exchange(self) -> Exchange:
+        """Raise ValueError if the method or a header is invalid."""
+        headers = merged(self.url.headers, self.headers)
+        return Exchange(self.method, self.url.target, headers, self.body, body_max=BODY_MAX)
+
+    def redirected(self, response: Response) -> "Request | None":
+        """Return the request that a redirect asks for (RFC 9110, 15.4). Raises BadResponse."""
+        if response.status not in (301, 302, 303, 307, 308) or "location" not in response.headers:
+            return None
+        location = quote(response.headers["location"], safe=punctuation, encoding="latin-1")
+        try:
+            url = Url.parse(urljoin(self.url.origin + self.url.target, location))
+        except ValueError:
+            raise BadResponse(f"status {response.status} with an invalid Location") from None
+        if url.origin == self.url.origin:
+            request = self._replace(url=self.url._replace(target=url.target))
+        else:  # headers may be secrets of the first server
+            name = self.server_name if url.host == self.url.host else ""
+            request = self._replace(url=url, headers={}, server_name=name)
+        if response.status < 307 and self.method != "HEAD":
+            return request._replace(method="GET", body=b"")
+        return request
+
+
+async def fetch(
+    reactor: Any,
+    request: Request,
+    *,
+    tls: "Callable[[], Awaitable[SSLContext]]",
+    follow_redirects: bool,
+) -> Response:
+    """Return the response; `tls` is called only for `https://`. Cancel to limit the time.
+
+    Raises OSError, and what `dial` raises.
+    """
+    for _ in range(REDIRECTS_MAX + 1):
+        context = await tls() if request.url.scheme == "https" else None
+        response = await _send(reactor, request, context)
+        following = request.redirected(response) if follow_redirects else None
+        if following is None:
+            return response
+        request = following
+    raise BadResponse(f"more than {REDIRECTS_MAX} redirects")
+
+
+async def _send(reactor: Any, request: Request, tls: "SSLContext | None") -> Response:
+    exchange = request.exchange()
+    with closing(await dial(reactor, request.url.host, request.url.port)) as connection:
+        stream: Stream | TlsStream = connection
+        if tls is not None:
+            stream = TlsStream(connection, tls, request.server_name or request.url.host)
+            await stream.shake_hands()
+        stream.write(exchange.request)
+        while (response := exchange.received(await stream.read())) is None:
+            pass
+        return response

@@ -1,0 +1,127 @@
+"""Connections to other programs, for coroutines: to any address of a name, and with TLS.
+
+Twisted's endpoints and its TLS would load pyOpenSSL, which takes 18 MB; here Python's `ssl` works
+in memory.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from twisted.internet.abstract import isIPAddress, isIPv6Address
+from twisted.internet.defer import Deferred, DeferredQueue
+from twisted.internet.error import ConnectError
+from twisted.internet.protocol import ClientCreator, Protocol, connectionDone
+from twisted.python.failure import Failure
+
+from serfd.net.resolve import resolve
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+T = TypeVar("T")
+
+ATTEMPT_DELAY = 0.25
+"""Seconds after which the next address is tried as well: RFC 8305, 5."""
+
+
+class Stream(Protocol):
+    """A TCP connection. Its owner reads without a pause, until it closes the stream."""
+
+    transport: Any
+
+    def __init__(self) -> None:
+        self._received: DeferredQueue[bytes] = DeferredQueue()
+
+    def write(self, data: bytes) -> None:
+        """Send data."""
+        self.transport.write(data)
+
+    async def read(self) -> bytes:
+        """Return the next bytes; none at the end of the connection."""
+        return await self._received.get()
+
+    def close(self) -> None:
+        """Close the connection, even if the server does not read."""
+        if self.transport.dataBuffer:
+            self.transport.abortConnection()
+        else:
+            self.transport.loseConnection()
+
+    def dataReceived(self, data: bytes) -> None:
+        self._received.put(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._received.put(b"")
+
+
+class TlsStream:
+    """TLS over a `Stream`. Its methods raise ssl.SSLError, an OSError."""
+
+    def __init__(self, stream: Stream, context: "SSLContext", server_name: str) -> None:
+        import ssl  # takes 4 MB
+
+        self._stream = stream
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_name)
+        self._needs_more = ssl.SSLWantReadError
+
+    async def shake_hands(self) -> None:
+        """Negotiate TLS, and check the server's certificate."""
+        await self._complete(self._tls.do_handshake)
+
+    def write(self, data: bytes) -> None:
+        """Send data."""
+        self._tls.write(data)
+        self._stream.write(self._outgoing.read())
+
+    async def read(self) -> bytes:
+        """Return the next bytes; none at the end of the connection."""
+        try:
+            return await self._complete(lambda: self._tls.read(65_536))
+        except ConnectionResetError:  # many servers close without ending TLS
+            return b""
+
+    async def _complete(self, step: Callable[[], T]) -> T:
+        while True:
+            try:
+                return step()
+            except self._needs_more:
+                pass
+            finally:
+                self._stream.write(self._outgoing.read())
+            if not (data := await self._stream.read()):
+                raise ConnectionResetError("no answer: the connection was closed")
+            self._incoming.write(data)
+
+
+async def dial(reactor: Any, host: str, port: int) -> Stream:
+    """Connect to the first address of `host` that accepts, IPv4 first. Cancel to limit the time.
+
+    Raises Twisted's ConnectError, or ValueError if the name has no address.
+    """
+    untried = [host]
+    if not (isIPAddress(host) or isIPv6Address(host)):
+        found = await resolve(reactor, host, default_port=port)
+        untried = sorted((each.host for each in found), key=lambda ip: ":" in ip)
+    outcomes: DeferredQueue[Stream | None] = DeferredQueue()
+    attempts: list[Deferred[None]] = []
+    failures: list[ConnectError] = []
+    try:
+        while untried or len(failures) < len(attempts):
+            if untried:
+                attempt = ClientCreator(reactor, Stream).connectTCP(untried.pop(0), port, None)
+                attempts.append(attempt.addBoth(outcomes.put))
+            arrival = outcomes.get()
+            if untried:
+                _ = arrival.addTimeout(ATTEMPT_DELAY, reactor, lambda *_: None)
+            try:
+                outcome = await arrival
+            except ConnectError as error:
+                failures.append(error)
+                continue
+            if outcome is not None:
+                return outcome
+        raise failures[0]
+    finally:
+        for attempt in attempts:
+            attempt.cancel()

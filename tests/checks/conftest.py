@@ -1,0 +1,5 @@
+"""Fixtures for tests that run a reactor of their own."""
+
+from tests.reactors import hand_turned, port, reactor, run_until
+
+__all__ = ["hand_turned", "port", "reactor", "run_until"]
