@@ -4,7 +4,7 @@ import json
 import threading
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from serfd.client import values
@@ -173,6 +173,7 @@ COORDINATES = st.builds(
 
 
 @given(COORDINATES, COORDINATES)
+@example(Coordinate((1.2, 3.5), 1.0, 0.0, 1.0), Coordinate((0.0, 0.0), 1.0, 0.0, 1.0))
 def test_the_distance_is_the_same_as_the_agents(a, b):
     def as_sent(place):
         return values.Coordinate(
