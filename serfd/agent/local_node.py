@@ -3,7 +3,6 @@
 The daemon and applications that embed serfd have it in common.
 """
 
-import base64
 import logging
 import os
 import socket
@@ -19,6 +18,7 @@ from twisted.internet.threads import deferToThreadPool
 from serfd.address import GOSSIP_PORT, map_ipv4
 from serfd.agent.agent import Agent
 from serfd.config.settings import Config
+from serfd.config.value_checks import decode_key
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError, UnavailableError
 from serfd.events import ip_text
@@ -33,7 +33,7 @@ from serfd.net.interfaces import (
 from serfd.net.sockets import ANYWHERE, bind_gossip, resolve_address
 from serfd.net.transport import AcceptFactory, PacketProtocol, UdpPort
 from serfd.serf.node import Node
-from serfd.storage.keyring_file import KeyringFile, load_keyring
+from serfd.storage.keyring_file import KeyringFile, RotatedKeys, load_keyring
 from serfd.storage.snapshot_file import SnapshotFile
 from serfd.storage.tags_file import load_tags
 from serfd.wire.sealing import Keyring
@@ -68,7 +68,7 @@ class LocalNode:
             only_check: open no sockets and no files that are written. Such a node cannot start.
         """
         self._reactor = reactor
-        keyring = _keyring(config)
+        keyring, self._key_file = _keyring(config, reactor)
         tags = load_tags(config.tags_file) if config.tags_file else None
         host, port = _gossip_address(config)
         snapshot: SnapshotFile | None = None
@@ -97,7 +97,7 @@ class LocalNode:
         self.driver = Driver(
             self.core,
             reactor,
-            save_keyring=KeyringFile(config.keyring_file, reactor).save,
+            save_keyring=self._key_file.save,
             stop=stop,
             snapshot=snapshot,
         )
@@ -106,6 +106,8 @@ class LocalNode:
 
     def start(self) -> None:
         """Begin to send and receive, and to publish events."""
+        if isinstance(self._key_file, RotatedKeys):
+            self._key_file.record_edit()
         tcp, udp = self._tcp, self._udp
         with tcp, udp:  # Twisted has its own copies
             self._ports = [
@@ -210,8 +212,13 @@ def _packed(ip: str) -> bytes:
     return socket.inet_pton(socket.AF_INET6 if ":" in ip else socket.AF_INET, ip)
 
 
-def _keyring(config: Config) -> Keyring:
-    """Return the configured encryption keys. Raises ConfigError, which does not show them."""
+def _keyring(config: Config, reactor: Any) -> tuple[Keyring, KeyringFile]:
+    """Return the keys, and the file for their changes. Raises ConfigError, which shows no key."""
     if config.encrypt_key:
-        return Keyring([base64.b64decode(config.encrypt_key)])
-    return Keyring(load_keyring(config.keyring_file) if config.keyring_file else [])
+        keys = [decode_key(config.encrypt_key, what="encrypt_key")]
+        if config.state_dir:
+            rotated = RotatedKeys(config.state_dir, keys[0], reactor)
+            return Keyring(rotated.keys), rotated
+    else:
+        keys = load_keyring(config.keyring_file) if config.keyring_file else []
+    return Keyring(keys), KeyringFile(config.keyring_file, reactor)

@@ -1,10 +1,12 @@
-"""TOML, read within limits on its depth and on the number of its tables."""
+"""TOML: files are read within limits on their depth and tables; keys and values are written."""
 
 from __future__ import annotations
 
 import re
 
 import tomli
+
+from serfd.text import readable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -40,6 +42,28 @@ def read(text: str) -> dict[str, Any]:
         raise ValueError(_TOO_LARGE) from None
     _check_values(table, 0)
     return table
+
+
+def key_text(key: str) -> str:
+    """Write a key, in quotes if it needs them."""
+    return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else value_text(key)
+
+
+def value_text(value: object) -> str:
+    """Write a value on one line."""
+    match value:
+        case str():
+            text = readable(value).replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+            return '"' + "".join(c if c.isprintable() else f"\\U{ord(c):08x}" for c in text) + '"'
+        case bool():
+            return str(value).lower()
+        case list():
+            return f"[{', '.join(map(value_text, value))}]"
+        case dict():
+            entries = (f"{key_text(key)} = {value_text(each)}" for key, each in value.items())
+            return f"{{{', '.join(entries)}}}"
+        case _:
+            return str(value)  # Python writes numbers, dates and times as TOML does
 
 
 def _check_outline(text: str) -> None:

@@ -353,7 +353,7 @@ COMMANDS = {
             "token",
             "keys.token",
             "Creates a token for HTTP clients",
-            arguments="new",
+            arguments="new [NAME]",
             about="The client sends the token. The agent has only its SHA-256, as\n"
             '[plugins.http.tokens.NAME] with sha256 = "..." and rights = "write".',
             example="serfctl token new",

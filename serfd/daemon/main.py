@@ -88,6 +88,9 @@ OPTIONS = (
     Option("log-stream", "NAME", "stdout or stderr", default="stderr; of `serfd agent` stdout"),
     Option("syslog", "", "send the log to the local syslog too", flag=True),
     Option("example-config", "", "print a configuration with every setting, and exit", flag=True),
+    Option(
+        "print-config", "", "print the effective settings and their sources, and exit", flag=True
+    ),
     Option("print-unit", "", "print a unit for systemd, and exit", flag=True),
     Option("version", "", "print the version and exit", flag=True),
     Option("v", "", "the same", flag=True),
@@ -116,7 +119,7 @@ _MDNS_KEYS = {
 """Options whose key is in the table [mdns]."""
 _NUMBERS = ("retry_max_attempts", "protocol")
 _NOT_SETTINGS = (
-    "config", "check", "example-config", "print-unit", "version", "v", "help", "h",
+    "config", "check", "example-config", "print-config", "print-unit", "version", "v", "help", "h",
 )  # fmt: skip
 HELP = options.usage(
     "serfd [options]",
@@ -168,6 +171,8 @@ def _run(argv: Sequence[str], title: str) -> int:
     def read() -> Config:
         return read_config(given, as_serf=as_serf)
 
+    if given.flag("print-config"):
+        return _print(_effective_config(given, as_serf=as_serf))
     files = given.texts("config")
     if given.flag("check"):
         config = read()
@@ -224,6 +229,22 @@ def _answer(given: options.Parsed) -> str | None:
     return None
 
 
+def _effective_config(given: options.Parsed, *, as_serf: bool) -> str:
+    from serfd.daemon.effective_config import render
+
+    tables = _tables(given)
+    config = _checked(tables, as_serf=as_serf)
+    sources = list(tables.single)
+    if _flags(given):
+        _, used = sources.pop()
+        for name, value in given.values.items():
+            alone = _flags(options.Parsed({name: value}, []))
+            sources.append((f"--{name}", {key: alone[key] for key in alone if key in used}))
+    if config.state_dir and not tables.merged.get("state_dir"):
+        sources.append(("$STATE_DIRECTORY", {"state_dir": config.state_dir}))
+    return render(config, sources)
+
+
 def _listen_for_rpc(tables: Tables) -> RpcSocket:
     from serfd.net.sockets import RpcSocket
 
@@ -265,6 +286,9 @@ def _checked(tables: Tables, *, as_serf: bool) -> Config:
     config = check(tables)
     if as_serf and not config.log_stream:
         config = replace(config, log_stream="stdout")
+    # systemd may name several directories.
+    if not config.state_dir and (provided := os.environ.get("STATE_DIRECTORY")):
+        config = replace(config, state_dir=provided.partition(":")[0])
     return config
 
 
@@ -272,6 +296,11 @@ def _tables(given: options.Parsed) -> Tables:
     """Read files and options. Raises ConfigError."""
     from serfd.config import files
 
+    return files.read(given.texts("config"), flags=_flags(given))
+
+
+def _flags(given: options.Parsed) -> dict[str, Any]:
+    """Return the options by the keys of files. Raises ConfigError."""
     flags: dict[str, Any] = {}
     for name, value in given.values.items():
         if name in _NOT_SETTINGS or value == "":
@@ -292,7 +321,7 @@ def _tables(given: options.Parsed) -> Tables:
                 flags[key] = number
         else:
             flags[key] = value
-    return files.read(given.texts("config"), flags=flags)
+    return flags
 
 
 def _tag(text: str) -> tuple[str, str]:

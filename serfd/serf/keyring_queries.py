@@ -28,6 +28,8 @@ CHANGES_MAX = 64
 """Key commands of this node's owner that wait for their turn."""
 TOO_OLD = "this key change is older than what this node knows of the cluster; repeat it"
 """The answer to a change that may be a replay of a recorded one."""
+NOT_SAVED = "a restart undoes this change: set state_dir, or update encrypt_key"
+MISSED = "missed this change while failed, and needs a current key to rejoin"
 
 
 class KeyringQueries:
@@ -47,7 +49,7 @@ class KeyringQueries:
         effects: list[Effect],
         log: SerfLog,
     ) -> None:
-        """`saves_keyring`: there is a keyring file, so a change is answered once it is written.
+        """`saves_keyring`: the keys have a file, so a change is answered once it is written.
 
         `exchange_now` starts a state exchange with some member.
         """
@@ -82,6 +84,9 @@ class KeyringQueries:
             return command
 
         def report(result: KeyResult) -> None:
+            if query != LIST and not result.error:
+                failed = [each.peer.name for each in self._members if each.status is Status.FAILED]
+                result = result._replace(messages=dict.fromkeys(failed, MISSED) | result.messages)
             self._effects.append(Finish(command, result))
             self._changes.popleft()
             self._ask_next()
@@ -118,10 +123,12 @@ class KeyringQueries:
             self._respond(heard, refusal(TOO_OLD))
             return
         response = apply_key_query(query, heard.message.payload, self._keyring)
-        if response.result and query != LIST and self._saves_keyring:
+        if not response.result or query == LIST:
+            self._respond(heard, response)
+        elif self._saves_keyring:
             self._save((heard, response))
         else:
-            self._respond(heard, response)
+            self._respond(heard, response._replace(message=NOT_SAVED))
 
     def saved(self, error: str | None) -> None:
         """The oldest `SaveKeyring` was carried out, or failed with this error."""

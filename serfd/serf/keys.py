@@ -41,7 +41,7 @@ class KeyResult(NamedTuple):
     """The outcome of a key command over all members."""
 
     messages: dict[str, str]
-    """By node: its message, if it sent one."""
+    """By node: its error or warning, if there is one."""
     keys: dict[str, int]
     """By key in base64: how many nodes have it. Empty unless keys were listed."""
     nodes: int

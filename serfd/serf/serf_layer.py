@@ -209,7 +209,7 @@ class SerfLayer:
             self.members,
             self.query_sender,
             self.query_receiver,
-            saves_keyring=bool(config.keyring_file),
+            saves_keyring=bool(config.keyring_file or config.state_dir),
             response_size_limit=config.query_response_size_limit,
             exchange_now=self.memberlist.exchange_now,
             effects=effects,

@@ -1,11 +1,17 @@
-"""The keyring on disk: a JSON list of base64 keys, of which the first encrypts (spec/agent 9)."""
+"""The keyring on disk.
+
+`keyring_file` is Serf's JSON list of base64 keys, of which the first encrypts (spec/agent 9). With
+`encrypt_key`, the list is kept in `state_dir`, along with the digest of the key it started from.
+"""
 
 import base64
 import json
 import logging
+import os
 from collections.abc import Callable
-from typing import Protocol
+from typing import Annotated, Literal, Protocol
 
+import msgspec
 from twisted.internet.interfaces import IDelayedCall
 
 from serfd.config.value_checks import decode_key
@@ -13,6 +19,8 @@ from serfd.errors import ConfigError
 from serfd.storage.atomic_file import write_atomically
 from serfd.user_files import read_text, why_unreadable
 
+ROTATED_KEYS = "rotated-keys.json"
+"""The file in `state_dir`."""
 RETRY_AFTER = 30.0
 """Seconds between two attempts when writing fails."""
 
@@ -62,9 +70,8 @@ class KeyringFile:
         is_failing = self._retry is not None
         if self._retry is not None and self._retry.active():
             self._retry.cancel()
-        text = json.dumps([base64.b64encode(key).decode() for key in keys], indent=2)
         try:
-            write_atomically(self._path, text.encode())
+            self._write([base64.b64encode(key).decode() for key in keys])
         except OSError as error:
             self._retry = self._reactor.callLater(RETRY_AFTER, self.save, keys)
             if not is_failing:
@@ -80,3 +87,54 @@ class KeyringFile:
         if is_failing:
             _log.info("keyring_file %s is written again", self._path)
         return None
+
+    def _write(self, keys: list[str]) -> None:
+        write_atomically(self._path, json.dumps(keys, indent=2).encode())
+
+
+class _Rotated(msgspec.Struct):
+    version: Literal[1]
+    encrypt_key_sha256: str
+    keys: Annotated[list[str], msgspec.Meta(min_length=1)]
+
+
+class RotatedKeys(KeyringFile):
+    """The keys that have taken the place of `encrypt_key`."""
+
+    def __init__(self, state_dir: str, configured: bytes, reactor: Reactor) -> None:
+        """Read the file, if there is one. Raises ConfigError."""
+        from hashlib import sha256  # loads OpenSSL, 3 MB that an agent without keys does not need
+
+        super().__init__(os.path.join(state_dir, ROTATED_KEYS), reactor)
+        self._digest = sha256(configured).hexdigest()
+        self.keys = [configured]
+        """The keys to start with."""
+        self._is_outdated = False
+        try:
+            stored = msgspec.json.decode(read_text(self._path), type=_Rotated)
+            keys = [decode_key(text, what="one of its keys") for text in stored.keys]
+        except FileNotFoundError:
+            return
+        except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
+            raise ConfigError(
+                f"{self._path}: {why_unreadable(error)}. If it is damaged, delete it and set "
+                "encrypt_key to the cluster's current key"
+            ) from None
+        self._is_outdated = stored.encrypt_key_sha256 != self._digest
+        if not self._is_outdated:
+            self.keys = keys
+            _log.info("Restored keyring with %d keys from %s", len(keys), self._path)
+        elif configured in keys:
+            # Edited in the middle of a rotation: other members may still use the other keys.
+            self.keys += [key for key in keys if key != configured]
+        else:
+            _log.warning("encrypt_key was edited, and replaces the keys in %s", self._path)
+
+    def record_edit(self) -> None:
+        """Note an edited `encrypt_key`, so that a return to the former one is an edit too."""
+        if self._is_outdated:
+            self.save(tuple(self.keys))
+
+    def _write(self, keys: list[str]) -> None:
+        os.makedirs(os.path.dirname(self._path), mode=0o700, exist_ok=True)
+        write_atomically(self._path, msgspec.json.encode(_Rotated(1, self._digest, keys)))

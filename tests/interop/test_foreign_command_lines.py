@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
+from serfd.serf.keyring_queries import NOT_SAVED
 from tests.system.processes import (
     SERFCTL,
     AgentProcess,
@@ -216,7 +217,10 @@ def test_either_tool_changes_keys_on_all_members(agents, tool, kind):
     def printed(*words: str) -> list[str]:
         answer = ask(tool, agent, "keys", *words)
         assert answer.code == 0, answer.output
-        return answer.output.splitlines()
+        lines = answer.output.splitlines()
+        if tool == "serfctl" and words != ("-list",):
+            lines.remove(f"warning:  n-ours  {NOT_SAVED}")
+        return lines
 
     listing = ["==> Asking all members for installed keys..."]
     listing += ["==> Keys gathered, listing cluster keys...", ""]

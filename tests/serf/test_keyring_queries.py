@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.effects import SaveKeyring
-from serfd.serf.keyring_queries import CHANGES_MAX, TOO_OLD
+from serfd.serf.keyring_queries import CHANGES_MAX, MISSED, NOT_SAVED, TOO_OLD
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
 from serfd.wire.envelope import Envelope
 from serfd.wire.gomsgpack import pack
@@ -17,6 +17,7 @@ from serfd.wire.serf_messages import (
     decode,
     encode,
 )
+from serfd.wire.swim_messages import Dead
 from tests.one_node import OneNode
 from tests.serf.messages import query
 
@@ -60,6 +61,17 @@ def test_without_a_file_a_change_is_answered_immediately() -> None:
     assert one.take_effects(SaveKeyring) == []
 
 
+def test_a_change_names_the_members_that_it_could_lock_out():
+    one = OneNode("n2", keys=[OLD])
+    one.hear(Dead(1, "n2", "n3"))
+    one.node.change_keys(0, INSTALL, "A" * 32)
+    one.collect()
+    one.run_until(5)
+    (result,) = one.results()
+    assert result.error == ""
+    assert result.messages == {one.node.name: NOT_SAVED, "n2": MISSED}
+
+
 def test_a_list_and_a_refused_change_do_not_write_the_file() -> None:
     one = OneNode("n2", keyring_file="keys.json", keys=[OLD])
     one.learn_clocks()
@@ -99,7 +111,7 @@ def test_an_invalid_key_query_is_answered_with_a_failure(name: str, payload: byt
 @pytest.mark.parametrize("size", [0, 1, 31, 33, 9000])
 def test_a_key_of_a_wrong_size_changes_nothing(name: str, message: str, size: int) -> None:
     answer = answer_to(name, encode(KeyRequest(bytes(size))))
-    assert (answer.result, answer.message) == (not message, message)
+    assert (answer.result, answer.message) == (not message, message or NOT_SAVED)
 
 
 def test_a_long_list_is_truncated_to_the_size_limit_of_answers() -> None:

@@ -16,6 +16,7 @@ from serfd.ctl.invocation import (
     wants_json,
 )
 from serfd.ctl.output import failures_text, json_text, keys_text
+from serfd.user_files import trimmed
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,13 +58,22 @@ def token(given: Parsed) -> str:
     from hashlib import sha256
 
     as_json = wants_json(given)
-    if given.arguments != ["new"]:
-        raise Misuse("new must be specified.")
+    if given.arguments[:1] != ["new"] or len(given.arguments) > 2:
+        raise Misuse("Expected `new`, and optionally a name for the token.")
     made = os.urandom(32).hex()
     digest = sha256(made.encode()).hexdigest()
     if as_json:
         return json_text({"token": made, "sha256": digest})
-    return f"token   {made}\nsha256  {digest}\n"
+    text = f"token   {made}\nsha256  {digest}\n"
+    if len(given.arguments) == 1:
+        return text
+    from serfd.config.toml import key_text
+
+    return (
+        f"{text}\nAdd this to serfd's configuration; the rights are read, write or admin:\n\n"
+        f'[plugins.http.tokens.{key_text(given.arguments[1])}]\nsha256 = "{digest}"\n'
+        'rights = "read"\n'
+    )
 
 
 def keys(given: Parsed) -> str:
@@ -85,7 +95,7 @@ def keys(given: Parsed) -> str:
                 answer = client.list_keys()
             else:
                 change = getattr(client, f"{action}_key")
-                answer = change(given.text(action))
+                answer = change(trimmed(given.text(action)))
         except RpcError as error:
             answer, failure = error.body, error
     if as_json and answer:
@@ -94,11 +104,10 @@ def keys(given: Parsed) -> str:
     if failure is not None:
         text = f"{error_prefix}{explain(failure)}"
         raise Failure(text if as_json else f"{messages}\n{text}" if messages else text)
+    if messages:
+        complain(messages.rstrip().replace("failed:", "warning:"))
     if as_json:
         return ""
-    if messages:
-        # Members that succeeded can still have something to say: that their list was cut off.
-        complain(messages.rstrip().replace("failed:", "warning:"))
     return f"==> {end}\n" + ("\n" + render(keys_text, answer) if action == "list" else "")
 
 

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import tomllib
 from base64 import b64decode
 from hashlib import sha256
 
@@ -75,8 +76,14 @@ def test_a_token_comes_with_its_digest_in_text_and_json(run):
     assert lines["token"] != other["token"]
 
 
-@pytest.mark.parametrize("argv", ["token", "token old", "token new ci"])
+@pytest.mark.parametrize("argv", ["token", "token old", "token new a b"])
 def test_a_token_can_only_be_created(run, argv):
     code, out, err = run(*argv.split())
     assert (code, out) == (1, "")
-    assert err.startswith("new must be specified.")
+    assert err.startswith("Expected `new`")
+
+
+def test_a_named_token_comes_with_its_table(run):
+    _, out, _ = run("token", "new", "ops.eu")
+    tokens = tomllib.loads(out[out.index("[") :])["plugins"]["http"]["tokens"]
+    assert tokens["ops.eu"]["sha256"] == sha256(out.split()[1].encode()).hexdigest()

@@ -1,0 +1,88 @@
+"""`--print-config`: the effective settings as TOML, with their sources and without secrets."""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, TypeAlias
+
+from msgspec import Struct
+from msgspec.structs import asdict
+
+from serfd.config.durations import Seconds
+from serfd.config.settings import SECRET_SETTINGS, Config
+from serfd.config.toml import key_text, value_text
+from serfd.host.checking import SECRET_NAME
+from serfd.text import escape_line
+
+HIDDEN = "<hidden>"
+
+Sources: TypeAlias = Sequence[tuple[str, Mapping[str, Any]]]
+"""The name and the table of each file and option, in the order in which they were merged."""
+
+_SECRET_KEYS = ("headers", "env", "environment", "body", "sha256", "credentials")
+_SECRET_IN_TEXT = re.compile(
+    rf"(?:{SECRET_NAME.pattern}|bearer)[\w-]{{,32}}[=: ]|\s(?:-u|--user)[ =]\S+:", re.IGNORECASE
+)
+_URL = re.compile(r"://([^\s/]*@)?([^\s/?]*)(\S*)")
+
+
+def render(config: Config, sources: Sources) -> str:
+    """Return every setting of serfd itself, and those that plugins are given."""
+    roles = [(name, {"tags": {"role": each["role"]}}) for name, each in sources if each.get("role")]
+    profile = (f"profile {config.profile}", {"gossip": asdict(config.gossip)})
+    return "".join(_lines((), asdict(config), [profile, *sources, *roles]))
+
+
+def _lines(path: tuple[str, ...], table: Mapping[str, Any], sources: Sources) -> Iterator[str]:
+    values = {
+        key: asdict(each) if isinstance(each, Struct) else each for key, each in table.items()
+    }
+    tables = {key: each for key, each in values.items() if isinstance(each, dict)}
+    if path and (not tables or len(tables) < len(values)):
+        origin = "" if values else _comment([name for name, _ in sources])
+        yield f"\n[{'.'.join(map(key_text, path))}]{origin}\n"
+    for key, value in values.items():
+        if key not in tables:
+            names = [name for name, given in sources if key in given]
+            origin = _comment(names if isinstance(value, list) else names[-1:])
+            yield f"{key_text(key)} = {value_text(_shown((*path, key), value))}{origin}\n"
+    for key, inner in tables.items():
+        within = [(name, given[key]) for name, given in sources if isinstance(given.get(key), dict)]
+        yield from _lines((*path, key), inner, within)
+
+
+def _comment(sources: Sequence[str]) -> str:
+    return f"  # {escape_line(', '.join(sources) or 'default')}"
+
+
+def _shown(path: tuple[str, ...], value: object) -> object:
+    match value:
+        case Seconds():
+            return f"{value:.9f}".rstrip("0").removesuffix(".") + "s"
+        case bool() | "":
+            return value
+        case dict():
+            return {key: _shown((*path, key), each) for key, each in value.items()}
+        case [str(), *_] if path[0] == "plugins" and _SECRET_IN_TEXT.search(
+            " ".join(map(str, value))
+        ):
+            return [HIDDEN]  # a command, in which an option and its value are separate entries
+        case list():
+            return [_shown(path, each) for each in value]
+        case _ if _is_secret(path):
+            return HIDDEN
+        case str():
+            return HIDDEN if _SECRET_IN_TEXT.search(value) else _URL.sub(_host_only, value)
+        case _:
+            return value
+
+
+def _is_secret(path: tuple[str, ...]) -> bool:
+    if path[0] != "plugins" or path[-1] == "rights":
+        return path[0] in SECRET_SETTINGS
+    return any(key in _SECRET_KEYS or SECRET_NAME.search(key) for key in path[2:])
+
+
+def _host_only(url: re.Match[str]) -> str:
+    """The path is hidden too, because it is the secret of many webhooks."""
+    user, host, rest = url.groups()
+    return f"://{f'{HIDDEN}@' if user else ''}{host}{f'/{HIDDEN}' if rest.strip('/') else rest}"

@@ -1,0 +1,64 @@
+"""serfd --print-config."""
+
+import tomllib
+
+import pytest
+
+from serfd.config.load import load
+from serfd.daemon.main import main
+
+
+@pytest.fixture
+def printed(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("STATE_DIRECTORY", raising=False)
+
+    def printed(text, *options):
+        (tmp_path / "a.toml").write_text(text)
+        assert main(["--config", "a.toml", *options, "--print-config"]) == 0
+        return capsys.readouterr().out
+
+    return printed
+
+
+def test_the_output_is_the_same_configuration(printed, tmp_path):
+    text = r"""
+        profile = "local"
+        retry_interval = "1m40s"
+        tags = { "a.b" = "\"\\\n\u007f😀 # c" }
+        plugins.a = {}
+        plugins.b.c = { d = [{ e = 1e100 }], f = 2026-01-02T03:04:05Z, g = {} }
+    """
+    (tmp_path / "b.toml").write_text(printed(text))
+    assert load(["b.toml"]) == load(["a.toml"])
+
+
+def test_each_line_names_its_source(printed, monkeypatch):
+    monkeypatch.setenv("STATE_DIRECTORY", "/a:/b")
+    text = "node_name = 'a'\nstart_join = ['a']\ntags.a = '1'\ngossip.gossip_nodes = 7"
+    lines = printed(text, "-node=b", "-join=b", "-tag=b=2", "-profile=wan").splitlines()
+    assert set(lines) >= {
+        'node_name = "b"  # --node',
+        'start_join = ["a", "b"]  # a.toml, --join',
+        'a = "1"  # a.toml',
+        'b = "2"  # --tag',
+        "gossip_nodes = 7  # a.toml",
+        'probe_interval = "5s"  # profile wan',
+        'state_dir = "/a"  # $STATE_DIRECTORY',
+        "protocol = 5  # default",
+    }
+
+
+def test_secrets_are_hidden(printed):
+    output = printed("""
+        encrypt_key = "s3cr3tAAAAAAAAAAAAAAAA=="
+        rpc_auth = "s3cr3t"
+        keyring_file = ""
+        retry_join = ["exec=seeds --token s3cr3t"]
+        [plugins.a]
+        url = "https://me:s3cr3t@example.org/s3cr3t?s3cr3t"
+        headers.X = "s3cr3t"
+        b = [{ c.password = "s3cr3t", command = ["d", "--password", "s3cr3t"] }]
+    """)
+    assert "s3cr3t" not in output
+    assert tomllib.loads(output)["plugins"]["a"]["url"] == "https://<hidden>@example.org/<hidden>"

@@ -1,0 +1,40 @@
+"""The keys that take the place of encrypt_key."""
+
+import pytest
+from twisted.internet.task import Clock
+
+from serfd.errors import ConfigError
+from serfd.storage.keyring_file import ROTATED_KEYS, RotatedKeys
+
+A, B, C = (bytes([number]) * 16 for number in range(3))
+
+
+@pytest.fixture
+def start(tmp_path):
+    def start(configured):
+        file = RotatedKeys(str(tmp_path / "state"), configured, Clock())
+        file.record_edit()
+        return file
+
+    return start
+
+
+def test_rotated_keys_survive_restarts_until_the_setting_is_edited(start, tmp_path):
+    assert start(A).save((B,)) is None
+    assert (tmp_path / "state" / ROTATED_KEYS).stat().st_mode & 0o777 == 0o600
+    assert [start(key).keys for key in (A, A, C, A)] == [[B], [B], [C], [A]]
+
+
+def test_an_edit_in_the_middle_of_a_rotation_keeps_the_old_key(start):
+    start(A).save((A, B))
+    assert start(B).keys == start(B).keys == [B, A]
+
+
+@pytest.mark.parametrize(("old", "new"), [("}", ""), ('"version":1', '"version":2')])
+def test_an_unreadable_file_is_named_and_kept(start, tmp_path, old, new):
+    start(A).save((B,))
+    file = tmp_path / "state" / ROTATED_KEYS
+    file.write_text(damaged := file.read_text().replace(old, new))
+    with pytest.raises(ConfigError, match=ROTATED_KEYS):
+        start(A)
+    assert file.read_text() == damaged
