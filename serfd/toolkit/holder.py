@@ -11,9 +11,9 @@ from typing import Any, Generic, Protocol, TypeVar
 from msgspec import Struct
 from twisted.internet.defer import Deferred
 
+from serfd.agent.selection import Selection
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
-from serfd.serf.patterns import matcher
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.generated_file import Command, argv_of
 from serfd.toolkit.owners import Owners, quorum_size
@@ -62,11 +62,7 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         if self.settle < 0:
             raise ValueError("settle must not be negative")
         quorum_size(self.quorum)
-        for tag, pattern in self.tags.items():
-            try:
-                matcher(pattern, whole=True)
-            except ValueError as error:
-                raise ValueError(f"tags: the pattern of {tag!r}: {error}") from None
+        Selection(tags=self.tags)
 
     def owners(self, agent: PluginAgent) -> Owners:
         """Return who owns the thing."""

@@ -10,14 +10,13 @@ import math
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from hashlib import sha256
-from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredLock
 
+from serfd.agent.selection import Selection
 from serfd.errors import CommandError
 from serfd.events import Event, Member, MemberEvent, MemberEventKind, Status
 from serfd.host.plugin_agent import PluginAgent
-from serfd.serf.patterns import matcher
 
 CLAIM = "own-"
 """With `sticky`, the tag of a claim is this and the key."""
@@ -30,17 +29,6 @@ MEETING = 2.0
 
 _MIX = 0x9E3779B97F4A7C15
 """An odd multiplier that spreads hashes: 2**64 divided by the golden ratio."""
-
-
-class _View(NamedTuple):
-    """The members that may own something now."""
-
-    members: Mapping[str, Member]
-    hashes: Mapping[str, int]
-    version: int
-    """The `members_version` from which it was made."""
-    until: float
-    """The time at which the next member will have been there for long enough."""
 
 
 class Owners:
@@ -68,12 +56,10 @@ class Owners:
             sticky: things do not move back to a member that returns. Their owner has a tag for
                 each, `own-KEY`.
         """
-        for pattern in tags.values():
-            matcher(pattern, whole=True)
+        selection = Selection(statuses=[Status.ALIVE], tags=tags)
         if settle < 0:
             raise ValueError(f"settle is {settle:g}, expected 0 or more seconds")
         self._agent = agent
-        self._tags = dict(tags)
         self._settle = settle
         self._quorum = quorum_size(quorum)
         self._preferred = {name: -place for place, name in enumerate(prefer)}
@@ -89,7 +75,13 @@ class Owners:
         self._met_at = -math.inf
         """When this node met the others, if it was alone at the start."""
         self._is_released = False
-        self._view = _View({}, {}, -1, -math.inf)
+        self._hashes: dict[str, int] = {}
+        """The candidates, each with the hash of its name."""
+        self._tagged: dict[str, frozenset[str]] = {}
+        """The candidates that have tags about ownership, with the names of those tags."""
+        self._settled: frozenset[str] = frozenset()
+        self._settled_until = -math.inf
+        """When `_settled` must be worked out again."""
         self._functions: list[Callable[[], object]] = []
         self._seen: object = None
         """The members and claims at the last report."""
@@ -98,23 +90,17 @@ class Owners:
         self._reports = DeferredLock()
         """Held while the functions are called."""
         self._unfollow = agent.follow(self._happened)
+        self._candidates = agent.watch(selection, lambda _: self._catch_up(), trusted=False)
 
     def owner(self, key: str | bytes, *, besides: Collection[str] = ()) -> Member | None:
         """Return the member that owns something; None if this node sees no quorum.
 
         `besides`: the names of members that cannot own it.
         """
-        view = self._look()
-        able = [name for name in view.members if name not in besides]
+        able = self._look().difference(besides)
         if self._sticky:
             able = self._claimants(_string(key), able) or able
-        number = _hash(key)
-
-        def rank(name: str) -> tuple[float, int]:
-            place = self._preferred.get(name, -math.inf)
-            return place, (view.hashes[name] ^ number) * _MIX % 2**64
-
-        return view.members[max(able, key=rank)] if able else None
+        return self._candidates.by_name[max(able, key=self._rank(key))] if able else None
 
     def mine(self, key: str | bytes) -> bool:
         """Whether this node owns something.
@@ -140,12 +126,13 @@ class Owners:
         Returns when the functions passed to `on_change` have ended.
         """
         self._is_released = True
-        self._view = self._view._replace(version=-1)
+        self._settled_until = -math.inf
         await self._reports.run(lambda: Deferred.fromCoroutine(self._report()))
 
     def close(self) -> None:
         """Call no function any more, for a plugin that goes on without these owners."""
         self._unfollow()
+        self._candidates.close()
         self._cancel()
         self._functions = []
 
@@ -156,7 +143,7 @@ class Owners:
         return self._agent.awaits_others and self._agent.uptime < self._settle
 
     def _happened(self, event: Event) -> None:
-        if not isinstance(event, MemberEvent):
+        if not isinstance(event, MemberEvent) or event.kind is MemberEventKind.UPDATE:
             return
         now = self._agent.reactor.seconds()
         for member in event.members:
@@ -165,16 +152,43 @@ class Owners:
                     self._is_alone, self._met_at = False, now
                 if now >= self._met_at + MEETING:
                     self._joined[member.name] = now
-            elif event.kind is not MemberEventKind.UPDATE:
+            else:
                 self._joined.pop(member.name, None)
+            if member.name in self._hashes or self._met_at == now:
+                self._outdated()
+
+    def _catch_up(self) -> None:
+        """Take over the changes of candidates; other tags than those about ownership are none."""
+        for name, (before, member) in self._candidates.changes().items():
+            old = self._tagged.pop(name, None)
+            if member is None:
+                del self._hashes[name]
+            elif before is None:
+                self._hashes[name] = _hash(name)
+            if member and (tags := frozenset(t for t in member.tags if t.startswith(CLAIM))):
+                self._tagged[name] = tags
+            if before is None or member is None or old != self._tagged.get(name):
+                self._outdated()
+
+    def _outdated(self) -> None:
+        self._settled_until = -math.inf
         if self._functions or self._keys:
             self._plan(BURST)
 
-    def _look(self) -> _View:
-        """Return the members that may own something; the same object as long as nothing changes."""
+    def _with_tag(self, tag: str) -> set[str]:
+        return {name for name, tags in self._tagged.items() if tag in tags}
+
+    def _rank(self, key: str | bytes) -> Callable[[str], tuple[float, int]]:
+        """Return the order of the candidates for a key; all releases must agree on it."""
+        number, hashes, places = _hash(key), self._hashes, self._preferred
+        return lambda name: (places.get(name, -math.inf), (hashes[name] ^ number) * _MIX % 2**64)
+
+    def _look(self) -> frozenset[str]:
+        """Return the candidates that may own something now."""
         agent, now = self._agent, self._agent.reactor.seconds()
-        if self._view.version == agent.members_version and now < self._view.until:
-            return self._view
+        self._catch_up()
+        if now < self._settled_until:
+            return self._settled
         there_since = {name: at for name, at in self._joined.items() if now < at + self._settle}
         self._joined = there_since
         me = agent.name
@@ -184,16 +198,10 @@ class Owners:
             there_since = {**there_since, me: now - agent.uptime}
         else:
             there_since = {name: at for name, at in there_since.items() if name != me}
-        alive = agent.members(status=Status.ALIVE, tags=self._tags)
-        members = {each.name: each for each in alive if each.name not in there_since}
-        if self._is_released:
-            members.pop(me, None)
-        if len(members) < self._quorum:
-            members = {}
-        until = min(there_since.values(), default=math.inf) + self._settle
-        hashes = {name: _hash(name) for name in members}
-        self._view = _View(members, hashes, agent.members_version, until)
-        return self._view
+        settled = frozenset(self._hashes).difference(there_since, [me] * self._is_released)
+        self._settled = settled if len(settled) >= self._quorum else frozenset()
+        self._settled_until = min(there_since.values(), default=math.inf) + self._settle
+        return self._settled
 
     # Reports of changes.
 
@@ -211,23 +219,20 @@ class Owners:
             await self._reports.run(lambda: Deferred.fromCoroutine(self._report()))
 
     async def _report(self) -> None:
-        view = self._look()
-        if view.until < math.inf:
-            self._plan(max(0.0, view.until - self._agent.reactor.seconds()))
+        settled = self._look()
+        if self._settled_until < math.inf:
+            self._plan(max(0.0, self._settled_until - self._agent.reactor.seconds()))
         if is_waiting := self._is_waiting:
             self._plan(self._settle - self._agent.uptime + BURST)
         # With a quorum, members that this node has just met are never relied on: they may not rely
         # on this one either.
         self._is_alone = is_waiting and not self._quorum
-        claims = [
-            (name, tag)
-            for name, member in view.members.items()
-            for tag in member.tags
-            if self._sticky and tag.startswith(CLAIM)
-        ]
+        claims = {
+            name: tags for name, tags in self._tagged.items() if self._sticky and name in settled
+        }
         if self._keys:
             self._agent.later(0, self._update_claims)
-        seen = frozenset(view.members), frozenset(claims), is_waiting
+        seen = settled, claims, is_waiting
         if seen == self._seen:
             return
         self._seen = seen
@@ -238,16 +243,15 @@ class Owners:
 
     # Claims.
 
-    def _claimants(self, key: str, able: Sequence[str]) -> list[str]:
+    def _claimants(self, key: str, able: frozenset[str]) -> frozenset[str]:
         """Return the members with a claim to something."""
         if key not in self._keys and len(self._keys) < CLAIMS_MAX:
             self._keys[key] = None
             self._plan(0)
-        members, tag = self._view.members, CLAIM + key
-        claimants = [name for name in able if tag in members[name].tags]
+        claimants = able & self._with_tag(CLAIM + key)
         me = self._agent.name
-        if self._agent.uptime < self._settle and len(claimants) > 1 and me in claimants:
-            claimants.remove(me)  # its claim comes from the tags file, from before its restart
+        if self._agent.uptime < self._settle and len(claimants) > 1:
+            claimants -= {me}  # its claim comes from the tags file, from before its restart
         return claimants
 
     async def _update_claims(self) -> None:

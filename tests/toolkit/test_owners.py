@@ -88,6 +88,17 @@ def test_preferred_members_own_everything_while_they_are_there():
     assert len({owners_of(["n1", "n3", "n5"], prefer=["n4"]).owner(key).name for key in KEYS}) == 3
 
 
+def test_a_change_of_other_tags_makes_nobody_look_at_all_members(serf_cluster, monkeypatch):
+    cluster = serf_cluster(3)
+    (keeper,) = keepers(cluster, on=["n1"]).values()
+    before = keeper.owners._look()
+    monkeypatch.delattr("serfd.serf.node.Node.members")
+    cluster.update_tags("n2", load="high")
+    cluster.run(1)
+    assert keeper.owners._look() is before
+    assert keeper.owners.owner("x", besides=["n1", "n3"]).tags == {"load": "high"}
+
+
 def test_excluded_members_own_nothing():
     owners = owners_of(NODES)
     first = owners.owner("x").name
