@@ -40,6 +40,7 @@ from serfd.gossip.prober import ProbeDelegate, Prober
 from serfd.gossip.rumours import MemberListener, Rumours
 from serfd.gossip.sender import Sender
 from serfd.gossip.stream_limits import HELD_MAX, HeldBytes
+from serfd.gossip.votes import Votes
 from serfd.limits import LimitedLog
 from serfd.metrics import Metrics
 from serfd.timers import Time, Timers
@@ -193,6 +194,7 @@ class Memberlist:
             timers=self._timers,
             time=time,
         )
+        self.votes = Votes(table, self._prober, self._sender, effects, time)
         # Probes and streams lead to rumours and merges, which in turn send pings and open streams.
         self._prober.listener = self._rumours
         self._exchanges.merges = self._merges
@@ -363,6 +365,7 @@ class Memberlist:
             **self.contact.sizes(),
             **self._exchanges.sizes(),
             **self._merges.sizes(),
+            **self.votes.sizes(),
             "bytes of streams": (self._held.total, HELD_MAX),
         }
         # At most one timer for each relay, suspicion and claim, two for each stream, a few more.
@@ -397,6 +400,10 @@ class Memberlist:
         match message:  # The most frequent first.
             case User():
                 self._delegate.message_received(message.payload, source)
+            case Ping() if message.ballot:
+                self._vote(message, source)
+            case Ack() if self.votes.awaits(message):
+                self._vote(message, source)
             case Ping():
                 self._prober.answer_ping(message, source)
             case Ack():
@@ -411,6 +418,17 @@ class Memberlist:
                 self._prober.relay_ping(message, source)
             case Nack(seq):
                 self._prober.nacked(seq)
+
+    def _vote(self, message: Ping | Ack, source: Address) -> None:
+        try:
+            if isinstance(message, Ack):
+                self.votes.acked(message)
+            elif (outside := self._allow_list.refusal(source.host)) is None:
+                self.votes.answer(message, source)
+            else:
+                self.drop("message", source, f"its sender {outside}")
+        except WireError as error:
+            self.drop("message", source, error)
 
     def _gossip(self) -> None:
         """Send one round of gossip."""

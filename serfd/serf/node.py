@@ -14,6 +14,7 @@ from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify,
 from serfd.errors import CommandError
 from serfd.events import Member, Query, QueryDone, Status, Trust
 from serfd.gossip.memberlist import Memberlist
+from serfd.gossip.votes import Ballot, Vote
 from serfd.metrics import Metrics
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.deadlines import AskAgain, Due, HeardOver, PruneDue, QueryOver, SerfTimers
@@ -233,6 +234,16 @@ class Node:
         """
         self._time.now = now
         return self.layer.query_sender.forget(command)
+
+    def ask_votes(
+        self, now: float, voters: Sequence[str], ballot: Ballot, voted: Callable[[Vote], None]
+    ) -> Command[None]:
+        """Send a ballot about a lease to members; a `Notify` calls `voted` with each vote."""
+        self._time.now = now
+        command: Command[None] = Command("ask for votes")
+        self._memberlist.votes.ask(voters, ballot, voted)
+        self._effects.append(Finish(command, None))
+        return command
 
     def respond(self, now: float, query: Query, payload: bytes) -> Command[None]:
         """Answer a query, once and before its deadline."""

@@ -70,6 +70,8 @@ class Ping(NamedTuple):
     """The sender's advertised address, 4 or 16 bytes; empty if the sender does not give it."""
     source_port: int = 0
     source_node: str = ""
+    ballot: bytes = b""
+    """serfd's own field, which other agents ignore: see `serfd.gossip.votes`."""
 
 
 class IndirectPing(NamedTuple):
@@ -295,6 +297,7 @@ _PING = Form(
     Field("SourceAddr", raw, IfEmpty.OMITTED),
     Field("SourcePort", u16, IfEmpty.OMITTED),
     Field("SourceNode", _name, IfEmpty.OMITTED),
+    Field("Ballot", raw, IfEmpty.OMITTED),
 )
 _INDIRECT_PING = Form(
     INDIRECT_PING,

@@ -73,6 +73,9 @@ def test_the_table_of_the_agent_lists_its_public_interface():
         "serve",
         "use_ports",
         "follow",
+        "ask_votes",
+        "follow_votes",
+        "at_stop",
     }
     assert public | {"logger", "metrics"} <= named
 

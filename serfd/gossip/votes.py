@@ -1,0 +1,204 @@
+"""Every node as a voter on leases, whether or not it runs the plugin that wants one.
+
+A voter keeps, for each key, the claims of members in the order of their arrival, and answers a
+ballot with the members whose claims come first. `serfd.toolkit.lease_state` draws the conclusions.
+
+A ballot travels in an extra field of a ping, and the vote in its ack. Serf and serfd up to 0.2.0
+ignore the field and send an ordinary ack, which tells them from a member that is cut off.
+"""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Annotated, NamedTuple, TypeVar
+
+from msgspec import Meta, MsgspecError, Struct, msgpack
+
+from serfd.address import unmap_ipv4
+from serfd.effects import Address, Effect, Notify
+from serfd.errors import WireError
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.prober import Prober
+from serfd.gossip.sender import Sender
+from serfd.timers import Time
+from serfd.wire.gomsgpack import as_bytes
+from serfd.wire.swim_messages import Ack, Ping, encode
+
+KEYS_MAX = 1024
+"""Keys on which a node votes. While all have claims, it ignores ballots for further ones."""
+CLAIMS_MAX = 16
+"""Claims to one key that a node remembers."""
+RIVALS_MAX = 3
+"""Rivals that a vote names."""
+ASKED_MAX = 4096
+"""Votes that a node waits for; beyond that, it forgets the oldest question."""
+DURATION_MAX = 86_400.0
+"""Seconds for which a claim holds at most."""
+
+_VERSION = b"\xc1\x01"
+"""Begins ballots and votes. The coordinate in an ordinary ack begins with 1."""
+_Number = Annotated[int, Meta(ge=0, le=2**53)]
+T = TypeVar("T")
+
+
+class Ballot(Struct, frozen=True, array_like=True):
+    """A member's claim to a key, or the end of its claim."""
+
+    key: Annotated[bytes, Meta(max_length=16)]
+    session: _Number
+    """Random; a member starts a new session when it starts the plugin."""
+    number: _Number
+    """Grows within a session, so that a late ballot cannot undo a newer one."""
+    duration: Annotated[float, Meta(ge=0)]
+    """Seconds from now for which the claim holds; 0: the member only asks who has claims."""
+    mark: _Number = 0
+    """How far the holders have got with their work. A voter keeps the highest mark."""
+    mark_max: _Number = 0
+    """A higher mark is wrong, and is discarded."""
+
+
+class Vote(Struct, frozen=True):
+    """A member's answer to a ballot."""
+
+    voter: str
+    ballot: Ballot
+    rivals: tuple[str, ...] = ()
+    """Other members whose claims come first."""
+    mark: int = 0
+    uptime: float | None = None
+    """How many seconds the voter's memory reaches back; None if it knows no ballots."""
+
+
+class _Claim(NamedTuple):
+    number: int
+    until: float
+
+
+class _Entry(Struct):
+    claims: dict[tuple[str, int], _Claim] = {}
+    """By member and session, oldest first; also those that have ended, for their numbers."""
+    mark: int = 0
+
+
+class ClaimTable:
+    """What one voter remembers."""
+
+    def __init__(self, name: str, now: float) -> None:
+        self._name = name
+        self._started = now
+        self._entries: dict[bytes, _Entry] = {}
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def vote(self, now: float, member: str, ballot: Ballot) -> Vote | None:
+        """Record a ballot and answer it; None if it is outdated, or there is no room."""
+        if (entry := self._entry(now, ballot.key)) is None:
+            return None
+        claims, own = entry.claims, (member, ballot.session)
+        before = claims.get(own)
+        if before is None and len(claims) >= CLAIMS_MAX:
+            first = min(claims, key=lambda each: claims[each].until)
+            if claims[first].until > now:
+                return None
+            del claims[first]
+        elif before is not None and ballot.number < before.number:
+            return None
+        elif before is not None and (before.until <= now or not ballot.duration):
+            del claims[own]
+        claims[own] = _Claim(ballot.number, now + min(ballot.duration, DURATION_MAX))
+        ahead = list(claims.items())[: list(claims).index(own)]
+        rivals = {name: None for (name, _), claim in ahead if claim.until > now and name != member}
+        entry.mark = max(ballot.mark, entry.mark if entry.mark <= ballot.mark_max else 0)
+        return Vote(self._name, ballot, tuple(rivals)[:RIVALS_MAX], entry.mark, now - self._started)
+
+    def _entry(self, now: float, key: bytes) -> _Entry | None:
+        entries = self._entries
+        if key not in entries and len(entries) >= KEYS_MAX:
+            oldest = next(iter(entries))
+            entry = entries.pop(oldest)
+            if any(claim.until > now for claim in entry.claims.values()):
+                entries[oldest] = entry  # the next ballot tries another one
+                return None
+        entries[key] = entries.pop(key, None) or _Entry()
+        return entries[key]
+
+
+class Votes:
+    """Sends this node's ballots, and answers those of other members."""
+
+    def __init__(
+        self, table: MemberTable, prober: Prober, sender: Sender, effects: list[Effect], time: Time
+    ) -> None:
+        self._table = table
+        self._prober = prober
+        self._sender = sender
+        self._effects = effects
+        self._time = time
+        self._claims = ClaimTable(table.local.name, time.now)
+        self._asked: dict[int, tuple[str, Ballot, Callable[[Vote], None]]] = {}
+
+    def sizes(self) -> dict[str, tuple[int, int]]:
+        """How many of each thing there are, and how many there may be."""
+        return {"leases": (len(self._claims), KEYS_MAX), "ballots": (len(self._asked), ASKED_MAX)}
+
+    def ask(self, voters: Iterable[str], ballot: Ballot, voted: Callable[[Vote], None]) -> None:
+        """Send a ballot once; a `Notify` calls `voted` for each vote that arrives."""
+        encoded = _VERSION + msgpack.encode(ballot)
+        for name in voters:
+            peer = self._table.get(name)
+            if peer is self._table.local:
+                if vote := self._claims.vote(self._time.now, name, ballot):
+                    self._effects.append(Notify(partial(voted, vote)))
+            elif peer is not None:
+                if len(self._asked) >= ASKED_MAX:
+                    del self._asked[next(iter(self._asked))]
+                ping = self._prober.ping_message(self._prober.next_seq(), name)
+                self._asked[ping.seq] = name, ballot, voted
+                self._sender.send((encode(ping._replace(ballot=encoded)),), peer.address)
+
+    def answer(self, ping: Ping, source: Address) -> None:
+        """Vote on a member's ballot. Raises WireError."""
+        peer = self._table.get(ping.source_node)
+        if (
+            peer is None
+            or (unmap_ipv4(peer.addr), peer.port)
+            != (unmap_ipv4(ping.source_addr), ping.source_port)
+            or ping.node != self._table.local.name
+            or not self._prober.may_answer(source)
+        ):
+            return
+        if vote := self._claims.vote(self._time.now, peer.name, _decode(ping.ballot, Ballot)):
+            answer = _Answer(tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0)
+            ack = Ack(ping.seq, _VERSION + msgpack.encode(answer))
+            self._sender.send((encode(ack),), peer.address)
+
+    def awaits(self, ack: Ack) -> bool:
+        """Whether an ack answers a ballot."""
+        return ack.seq in self._asked
+
+    def acked(self, ack: Ack) -> None:
+        """Pass on the vote in an awaited ack. Raises WireError."""
+        name, ballot, voted = self._asked.pop(ack.seq)
+        vote = Vote(name, ballot)
+        if ack.payload.startswith(_VERSION[:1]):
+            answer = _decode(ack.payload, _Answer)
+            rivals = tuple(each.decode("utf-8", "surrogateescape") for each in answer.rivals)
+            vote = Vote(name, ballot, rivals, answer.mark, answer.uptime)
+        self._effects.append(Notify(partial(voted, vote)))
+
+
+class _Answer(Struct, array_like=True):
+    """A vote on the wire."""
+
+    rivals: Annotated[tuple[bytes, ...], Meta(max_length=RIVALS_MAX)]
+    mark: _Number
+    uptime: float
+
+
+def _decode(data: bytes, kind: type[T]) -> T:
+    if not data.startswith(_VERSION):
+        raise WireError("a ballot or vote of an unknown version")
+    try:
+        return msgpack.decode(data[len(_VERSION) :], type=kind)
+    except (MsgspecError, RecursionError, UnicodeDecodeError) as error:
+        raise WireError(f"an invalid ballot or vote: {error}") from None
