@@ -96,19 +96,21 @@ fuzz: .venv/dev  ## feed all decoders with damaged input for MINUTES=10, guided 
 	$(BIN)/python -m tests.fuzz $(if $(MINUTES),--minutes $(MINUTES))
 
 wheel: .venv/run  ## build the wheels of serfd and serfd-client, and test each in an empty environment
-	rm -rf dist build/empty build/client
+	rm -rf dist build/no\ extras build/client
 	$(BIN)/pip wheel --quiet --no-deps --wheel-dir dist . ./client
-	$(BIN)/python -m venv build/empty
-	build/empty/bin/pip install --quiet dist/serfd-*.whl
+	# The programs must start from a path with a space, and patterns must work without extras.
+	$(BIN)/python -m venv build/no\ extras
+	build/no\ extras/bin/pip install --quiet dist/serfd-*.whl
 	# -event-handler needs a bundled plugin, so this checks that the wheel contains them.
-	build/empty/bin/serfd --check --config conf/serfd.toml -event-handler true
+	build/no\ extras/bin/serfd --check --config conf/serfd.toml -event-handler true
 	# The wheel must also contain the example configuration and the unit.
-	cd build && empty/bin/serfd --example-config | cmp - ../conf/serfd.toml
-	cd build && empty/bin/serfd --print-unit | grep -q '^ExecStart=.*build/empty/bin/serfd '
-	build/empty/bin/serfctl version
+	cd build && no\ extras/bin/serfd --example-config | cmp - ../conf/serfd.toml
+	cd build && no\ extras/bin/serfd --print-unit | grep -q '^ExecStart=".*build/no extras/bin/serfd" '
+	build/no\ extras/bin/serfctl version
+	build/no\ extras/bin/python -I -c 'from serfd.hooks import matcher; assert matcher("a.*", whole=True)("ab")'
 	# The versions in the lock file must be installable and compatible with the wheel.
-	build/empty/bin/pip install --quiet --require-hashes -r packaging/requirements.txt
-	build/empty/bin/pip check
+	build/no\ extras/bin/pip install --quiet --require-hashes -r packaging/requirements.txt
+	build/no\ extras/bin/pip check
 	# The client must work without serfd.
 	$(BIN)/python -m venv build/client
 	build/client/bin/pip install --quiet dist/serfd_client-*.whl

@@ -6,7 +6,7 @@ import sys
 from importlib.util import find_spec
 
 _DEBIAN_PREFIX = "/usr/lib/serfd"
-_DEBIAN_NAMES = {"pyopenssl": "openssl", "google-re2": "re2"}
+_DEBIAN_NAMES = {"pyopenssl": "openssl"}
 
 
 def install_command(*packages: str) -> str:
