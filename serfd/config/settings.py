@@ -35,6 +35,8 @@ SYSLOG_PATHS = ("/dev/log", "/var/run/syslog", "/var/run/log")
 """Sockets of the local syslog, in the order in which they are tried (spec/agent 7)."""
 METRICS_PORT = 8125
 """The default port of statsd and statsite."""
+FAIL_AFTER_MIN = 0.5
+FAIL_AFTER_MAX = 60.0
 
 SECRET_SETTINGS = ("encrypt_key", "rpc_auth")
 """Settings that must never become tags, which every member of the cluster sees."""
@@ -242,6 +244,10 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     profile: str = "lan"
     """Timings for the network: lan, wan or local (one machine)."""
 
+    fail_after: Seconds = Seconds(0.0)
+    """If this node is silent for this long, 0.5s to 60s, all members shall know that it has failed.
+    0: ordinary detection."""
+
     protocol: Annotated[int, Meta(ge=2, le=5)] = 5
     """Serf protocol version to announce, 2 to 5."""
 
@@ -390,6 +396,11 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                 host, _ = split_address(getattr(self, key), default_port=METRICS_PORT, key=key)
                 if not host:
                     raise ValueError(f"{key} {getattr(self, key)!r} has no host")
+        if self.fail_after and not FAIL_AFTER_MIN <= self.fail_after <= FAIL_AFTER_MAX:
+            raise ValueError(
+                f"fail_after is {self.fail_after:g}s, expected {FAIL_AFTER_MIN:g}s to "
+                f"{FAIL_AFTER_MAX:g}s, or 0 for ordinary detection"
+            )
         check_choice("profile", self.profile, PROFILES)
         _check_positive(self, "reconnect_interval", "hook_timeout")
         for key in ("bind", "rpc_addr", "advertise"):

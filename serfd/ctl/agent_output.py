@@ -60,6 +60,9 @@ def status_of(
             {"name": member_name(member), "addr": address_text(member)} for member in failed
         ],
     }
+    if serf.get("trust", "trusted") != "trusted":
+        status["distrust"] = serf["trust"]
+    status |= {key: value for key, value in serf.items() if key.startswith("fail_after")}
     problems = _problems(status, here, serf)
     for name, summary in sorted(stats.get("plugins", {}).items()):
         if summary.startswith("failing"):
@@ -116,6 +119,13 @@ def status_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
         rows.insert(
             1, ("Version:", f"{escape_line(status['version'])}, since {_time(status['started'])}")
         )
+    if "distrust" in status:
+        rows.append(("View:", escape_line(f"not trusted ({status['distrust']})")))
+    if "fail_after" in status:
+        how = f"watched by {status.get('fail_after_watchers')}"
+        if why := status.get("fail_after_fallback"):
+            how = f"but ordinary detection applies: {why}"
+        rows.append(("Fail after:", escape_line(f"{status['fail_after']}, {how}")))
     if status["undecryptable_streams"]:
         rows.append(
             (

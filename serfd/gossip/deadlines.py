@@ -21,6 +21,8 @@ class Due(Enum):
     """Exchange full state with a member."""
     MERGE = auto()
     """Merge the next slice of a peer's state."""
+    HEARTBEAT = auto()
+    """Tell this node's watchers that it is alive."""
 
     __hash__ = object.__hash__  # Enum's own is written in Python
 
@@ -45,6 +47,12 @@ class RelayOverdue(Struct, frozen=True):
 
 class SuspicionExpired(Struct, frozen=True):
     """The suspect did not refute in time."""
+
+    name: str
+
+
+class WatchDue(Struct, frozen=True):
+    """Nothing was heard of a watched member."""
 
     name: str
 
@@ -79,6 +87,7 @@ Timer: TypeAlias = (
     | ProbeOverdue
     | RelayOverdue
     | SuspicionExpired
+    | WatchDue
     | ClaimDue
     | StreamOverdue
     | StreamReadable

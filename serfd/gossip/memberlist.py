@@ -27,10 +27,12 @@ from serfd.gossip.deadlines import (
     StreamOverdue,
     StreamReadable,
     SuspicionExpired,
+    WatchDue,
 )
 from serfd.gossip.decisions import Gone
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.exchanges import ExchangeDelegate, Exchanges
+from serfd.gossip.heartbeats import Heartbeats
 from serfd.gossip.join import JoinRun
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.merges import MergeDelegate, Merges
@@ -41,9 +43,11 @@ from serfd.gossip.rumours import MemberListener, Rumours
 from serfd.gossip.sender import Sender
 from serfd.gossip.stream_limits import HELD_MAX, HeldBytes
 from serfd.gossip.votes import Votes
+from serfd.gossip.watcher import Watcher
 from serfd.limits import LimitedLog
 from serfd.metrics import Metrics
 from serfd.timers import Time, Timers
+from serfd.wire import watch_messages
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
 from serfd.wire.swim_messages import (
@@ -195,6 +199,12 @@ class Memberlist:
             time=time,
         )
         self.votes = Votes(table, self._prober, self._sender, effects, time)
+        self.watcher = Watcher(
+            table, self._prober, self._rumours, timers=self._timers, time=time, log=log
+        )
+        self.heartbeats = Heartbeats(
+            table, self._prober, timers=self._timers, time=time, rng=rng, log=log
+        )
         # Probes and streams lead to rumours and merges, which in turn send pings and open streams.
         self._prober.listener = self._rumours
         self._exchanges.merges = self._merges
@@ -221,7 +231,7 @@ class Memberlist:
         outside = self._allow_list.refusal(source.host)
         for message in messages:
             # Pings are allowed from everywhere, and a member may have several addresses.
-            if outside is None or isinstance(message, Ping | Ack | Nack):
+            if outside is None or _is_probing(message):
                 self._handle(message, source)
             else:
                 self.drop("message", source, f"its sender {outside}")
@@ -265,6 +275,10 @@ class Memberlist:
                     self._prober.relay_overdue(seq)
                 case SuspicionExpired(name):
                     self._rumours.suspicion_due(name)
+                case Due.HEARTBEAT:
+                    self.heartbeats.due()
+                case WatchDue(name):
+                    self.watcher.due(name)
                 case ClaimDue(name):
                     self._rumours.claims.due(name)
                 case Due.PUSH_PULL:
@@ -300,6 +314,7 @@ class Memberlist:
     def leave(self, ticket: Hashable) -> None:
         """Declare this node as left; the ticket is over when that was gossiped."""
         self.table.leaving = True
+        self.heartbeats.stop()
         name = self._local.name
         farewell = Dead(self._local.incarnation, name, name)
         decision = self.table.dead(farewell, self._time.now)
@@ -363,6 +378,7 @@ class Memberlist:
             **self._prober.sizes(),
             **self._rumours.sizes(),
             **self.contact.sizes(),
+            **self.watcher.sizes(),
             **self._exchanges.sizes(),
             **self._merges.sizes(),
             **self.votes.sizes(),
@@ -373,6 +389,7 @@ class Memberlist:
             sizes["relayed pings"][0]
             + sizes["suspicions"][0]
             + sizes["claims"][0]
+            + sizes["watched members"][0]
             + 2 * sizes["streams"][0]
             + TIMERS_BESIDE
         )
@@ -404,10 +421,13 @@ class Memberlist:
                 self._vote(message, source)
             case Ack() if self.votes.awaits(message):
                 self._vote(message, source)
+            case Ping() if message.watch:
+                self._watch(message, source)
             case Ping():
                 self._prober.answer_ping(message, source)
             case Ack():
                 self._prober.acked(message)
+                self.watcher.acked(message.seq)
             case Alive():
                 self._rumours.alive(message, source)
             case Suspect():
@@ -423,12 +443,31 @@ class Memberlist:
         try:
             if isinstance(message, Ack):
                 self.votes.acked(message)
-            elif (outside := self._allow_list.refusal(source.host)) is None:
-                self.votes.answer(message, source)
             else:
-                self.drop("message", source, f"its sender {outside}")
+                self.votes.answer(message, source)
         except WireError as error:
             self.drop("message", source, error)
+
+    def _watch(self, ping: Ping, source: Address) -> None:
+        peer = self.table.get(ping.source_node)
+        if peer is None or peer is self._local or ping.node != self._local.name:
+            return
+        try:
+            message = watch_messages.decode(ping.watch)
+        except WireError as error:
+            self.drop("message", source, error)
+            return
+        if not self._prober.may_answer(source):
+            return
+        match message:
+            case watch_messages.Heartbeat():
+                self.watcher.heartbeat(peer, message)
+            case watch_messages.Offer():
+                self.heartbeats.offered(peer, message)
+            case watch_messages.Inquiry(name):
+                self.watcher.inquired(peer, ping.seq, name)
+            case watch_messages.Silence():
+                self.watcher.answered(peer, ping.seq, message)
 
     def _gossip(self) -> None:
         """Send one round of gossip."""
@@ -442,3 +481,10 @@ class Memberlist:
         # With no peer to send to, wait until a member appears.
         if peers:
             self.outbox.schedule()
+
+
+def _is_probing(message: Message) -> bool:
+    """Whether a message only asks or tells if somebody is there."""
+    if isinstance(message, Ping):
+        return not (message.watch or message.ballot)
+    return isinstance(message, Ack | Nack)

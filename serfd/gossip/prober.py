@@ -20,6 +20,7 @@ from serfd.gossip.sender import Sender, takes_crc
 from serfd.limits import HostShares
 from serfd.metrics import Metrics
 from serfd.timers import Time
+from serfd.wire import watch_messages
 from serfd.wire.swim_messages import Ack, Alive, IndirectPing, Nack, Ping, Suspect, encode
 
 RELAYS_MAX = 1024
@@ -392,6 +393,12 @@ class Prober:
     def ping(self, seq: int, name: str, to: Address, *, with_gossip: bool = False) -> None:
         """Send a single ping."""
         self._sender.send((encode(self.ping_message(seq, name)),), to, with_gossip=with_gossip)
+
+    def send_watch(self, message: watch_messages.WatchMessage, to: Peer, seq: int = 0) -> None:
+        """Send a message of `fail_after`."""
+        watch = watch_messages.encode(message)
+        ping = Ping(seq, to.name, source_node=self._local.name, watch=watch)
+        self._sender.send((encode(ping),), to.address)
 
     def ping_message(self, seq: int, name: str) -> Ping:
         """Return a ping from this node to the member called `name`."""

@@ -149,7 +149,13 @@ class Driver:
 
     def stop(self, reason: str = "the agent is shutting down") -> None:
         """Carry out no more effects, abort all streams, and let commands fail with `reason`."""
+        can_send = self._state in (_State.IDLE, _State.CARRYING_OUT)
         self._state = _State.STOPPED
+        if can_send:
+            self._input(self._node.stopping)
+            for effect in self._node.take_effects():
+                if isinstance(effect, SendPacket):
+                    self._send(*effect)
         self._stopped_because = reason
         self._alarm.cancel()
         for link in list(self._links.values()):

@@ -116,6 +116,11 @@ class Node:
         self._time.now = now
         self._memberlist.stream_closed(stream, error)
 
+    def stopping(self, now: float) -> None:
+        """The process is about to end on purpose."""
+        self._time.now = now
+        self._memberlist.heartbeats.stop()
+
     def wake(self, now: float) -> None:
         """Time passed."""
         self._time.now = now
@@ -320,6 +325,12 @@ class Node:
     def trust(self) -> Trust:
         """Whether the list of members is fit to act on; a `Notify` announces each change."""
         return self.layer.trust_rule.trust
+
+    @property
+    def fail_after(self) -> float | None:
+        """The setting `fail_after` while it is in effect."""
+        heartbeats = self._memberlist.heartbeats
+        return None if heartbeats.fallback else heartbeats.fail_after
 
     def tags_after(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> dict[str, str]:
         """Return the tags after such an `update_tags`. Raises CommandError if they are too long."""

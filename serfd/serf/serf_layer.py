@@ -270,6 +270,8 @@ class SerfLayer:
         if self.snapshot is not None:
             self._restore(self.snapshot)
         self.memberlist.start()
+        if config.fail_after:
+            self.memberlist.heartbeats.start(config.fail_after)
 
     def finish_after_broadcast(self, command: Command[None], *, error: str) -> None:
         """Finish a command when its broadcast has ended; with `error` if that takes too long."""
@@ -395,8 +397,11 @@ class SerfLayer:
         name = record.peer.name
         if kind is MemberEventKind.LEAVE:
             self.member_settled(name)
-        elif self.snapshot is not None:
-            self.snapshot.failed(name)
+        else:
+            if name not in self.memberlist.contact.doubtful:
+                self.memberlist.watcher.member_failed(name)
+            if self.snapshot is not None:
+                self.snapshot.failed(name)
         self.query_sender.member_gone(name)
         self.trust_rule.log_change()
 

@@ -276,6 +276,13 @@ class Cluster:
         self._was_faulty = True
         self.interpreter.stop(self.processes[key], End.CRASHED)
 
+    def stop(self, key: str) -> None:
+        """End a process on purpose, without leaving, as SIGTERM does."""
+        process = self.processes[key]
+        process.node.stopping(self.now)
+        self.interpreter.settle(process)
+        self.kill(key)
+
     def restart(self, key: str, *, new_address: bool = False, rejoin: bool = True) -> Process:
         """Start a new process in a place; kills the old one first if it runs.
 

@@ -72,7 +72,7 @@ class PluginNode:
         try:
             self._wait.deferred(self.daemon.host.stop())
         finally:
-            self._simulation.kill(self.name)
+            self._simulation.stop(self.name)
             self.end()
 
     def end(self) -> None:

@@ -72,6 +72,8 @@ class Ping(NamedTuple):
     source_node: str = ""
     ballot: bytes = b""
     """serfd's own field, which other agents ignore: see `serfd.gossip.votes`."""
+    watch: bytes = b""
+    """Likewise: see `serfd.wire.watch_messages`."""
 
 
 class IndirectPing(NamedTuple):
@@ -298,6 +300,7 @@ _PING = Form(
     Field("SourcePort", u16, IfEmpty.OMITTED),
     Field("SourceNode", _name, IfEmpty.OMITTED),
     Field("Ballot", raw, IfEmpty.OMITTED),
+    Field("Watch", raw, IfEmpty.OMITTED),
 )
 _INDIRECT_PING = Form(
     INDIRECT_PING,

@@ -1,0 +1,186 @@
+"""`fail_after` on a watcher: when heartbeats stop, it pings, asks the other watchers, and decides.
+
+Times are shares of the member's `fail_after`, counted from its last heartbeat:
+
+    0.28   the next heartbeat is due
+    0.32   pings begin, one every 0.04
+    0.60   each ping comes with an inquiry to the other watchers
+    0.88   the verdict, as an ordinary dead message
+
+So a member survives a pause of 0.5. Prompt answers to the inquiries show that two watchers were
+running, heard and hearing while their pings went unanswered.
+"""
+
+import logging
+import math
+from collections import deque
+
+from serfd.config.settings import FAIL_AFTER_MAX, FAIL_AFTER_MIN
+from serfd.gossip.deadlines import GossipTimers, WatchDue
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer, State
+from serfd.gossip.prober import Prober
+from serfd.gossip.rumours import Rumours
+from serfd.timers import Time
+from serfd.wire.swim_messages import Dead
+from serfd.wire.watch_messages import Heartbeat, Inquiry, Offer, Silence
+
+OVERDUE = 0.32
+PING_INTERVAL = 0.04
+INQUIRY_AFTER = 0.27
+VERDICT_AFTER = 0.55
+"""These two count from the first ping."""
+STALL = 0.2
+"""A watcher whose timer is this late starts again."""
+GIVE_UP = 3.0
+"""Without heartbeats for this long, the member is left to ordinary detection."""
+INQUIRIES_OPEN = 4
+"""Answers count only for this many of the latest inquiries."""
+ANSWERS_MIN = 3
+"""Inquiries that must be answered. After only one, the network may have come back this moment."""
+WATCHED_MAX = 16
+"""Members that one node watches."""
+FLAPS, FLAP_TIME = 3, 600.0
+"""A member that has failed this often within that many seconds is not watched."""
+FLAPPING_MAX = 1024
+"""Members whose failures are remembered."""
+
+
+class _Watch:
+    """One watched member."""
+
+    def __init__(self, peer: Peer, fail_after: float, others: list[Peer], now: float) -> None:
+        self.peer = peer
+        self.fail_after = fail_after
+        self.others = others
+        self.ends_at = now + GIVE_UP * fail_after
+        self.due = now
+        self.seq: int | None = None
+        """The number of all pings since the last heartbeat."""
+        self.inquiries: deque[int] = deque(maxlen=INQUIRIES_OPEN)
+        self.reset()
+
+    def reset(self) -> None:
+        """Discard the evidence against the member."""
+        self.pinged_since = math.inf
+        self.others_since = -math.inf
+        """Since when all other watchers that answer have been pinging in vain."""
+        self.answered: set[int] = set()
+        self.inquiries.clear()
+
+
+class Watcher:
+    """Watches the members that send this node heartbeats."""
+
+    def __init__(
+        self,
+        table: MemberTable,
+        prober: Prober,
+        rumours: Rumours,
+        *,
+        timers: GossipTimers,
+        time: Time,
+        log: logging.Logger,
+    ) -> None:
+        self._table = table
+        self._prober = prober
+        self._rumours = rumours
+        self._timers = timers
+        self._time = time
+        self._log = log
+        self._watches: dict[str, _Watch] = {}
+        self._failures: dict[str, list[float]] = {}
+
+    def sizes(self) -> dict[str, tuple[int, int]]:
+        """How many of each thing there are, and how many there may be."""
+        return {
+            "watched members": (len(self._watches), WATCHED_MAX),
+            "members that may be flapping": (len(self._failures), FLAPPING_MAX),
+        }
+
+    def member_failed(self, name: str) -> None:
+        """Count a failure here, because a member that keeps crashing cannot count its own."""
+        self._failures[name] = [*self._failures.pop(name, ()), self._time.now][-FLAPS:]
+        if len(self._failures) > FLAPPING_MAX:
+            del self._failures[next(iter(self._failures))]
+
+    def heartbeat(self, peer: Peer, beat: Heartbeat) -> None:
+        """A member is alive, and says whether and how it wants to be watched."""
+        self._end(peer.name)
+        if peer.state is State.DEAD:
+            self._prober.ping_suspect(self._prober.next_seq(), peer)  # so that it refutes
+        if not peer.is_present or len(self._watches) >= WATCHED_MAX:
+            return
+        now, failures = self._time.now, self._failures.get(peer.name, ())
+        flapping = max(0.0, failures[0] + FLAP_TIME - now) if len(failures) == FLAPS else 0.0
+        if beat.wants_offer or (flapping and beat.fail_after_ms):
+            self._prober.send_watch(Offer(math.ceil(1000 * flapping)), peer)
+        named = map(self._table.get, (beat.second, beat.third))
+        others = [other for other in named if other is not None and other is not self._table.local]
+        fail_after = beat.fail_after_ms / 1000
+        if others and not flapping and FAIL_AFTER_MIN <= fail_after <= FAIL_AFTER_MAX:
+            self._watches[peer.name] = watch = _Watch(peer, fail_after, others, now)
+            self._wait(watch, OVERDUE)
+
+    def due(self, name: str) -> None:
+        """A member is still silent."""
+        watch, now, prober = self._watches[name], self._time.now, self._prober
+        if not watch.peer.is_present or now > watch.ends_at:
+            self._end(name)
+            return
+        self._notice_stall(watch)
+        watch.pinged_since = min(watch.pinged_since, now)
+        if watch.seq is None:
+            watch.seq = prober.next_seq()
+        prober.ping(watch.seq, name, watch.peer.address)
+        if now - watch.pinged_since >= INQUIRY_AFTER * watch.fail_after:
+            watch.inquiries.append(seq := prober.next_seq())
+            for other in watch.others:
+                prober.send_watch(Inquiry(name), other, seq)
+        self._wait(watch, PING_INTERVAL)
+
+    def acked(self, seq: int) -> None:
+        """An ack arrived, perhaps from a watched member."""
+        for watch in self._watches.values():
+            if watch.seq == seq:
+                watch.reset()
+                self._wait(watch, OVERDUE)
+
+    def inquired(self, other: Peer, seq: int, name: str) -> None:
+        """Another watcher asks for how long a member has been silent here."""
+        if (watch := self._watches.get(name)) is not None:
+            self._notice_stall(watch)
+            silent = max(0.0, self._time.now - watch.pinged_since)
+            self._prober.send_watch(Silence(name, int(1000 * silent)), other, seq)
+
+    def answered(self, other: Peer, seq: int, silence: Silence) -> None:
+        """Another watcher has answered: declare the member failed if both have waited enough."""
+        watch, now = self._watches.get(silence.node), self._time.now
+        if watch is None or other not in watch.others or not watch.peer.is_present:
+            return
+        self._notice_stall(watch)
+        if seq not in watch.inquiries:
+            return
+        self._prober.answered(other)
+        watch.answered.add(seq)
+        watch.others_since = max(watch.others_since, now - silence.silent_ms / 1000)
+        silent = now - max(watch.pinged_since, watch.others_since)
+        if silent >= VERDICT_AFTER * watch.fail_after and len(watch.answered) >= ANSWERS_MIN:
+            peer, local = watch.peer, self._table.local
+            self._log.info(
+                "Marking %s as failed, fail_after reached (%s agrees)", peer.name, other.name
+            )
+            self._end(peer.name)
+            self._rumours.dead(Dead(peer.incarnation, peer.name, local.name), local.address)
+
+    def _notice_stall(self, watch: _Watch) -> None:
+        if self._time.now > watch.due + STALL * watch.fail_after:
+            watch.reset()
+
+    def _wait(self, watch: _Watch, share: float) -> None:
+        watch.due = self._time.now + share * watch.fail_after
+        self._timers.set(WatchDue(watch.peer.name), watch.due)
+
+    def _end(self, name: str) -> None:
+        self._watches.pop(name, None)
+        self._timers.cancel(WatchDue(name))
