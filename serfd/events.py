@@ -4,7 +4,7 @@ import ipaddress
 from collections.abc import Mapping, Sequence
 from enum import Enum, IntEnum
 from functools import lru_cache
-from typing import NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -55,6 +55,36 @@ _DISTRUST = {
 }
 
 
+Health: TypeAlias = Literal["passing", "warning", "critical", "maint"]
+HEALTHS: tuple[Health, ...] = ("passing", "warning", "critical", "maint")
+"""From best to worst."""
+SERVICES_TAG = "svc~"
+"""The tag by which a member announces its services."""
+
+
+class Service(Struct, frozen=True, kw_only=True):
+    """One instance of a service, as its member describes it."""
+
+    id: str
+    """Unique on its member."""
+    name: str
+    port: int = 0
+    address: str = ""
+    """An IP address or host name; empty: the member's."""
+    tags: tuple[str, ...] = ()
+    meta: Mapping[str, str] = {}
+    weight: int = 1
+    checks: tuple[str, ...] = ()
+    """The ids of its checks."""
+    health: Health = "passing"
+    """By its own checks, without those of its member."""
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether its own checks let clients use it."""
+        return self.health in ("passing", "warning")
+
+
 class Member(Struct, frozen=True):
     """A member of the cluster at one moment."""
 
@@ -70,6 +100,8 @@ class Member(Struct, frozen=True):
     since: float | None = None
     """When this node learned of the status, in seconds since 1970; None if the member had it before
     this node met the cluster."""
+    services: tuple[Service, ...] = ()
+    """Those that it has declared or registered; `Catalog` adds those that its tags imply."""
 
     @property
     def ip(self) -> str:
@@ -81,6 +113,37 @@ class Member(Struct, frozen=True):
         """`10.0.0.7:7946`, `[fd00::7]:7946`."""
         ip = self.ip
         return f"[{ip}]:{self.port}" if ":" in ip else f"{ip}:{self.port}"
+
+
+class Instance(Struct, frozen=True):
+    """A service on a member."""
+
+    member: Member
+    service: Service
+
+    @property
+    def host(self) -> str:
+        """The IP address or host name at which it listens."""
+        return self.service.address or self.member.ip
+
+    @property
+    def address(self) -> str:
+        """`10.0.0.7:8080`, `[fd00::7]:8080`."""
+        host, port = self.host, self.service.port
+        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+    @property
+    def health(self) -> Health:
+        """The worse of its own health and its member's; an unknown tag `health` is a warning."""
+        is_alive = self.member.status is Status.ALIVE
+        node = self.member.tags.get("health", "passing") if is_alive else "critical"
+        rank = HEALTHS.index(node) if node in HEALTHS else 1
+        return HEALTHS[max(rank, HEALTHS.index(self.service.health))]
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether clients should use it."""
+        return self.health in ("passing", "warning")
 
 
 @lru_cache(maxsize=256)

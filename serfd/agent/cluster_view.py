@@ -9,10 +9,11 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
 from serfd.agent.answers import Answers, Wait, as_deferred
+from serfd.agent.catalog import LISTED, Catalog, ServiceRule
 from serfd.agent.selection import Selection
 from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds
-from serfd.events import Member, Query, Status, Trust
+from serfd.events import Instance, Member, Query, Status, Trust
 from serfd.serf.coordinates import Coordinate, distance
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
 from serfd.serf.query_values import QueryParams
@@ -27,6 +28,9 @@ class ClusterView:
         """`wait`: how coroutines that read answers wait."""
         self._agent = agent
         self._wait = wait
+        self.service_rules: tuple[ServiceRule, ...] = ()
+        """What a plugin adds to every reader's catalog; it sets this in its `__init__`."""
+        self._catalog: tuple[object, Catalog] | None = None
 
     @property
     def name(self) -> str:
@@ -65,15 +69,22 @@ class ClusterView:
         selection: Callable[[Member], bool],
         on_change: Callable[[Watch], object] | None = None,
         *,
+        service: str = "",
         trusted: bool = True,
     ) -> Watch:
         """Return the members of a `Selection`, kept up to date until the watch is closed.
 
         `on_change(watch)` is called once at first and after each change of the result, but not
         again before it has ended. With `trusted`, the last trusted list stays while this node
-        distrusts its view, and a change of trust is reported too.
+        distrusts its view, and a change of trust is reported too. A reload causes a call as well.
+        With `service`, only members with a healthy instance of it are selected.
         """
-        watch = Watch(self._agent.watches, selection, trusted=trusted)
+
+        def offers(member: Member) -> bool:
+            found = self.catalog.services_of(member, service) if selection(member) else ()
+            return any(each.is_healthy for each in found)
+
+        watch = Watch(self._agent.watches, offers if service else selection, trusted=trusted)
 
         def call() -> "Deferred[object] | None":
             assert on_change is not None
@@ -91,6 +102,18 @@ class ClusterView:
         return maybeDeferred(function, watch).addErrback(
             lambda why: _log.error("on_change failed", extra={"details": why})
         )
+
+    @property
+    def catalog(self) -> Catalog:
+        """Knows each member's services. A reload may replace it."""
+        rules = (*self.service_rules, *self._agent.watches.rules)
+        if self._catalog is None or self._catalog[0] != rules:
+            self._catalog = rules, Catalog(rules)
+        return self._catalog[1]
+
+    def services(self, name: str = "") -> list[Instance]:
+        """Return the instances of all services or of one, healthy or not, sorted by member."""
+        return self.catalog.instances(filter(LISTED, self.members()), name)
 
     def member(self, name: str) -> Member | None:
         """Return the member of this name, or None."""

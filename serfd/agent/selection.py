@@ -37,13 +37,14 @@ class Selection:
     def __call__(self, member: Member) -> bool:
         if self._statuses and member.status not in self._statuses:
             return False
+        return self.has_tags(member.tags) and (self._name is None or self._name(member.name))
+
+    def has_tags(self, tags: Mapping[str, str]) -> bool:
+        """Whether these tags meet `tags` and `exclude`."""
         for tag, matches in self._tags:
-            if not matches(member.tags.get(tag, "")):
+            if not matches(tags.get(tag, "")):
                 return False
-        for tag, value in self._exclude:
-            if member.tags.get(tag) == value:
-                return False
-        return self._name is None or self._name(member.name)
+        return not self._exclude or tags.items().isdisjoint(self._exclude)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Selection) and self._key == other._key

@@ -1,15 +1,21 @@
 """`Watch`: selected members, kept up to date at a cost that depends only on what changes."""
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
-from typing import Protocol, TypeAlias
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import Any, Protocol, TypeAlias
 
 from twisted.internet.defer import Deferred
 
+from serfd.agent.catalog import ServiceRule
 from serfd.events import Member
+
+INDEXES_MAX = 8
+"""Results of `grouped` that one watch keeps up to date."""
 
 Changes: TypeAlias = dict[str, tuple[Member | None, Member | None]]
 """By name, a member before and after; None while it is not selected."""
+Keys: TypeAlias = Callable[[Member], Iterable[Hashable]]
+Groups: TypeAlias = dict[Any, dict[str, Member]]
 
 
 class MemberSource(Protocol):
@@ -34,6 +40,17 @@ class Watches:
         self.trust = trust
         self.open: dict[Watch, None] = {}
         self._trust: object = None
+        self.rules: tuple[ServiceRule, ...] = ()
+        """Those of all plugins."""
+
+    def reloaded(self, rules: tuple[ServiceRule, ...]) -> None:
+        """The configuration was read again: wake all watches."""
+        if are_new := rules != self.rules:
+            self.rules, self._trust = rules, None
+        for watch in self.open:
+            watch.wake(select_again=are_new)
+        if self.open:
+            self.update()
 
     def update(self) -> None:
         """Bring all open watches up to date."""
@@ -65,6 +82,7 @@ class Watch:
         self._by_name: dict[str, Member] = {}
         self._sorted: tuple[Member, ...] | None = None
         self._changes: Changes | None = None
+        self._groups: dict[Keys, Groups] = {}
         self._version = 0
         self._notify: Callable[[], Deferred[object]] | None = None
         self._is_notifying = self._is_due = False
@@ -103,7 +121,24 @@ class Watch:
         changes, self._changes = self._changes, {}
         return {name: (None, by_name[name]) for name in by_name} if changes is None else changes
 
+    def grouped(self, keys_of: Keys) -> Mapping[Any, Mapping[str, Member]]:
+        """Return the members under each of their keys. The index is kept for the same function."""
+        by_name = self.by_name
+        if keys_of not in self._groups:
+            groups: Groups = {}
+            for member in by_name.values():
+                _regroup(groups, keys_of, None, member)
+            if len(self._groups) >= INDEXES_MAX:
+                del self._groups[next(iter(self._groups))]
+            self._groups[keys_of] = groups
+        return self._groups[keys_of]
+
     # For the agent.
+
+    def wake(self, *, select_again: bool) -> None:
+        """Call `on_change`, though no member has changed."""
+        self._is_behind |= select_again
+        self._changed()
 
     def start(self, notify: "Callable[[], Deferred[object]] | None") -> Callable[[], None]:
         """Follow the members, and return `stop`. `notify` runs `on_change` in a later turn."""
@@ -157,6 +192,8 @@ class Watch:
             self._by_name[name] = new
         self._version += 1
         self._sorted = None
+        for keys_of, groups in self._groups.items():
+            _regroup(groups, keys_of, old, new)
         if self._changes is not None:
             first, _ = self._changes.pop(name, (old, None))
             if first != new:
@@ -172,3 +209,14 @@ class Watch:
         self._is_notifying = False
         if self._is_due:
             self._changed()
+
+
+def _regroup(groups: Groups, keys_of: Keys, old: Member | None, new: Member | None) -> None:
+    if old is not None:
+        for key in set(keys_of(old)):
+            del groups[key][old.name]
+            if not groups[key]:
+                del groups[key]
+    if new is not None:
+        for key in keys_of(new):
+            groups.setdefault(key, {})[new.name] = new

@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 from serfd.address import is_port
 from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
+from serfd.agent.catalog import Catalog, ServiceRule
 from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds, parse_duration
@@ -15,11 +16,14 @@ from serfd.config.settings import TlsFiles
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError
 from serfd.events import (
+    SERVICES_TAG,
+    Instance,
     Member,
     MemberEvent,
     Query,
     QueryAnswer,
     QueryDone,
+    Service,
     Status,
     Trust,
     UserEvent,
@@ -54,7 +58,7 @@ if TYPE_CHECKING:
     from serfd.http.server import HttpLimits, HttpServer, pages
     from serfd.toolkit.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
     from serfd.toolkit.owners import Owners, quorum_size
-    from serfd.toolkit.prometheus_targets import prometheus_group
+    from serfd.toolkit.prometheus_targets import prometheus_group, prometheus_instances
     from serfd.toolkit.readiness import why_not_ready
     from serfd.toolkit.run_queues import QueuedRun, RunLimits, RunQueues
 
@@ -83,6 +87,11 @@ __all__ = [
     "matcher",
     "Selection",
     "Watch",
+    "Service",
+    "Instance",
+    "Catalog",
+    "ServiceRule",
+    "SERVICES_TAG",
     "lacks_tags",
     "NOT_WELL",
     "readable",
@@ -105,6 +114,7 @@ __all__ = [
     "problem",
     "why_not_ready",
     "prometheus_group",
+    "prometheus_instances",
     "is_port",
     "HttpTarget",
     "HttpPost",
@@ -149,6 +159,7 @@ _HOMES = {
     "HttpTarget": "http.client",
     "HttpPost": "http.client",
     "HttpReply": "http.client",
+    "prometheus_instances": "toolkit.prometheus_targets",
     "prometheus_group": "toolkit.prometheus_targets",
     "why_not_ready": "toolkit.readiness",
     "Owners": "toolkit.owners",

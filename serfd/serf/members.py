@@ -6,7 +6,7 @@ from functools import lru_cache
 from types import MappingProxyType
 from typing import NamedTuple
 
-from serfd.events import Member, MemberEventKind, Status
+from serfd.events import Member, MemberEventKind, Service, Status
 from serfd.gossip.member_table import MEMBERS_MAX
 from serfd.gossip.peer import Peer, State
 from serfd.wire.gomsgpack import as_bytes
@@ -34,10 +34,11 @@ def tags_of(meta: bytes) -> Mapping[str, str]:
 class Record:
     """One member, as `Members` keeps it; `snapshot` is for everyone else."""
 
-    __slots__ = ("left_at", "peer", "since", "status", "status_ltime")
+    __slots__ = ("left_at", "peer", "services", "since", "status", "status_ltime")
 
     def __init__(self, peer: Peer, since: float | None) -> None:
         self.peer = peer
+        self.services: tuple[Service, ...] = ()
         self.since = since
         """The date of the last change of status; see `Member`."""
         self.status = Status.ALIVE
@@ -57,6 +58,7 @@ class Record:
             self.status,
             peer.versions,
             self.since,
+            self.services,
         )
 
 
@@ -184,6 +186,11 @@ class Members:
         self.version += 1
         if self.changed is not None:
             self.changed[name] = None
+
+    def set_services(self, name: str, services: tuple[Service, ...]) -> None:
+        """A known member has these services now."""
+        self._records[name].services = services
+        self.updated(name)
 
     # Intents.
 

@@ -1,9 +1,10 @@
 """Members as targets of Prometheus, for files and for HTTP."""
 
 import re
+from collections.abc import Iterable
 
 from serfd.address import ports_in
-from serfd.events import Member
+from serfd.events import SERVICES_TAG, Instance, Member
 from serfd.text import readable
 
 _PREFIX = "__meta_serf_"
@@ -29,6 +30,20 @@ def prometheus_group(
     return {"targets": targets, "labels": _labels(member)}
 
 
+def prometheus_instances(instances: Iterable[Instance]) -> list[dict[str, object]]:
+    """Return a group of targets for each instance that has a port and passes its own checks."""
+    groups: list[dict[str, object]] = []
+    for instance in instances:
+        service = instance.service
+        if service.port and service.is_healthy and len(instance.member.addr) in (4, 16):
+            own = {"": service.name, "_id": service.id, "_tags": f",{','.join(service.tags)},"}
+            own |= {f"_meta_{_NO_LABEL.sub('_', key)}": it for key, it in service.meta.items()}
+            labels = {f"{_PREFIX}service{key}": readable(value) for key, value in own.items()}
+            labels |= _labels(instance.member)
+            groups.append({"targets": [readable(instance.address)], "labels": labels})
+    return groups
+
+
 def _ports(member: Member, port: int | None, port_tag: str) -> list[int]:
     text = member.tags.get(port_tag) if port_tag else None
     if text is None:
@@ -48,5 +63,6 @@ def _labels(member: Member) -> dict[str, str]:
         f"{_PREFIX}status": member.status.text,
     }
     for tag, value in sorted(member.tags.items()):
-        found.setdefault(f"{_PREFIX}tag_{_NO_LABEL.sub('_', tag)}", readable(value))
+        if tag != SERVICES_TAG:
+            found.setdefault(f"{_PREFIX}tag_{_NO_LABEL.sub('_', tag)}", readable(value))
     return found
