@@ -41,7 +41,7 @@ def member_json(member: Member) -> MemberJson:
         member.address,
         dict(member.tags),
         member.status.text,
-        member.versions[2],
+        member.versions[5],
         UNSET if member.since is None else time_json(member.since),
     )
 

@@ -19,7 +19,7 @@ class MemberJson(Struct, omit_defaults=True):
     tags: Mapping[str, str]
     status: str
     protocol: int
-    """Its version of the gossip protocol."""
+    """The version of Serf's protocol that it speaks."""
     since: str | UnsetType = UNSET
     """When this node learned of the status, if it is not older than the process."""
     rtt_ms: float | UnsetType = UNSET

@@ -23,6 +23,7 @@ from .dial import (
 )
 from .errors import SerfError
 from .link import Link
+from .methods import describe
 from .sessions import Answers, Events, LogLines, Session, View
 from .tls import refusing_alert, tls_context, tls_failure
 from .tls_files import TlsFiles
@@ -61,7 +62,7 @@ def _command(
     async def ask(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
         return await self.ask(request(*args, **kwargs))
 
-    ask.__doc__ = request.__doc__
+    describe(ask, request)
     return ask
 
 

@@ -8,6 +8,7 @@ from . import commands, values
 from .connection import RECEIVE_SIZE, Connection
 from .dial import RPC_ADDR, pauses
 from .errors import CannotConnect, ConnectionClosed, NoAnswer, SerfError, WrongToken, parsed
+from .methods import describe
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ def _command(
     def ask(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
         return self.ask(request(*args, **kwargs))
 
-    ask.__doc__ = request.__doc__
+    describe(ask, request)
     return ask
 
 
@@ -71,7 +72,7 @@ def _query(
     ) -> Iterator[values.Answer]:
         return self.answers(request(*args, **kwargs))
 
-    ask.__doc__ = request.__doc__
+    describe(ask, request)
     return ask
 
 

@@ -23,6 +23,7 @@ from .errors import (
     parsed,
 )
 from .link import Driver, Inbox, Link
+from .methods import describe
 from .roster import Roster
 from .tls_files import TlsFiles
 
@@ -45,7 +46,7 @@ def _query(
     def ask(self: Session, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answers:
         return Answers(self, request(*args, **kwargs), ANSWERS_MAX)
 
-    ask.__doc__ = request.__doc__
+    describe(ask, request)
     return ask
 
 

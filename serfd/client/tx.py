@@ -30,6 +30,7 @@ from .dial import (
 )
 from .errors import CannotConnect, SerfError
 from .link import Link
+from .methods import describe
 from .sessions import Answers, Events, LogLines, Session, View
 from .tls_files import TlsFiles
 
@@ -69,7 +70,7 @@ def _command(
     def ask(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Deferred[Result]:
         return Deferred.fromCoroutine(self.ask(request(*args, **kwargs)))
 
-    ask.__doc__ = request.__doc__
+    describe(ask, request)
     return ask
 
 

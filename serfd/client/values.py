@@ -46,7 +46,7 @@ class Member(Value):
         self.tags: dict[str, str] = fields.get("Tags") or {}
         self.status: str = fields.get("Status") or ""
         """`alive`, `leaving`, `left`, `failed` or `none`."""
-        self.protocol: int = fields.get("ProtocolCur") or 0
+        self.protocol: int = fields.get("DelegateCur") or 0
         """The version of Serf's protocol that it speaks."""
 
 

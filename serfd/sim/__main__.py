@@ -15,6 +15,7 @@ from serfd.sim.record import CheckFailed
 from serfd.sim.scenario import Outcome, draw_cluster, fewest_faults, play
 from serfd.sim.story import Story
 from serfd.sim.trials import TRIALS
+from serfd.standard_files import output_failed
 
 SEED_DEFAULT = 1
 SECONDS = 90.0
@@ -252,4 +253,10 @@ def _share(given: str) -> float:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    logging.raiseExceptions = False  # or --log prints a traceback for each line that nobody reads
+    try:
+        status = main()
+        sys.stdout.flush()
+    except BrokenPipeError as error:
+        status = output_failed("serfd.sim", error)
+    sys.exit(status)

@@ -1,11 +1,12 @@
 """Every command of the specification can be called on every client."""
 
+import pydoc
 import re
 from pathlib import Path
 
 import pytest
 
-from serfd.client import Client, RpcError, aio, commands, tx
+from serfd.client import Client, RpcError, aio, blocking, commands, tx
 from serfd.client.connection import Connection
 
 SPEC = Path(__file__).parents[2] / "docs" / "spec" / "rpc.md"
@@ -44,3 +45,11 @@ def test_a_reply_of_another_shape_is_an_error() -> None:
         commands.members().result({"Members": [{}]})
     with pytest.raises(RpcError, match="the agent's answer is not in Serf's format: 'Vec'"):
         commands.coordinate("n1").result({"Ok": True, "Coord": {}})
+
+
+@pytest.mark.parametrize("module", [aio, blocking, tx])
+def test_help_shows_the_parameters_of_commands(module):
+    text = pydoc.plain(pydoc.render_doc(module.Client))
+    assert "join(self, /, addresses" in text
+    assert "query(self, /, name" in text
+    assert "kwargs" not in text

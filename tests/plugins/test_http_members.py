@@ -33,7 +33,7 @@ def test_a_member_has_its_address_tags_and_status(cluster):
     assert n2.pop("since").endswith("Z")
     assert n2 == {
         "name": "n2", "ip": "10.0.0.2", "port": 7946, "address": "10.0.0.2:7946",
-        "tags": {"role": "web", "zone": "a"}, "status": "alive", "protocol": 2,
+        "tags": {"role": "web", "zone": "a"}, "status": "alive", "protocol": 5,
     }  # fmt: skip
 
 
