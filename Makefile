@@ -14,9 +14,12 @@ SPHINX = PYTHONPATH=. $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-d
 # Some containers set this. Then every run of pytest would compile all tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
+# The order of sets is the same in every run of the tests.
+test test-system check lowest newest: export PYTHONHASHSEED = 1
+
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help run demo test test-systemd check lowest newest lock format docs man sim sim-nightly \
+.PHONY: help run demo test test-system test-systemd check lowest newest lock format docs man sim sim-nightly \
 	sweep experiments mutants storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	formatted lint types
 
@@ -32,8 +35,11 @@ run: .venv/run  ## start a daemon from conf/serfd.toml; Ctrl-C leaves the cluste
 demo: .venv/run  ## three daemons on loopback: join, fail, leave; LIVE=1 continues, to be watched in a browser
 	@exec $(BIN)/python scripts/demo.py $(if $(LIVE),--live)
 
-test: formatted lint types  ## everything: format, lint, types, all tests
-	$(BIN)/pytest -n 3 --dist loadfile  # many tests wait: three keep two cores busy
+test: formatted lint types  ## format, lint, types, and all tests but the long system tests
+	$(BIN)/pytest -n 3 --dist loadfile -m "not interop and not long"
+
+test-system: .venv/dev  ## the long system tests, and those beside Serf, HAProxy and other programs
+	$(BIN)/pytest -n 5 --dist loadfile -m "interop or long"  # they mostly wait
 
 test-systemd: .venv/dev  ## only the tests of the service under a real systemd, in containers; needs root
 	SERFD_INTEROP=required $(BIN)/pytest -n 2 --dist loadfile tests/systemd
@@ -152,7 +158,7 @@ test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookw
 test-container: wheel  ## build the container image and run it; needs root and Podman
 	scripts/test-container
 
-ci: test lowest sim wheel  ## everything that .ci/run runs after installing system packages
+ci: test test-system lowest sim wheel  ## everything that .ci/run runs after installing system packages
 
 clean:  ## remove the environment and everything that was built
 	rm -rf .venv .venv-lowest .venv-newest build dist htmlcov .coverage .hypothesis

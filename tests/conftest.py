@@ -1,6 +1,7 @@
 """What all tests share: Hypothesis without deadlines, and other people's programs."""
 
 import gc
+import signal
 
 import pytest
 from hypothesis import settings
@@ -10,6 +11,12 @@ from tests.programs import require
 settings.register_profile("serfd", deadline=None, max_examples=100, derandomize=True)
 settings.register_profile("fast", deadline=None, max_examples=25, derandomize=True)  # make check
 settings.load_profile("serfd")
+
+
+def pytest_configure() -> None:
+    """Let children receive Ctrl-C, also if a shell has started the tests in the background."""
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_finish() -> None:
