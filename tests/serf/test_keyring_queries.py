@@ -65,8 +65,8 @@ def test_a_change_names_the_members_that_it_could_lock_out():
     one = OneNode("n2", keys=[OLD])
     one.hear(Dead(1, "n2", "n3"))
     one.node.change_keys(0, INSTALL, "A" * 32)
-    one.collect()
-    one.run_until(5)
+    one.run_until(0.001)
+    one.hear_serf(*(answer for _, answer in one.take_serf(QueryResponse)), source="n1")
     (result,) = one.results()
     assert result.error == ""
     assert result.messages == {one.node.name: NOT_SAVED, "n2": MISSED}
