@@ -52,7 +52,7 @@ class Plugin:
 
     @hookimpl
     def member_join(self) -> None:
-        """Announce the addresses again: a network that was parted may have learned others."""
+        """Announce the addresses again: a network that was split may have learned others."""
         for address in self._addresses.values():
             address.announce()
 

@@ -115,7 +115,7 @@ class VirtualAddress:
         interface = self.settings.interface
         try:
             found = kernel.find(self._address)
-            if found is not None and (found.is_permanent or found.interface != interface):
+            if found is not None and (found.is_foreign or found.interface != interface):
                 raise HolderError(f"it is configured on {found.interface}, but not by serfd")
             if neighbour := await self._agent.in_thread(self._neighbour):
                 raise HolderError(f"{neighbour} on {interface} answers for it")
@@ -126,7 +126,7 @@ class VirtualAddress:
     async def _release(self) -> None:
         try:
             found = kernel.find(self._address)
-            if found is not None and not found.is_permanent:
+            if found is not None:
                 kernel.remove(self._address, found.interface)
         except OSError as error:
             raise HolderError(self._explained(error)) from None

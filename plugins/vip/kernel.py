@@ -1,75 +1,159 @@
-"""The addresses of this machine's interfaces: netlink(7), rtnetlink(7).
+"""Virtual addresses in the kernel: rtnetlink(7).
 
-An address can have a lifetime: unless it is renewed, the kernel removes it.
+An address has a lifetime: unless it is renewed, the kernel removes it. It must never stand in for
+the machine's own. So it is added as deprecated, which keeps IPv6 from choosing it as a source, and
+with IPv4 as a /32: the first address of a subnet is its source, and takes the others along when it
+is removed.
 """
 
 import errno
 import socket
 import struct
-from ipaddress import IPv4Interface, IPv6Interface, ip_address
+from contextlib import suppress
+from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import NamedTuple, TypeAlias
 
 from serfd.hooks import netlink_request
 
 IPInterface: TypeAlias = IPv4Interface | IPv6Interface
 
-LABEL_SIZE_MAX = 15
+LABEL = b":serfd\0"
+LABEL_SIZE_MAX = 16
+ROUTE_METRIC = 1 << 30
+"""Of the route to an IPv4 address's subnet; any route of the machine's own is better."""
 
+_LINK = struct.Struct("=BxHiLL")
 _ADDRESS = struct.Struct("=BBBBL")
+_ROUTE = struct.Struct("=BBxxBBBB4x")
 _CACHE_INFO = struct.Struct("=LLLL")
-_NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESSES = 20, 21, 22
-_REPLACE, _CREATE = 0x100, 0x400
+_NUMBER = struct.Struct("=L")
+_GET_LINK, _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESSES, _NEW_ROUTE = 18, 20, 21, 22, 24
+_GET_NETCONF, _NETCONFA_IFINDEX, _NETCONFA_FORWARDING = 82, 1, 2
+_REPLACE, _CREATE, _APPEND = 0x100, 0x400, 0x800
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL, _IFA_CACHE_INFO, _IFA_FLAGS = 1, 2, 3, 6, 8
+_RTA_DST, _RTA_OIF, _RTA_PRIORITY, _RTA_PREFSRC = 1, 4, 6, 7
+_MAIN_TABLE, _BY_KERNEL, _ON_LINK, _UNICAST = 254, 2, 253, 1
 # No duplicate address detection, which takes a second: this plugin probes by itself. No route to
 # the address's network: the kernel would remove it with the address, though others need it.
 _NO_DETECTION, _NO_ROUTE = 0x02, 0x200
-_FOREVER = 0xFFFFFFFF
+_DEPRECATED, _PERMANENT = 0x20, 0x80
+_IFF_LOWER_UP = 0x10000
 
 
 class Found(NamedTuple):
     """An address of this machine."""
 
     interface: str
-    is_permanent: bool
-    """Whether it has no lifetime: somebody else has configured it."""
+    is_foreign: bool
+    """Whether somebody else has configured it, for good or by DHCP."""
+
+
+class _Entry(NamedTuple):
+    link: int
+    address: IPInterface
+    is_foreign: bool
 
 
 def find(address: IPInterface) -> Found | None:
     """Return where this machine has an address, if it has. Raises OSError."""
-    for head, values in netlink_request(_GET_ADDRESSES, bytes(_ADDRESS.size)):
-        index = _ADDRESS.unpack(head)[-1]
-        if ip_address(values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]) == address.ip:
-            lifetime = _CACHE_INFO.unpack(values[_IFA_CACHE_INFO])[1]
-            return Found(socket.if_indextoname(index), lifetime == _FOREVER)
+    for each in _entries(address):
+        if each.address.ip == address.ip:
+            return Found(socket.if_indextoname(each.link), each.is_foreign)
     return None
 
 
 def add(address: IPInterface, interface: str, lifetime: int) -> None:
     """Add an address for `lifetime` seconds, or renew it. Raises OSError."""
-    label = f"{interface}:serfd".encode()
-    attributes = {_IFA_CACHE_INFO: _CACHE_INFO.pack(lifetime, lifetime, 0, 0)}
+    link = socket.if_nametoindex(interface)
+    entries = [each for each in _entries(address) if each.link == link]
+    own = [each.address for each in entries if each.is_foreign]
+    if any(each.ip == address.ip for each in own):
+        raise OSError(errno.EEXIST, "somebody else has configured the address")
+    attributes = {_IFA_CACHE_INFO: _CACHE_INFO.pack(0, lifetime, 0, 0)}
     if address.version == 6:
-        attributes[_IFA_FLAGS] = struct.pack("=L", _NO_DETECTION | _NO_ROUTE)
-    elif len(label) <= LABEL_SIZE_MAX:
-        attributes[_IFA_LABEL] = label + b"\0"
-    _change(_NEW_ADDRESS, _CREATE | _REPLACE, address, interface, attributes)
+        attributes[_IFA_FLAGS] = _NUMBER.pack(_NO_DETECTION | _NO_ROUTE)
+        _change(_NEW_ADDRESS, _CREATE | _REPLACE, address, link, attributes)
+        return
+    if own and entries[0].address.ip == address.ip:
+        # The interface was configured anew, and its first address is the source of last resort.
+        remove(address, interface)
+    if len(label := interface.encode() + LABEL) <= LABEL_SIZE_MAX:
+        attributes[_IFA_LABEL] = label
+    _change(_NEW_ADDRESS, _CREATE | _REPLACE, ip_interface(address.ip), link, attributes)
+    if address.network.prefixlen < 32 and not any(address.ip in each.network for each in own):
+        _add_route(address, link)
 
 
 def remove(address: IPInterface, interface: str) -> None:
-    """Remove an address, if it is there. Raises OSError."""
+    """Remove an address, if this plugin has added it. Raises OSError."""
     try:
-        _change(_DELETE_ADDRESS, 0, address, interface, {})
+        for each in _entries(address):
+            is_meant = each.address.ip == address.ip and not each.is_foreign
+            if is_meant and socket.if_indextoname(each.link) == interface:
+                _change(_DELETE_ADDRESS, 0, each.address, each.link, {})
     except OSError as error:
         if error.errno not in (errno.EADDRNOTAVAIL, errno.ENODEV, errno.ENXIO):
             raise
 
 
+def has_carrier(interface: str) -> bool:
+    """Whether an interface exists, is up, and is connected."""
+    with suppress(OSError):
+        asked = _LINK.pack(0, 0, socket.if_nametoindex(interface), 0, 0)
+        for head, _ in netlink_request(_GET_LINK, asked, flags=0):
+            return bool(_LINK.unpack(head)[3] & _IFF_LOWER_UP)
+    return False
+
+
+def is_router(interface: str) -> bool:
+    """Whether the machine forwards IPv6 on an interface. Raises OSError."""
+    # Not from /proc/sys, which a hardened unit may hide.
+    asked = {_NETCONFA_IFINDEX: _NUMBER.pack(socket.if_nametoindex(interface))}
+    found = netlink_request(_GET_NETCONF, bytes((socket.AF_INET6, 0, 0, 0)), asked, flags=0)
+    return any(any(values[_NETCONFA_FORWARDING]) for _, values in found)
+
+
+def _entries(like: IPInterface) -> list[_Entry]:
+    """Return the machine's addresses of one family, in the kernel's order."""
+    entries = []
+    for head, values in netlink_request(_GET_ADDRESSES, _ADDRESS.pack(_family(like), 0, 0, 0, 0)):
+        _, prefix, flags, _, link = _ADDRESS.unpack(head)
+        address = ip_interface((values.get(_IFA_LOCAL) or values[_IFA_ADDRESS], prefix))
+        is_virtual = values.get(_IFA_LABEL, b"").endswith(LABEL) or (
+            flags & _DEPRECATED and (prefix == 32 if like.version == 4 else flags & _NO_DETECTION)
+        )
+        entries.append(_Entry(link, address, bool(flags & _PERMANENT or not is_virtual)))
+    return entries
+
+
+def _add_route(address: IPInterface, link: int) -> None:
+    """Add a route to an address's subnet; the kernel removes it with the address."""
+    network = address.network
+    head = _ROUTE.pack(
+        socket.AF_INET, network.prefixlen, _MAIN_TABLE, _BY_KERNEL, _ON_LINK, _UNICAST
+    )
+    attributes = {
+        _RTA_DST: network.network_address.packed,
+        _RTA_OIF: _NUMBER.pack(link),
+        _RTA_PRIORITY: _NUMBER.pack(ROUTE_METRIC),
+        _RTA_PREFSRC: address.ip.packed,
+    }
+    try:
+        netlink_request(_NEW_ROUTE, head, attributes, flags=_CREATE | _APPEND)
+    except OSError as error:
+        if error.errno not in (errno.EEXIST, errno.ENETDOWN):
+            raise
+
+
 def _change(
-    kind: int, flags: int, address: IPInterface, interface: str, attributes: dict[int, bytes]
+    kind: int, flags: int, address: IPInterface, link: int, attributes: dict[int, bytes]
 ) -> None:
-    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    index = socket.if_nametoindex(interface)
-    head = _ADDRESS.pack(family, address.network.prefixlen, 0, 0, index)
+    head = _ADDRESS.pack(_family(address), address.network.prefixlen, 0, 0, link)
     packed = address.ip.packed
-    attributes = {_IFA_LOCAL: packed, _IFA_ADDRESS: packed, **attributes}
-    netlink_request(kind, head, attributes, flags=flags)
+    netlink_request(
+        kind, head, {_IFA_LOCAL: packed, _IFA_ADDRESS: packed, **attributes}, flags=flags
+    )
+
+
+def _family(address: IPInterface) -> int:
+    return socket.AF_INET if address.version == 4 else socket.AF_INET6

@@ -6,7 +6,7 @@ import time
 from ipaddress import IPv6Address
 from typing import Final
 
-from .kernel import IPInterface
+from .kernel import IPInterface, is_router
 
 PROBES: Final = 2
 PROBE_TIME: Final = 0.05
@@ -20,7 +20,7 @@ _ARP_PACKET = struct.Struct("!HHBBH6s4s6s4s")
 _IPV6_HEADER = struct.Struct("!LHBB16s16s")
 _ICMPV6 = 58
 _SOLICITATION, _ADVERTISEMENT = 135, 136
-_OVERRIDE = 0x20000000
+_ROUTER, _OVERRIDE = 0x80000000, 0x20000000
 _TARGET_LINK = b"\x02\x01"
 _ALL_ETHERNET = b"\xff" * 6
 _NOBODY = bytes(6)
@@ -33,6 +33,7 @@ class Link:
 
     def __init__(self, address: IPInterface, interface: str) -> None:
         """Raises OSError if the interface does not exist or this process may not use it."""
+        self._interface = interface
         self._ip = address.ip.packed
         kind = _ARP if address.version == 4 else _IPV6
         self._is_arp = address.version == 4
@@ -61,7 +62,9 @@ class Link:
             self._send_arp(2, self._ip, _ALL_ETHERNET)
         else:
             options = _TARGET_LINK + self._own
-            self._send_ndp(_ADVERTISEMENT, _OVERRIDE, self._ip, _ALL_NODES, options)
+            # Without the router flag, hosts delete their default route through this address.
+            flags = _OVERRIDE | _ROUTER * is_router(self._interface)
+            self._send_ndp(_ADVERTISEMENT, flags, self._ip, _ALL_NODES, options)
 
     def holder(self) -> str:
         """Return the Ethernet address of a neighbour that has the address, or an empty string.

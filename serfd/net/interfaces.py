@@ -15,7 +15,8 @@ _ROUTE = Path("/proc/net/route")
 _LINK = struct.Struct("=BxHiLL")
 _ADDRESS = struct.Struct("=BBBBL")
 _GET_LINKS, _GET_ADDRESSES = 18, 22
-_IFA_ADDRESS, _IFA_LOCAL = 1, 2
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
+_DEPRECATED, _PERMANENT = 0x20, 0x80
 _IFF_UP = 1
 
 IPAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -147,10 +148,13 @@ def _indexes_up() -> set[int]:
 
 
 def _addresses() -> list[tuple[int, IPInterface]]:
-    """Return all addresses of all interfaces, each with the interface's index, IPv4 first."""
+    """Return the host's own addresses, each with its interface's index, IPv4 first."""
     found: list[tuple[int, IPInterface]] = []
     for head, values in _list(_GET_ADDRESSES, _ADDRESS):
-        _, prefix, _, _, index = _ADDRESS.unpack(head)
+        _, prefix, flags, _, index = _ADDRESS.unpack(head)
+        is_passing = flags & (_DEPRECATED | _PERMANENT) == _DEPRECATED
+        if is_passing or values.get(_IFA_LABEL, b"").endswith(b":serfd\0"):
+            continue  # about to expire, or a virtual address of the plugin `vip`
         # On a point-to-point link, IFA_ADDRESS is the address of the other end.
         packed = values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]
         found.append((index, ipaddress.ip_interface((packed, prefix))))

@@ -2,13 +2,16 @@
 
 import re
 from ipaddress import ip_interface
+from pathlib import Path
 
 import pytest
 
 from plugins.vip import kernel
 from plugins.vip.neighbours import Link
 from serfd.hooks import ConfigError
+from serfd.net.interfaces import addresses_of
 from tests.system.hosts import INTERFACE, switch
+from tests.system.processes import until
 
 __all__ = ["switch"]
 
@@ -53,6 +56,40 @@ def test_an_address_has_a_lifetime_that_can_be_renewed(switch, text):
         assert host.call(kernel.find, address) is None
     own = ip_interface("10.9.0.1/24" if address.version == 4 else "fd09::1/64")
     assert host.call(kernel.find, own) == (INTERFACE, True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "own", "gateway"),
+    [("10.9.0.100/24", "10.9.0.1/24", "10.9.0.101"), ("fd09::100/64", "fd09::1/64", "fd09::101")],
+)
+def test_an_address_that_was_there_first_does_not_replace_the_own(switch, text, own, gateway):
+    address, own, host = ip_interface(text), ip_interface(own), switch.hosts[0]
+    host.ip("addr flush dev eth0")
+    host.call(kernel.add, address, INTERFACE, 60)
+    if address.version == 4:
+        assert f"src {address.ip} " in host.ip(f"route get {gateway}")
+    host.ip(f"addr add {own} dev eth0 nodad valid_lft 600 preferred_lft 600")  # as by DHCP
+    host.ip(f"route add default via {gateway}")
+    assert f"src {own.ip} " in host.ip(f"route get {gateway}")
+    assert host.call(addresses_of, INTERFACE) == [own.ip]
+    for each in (address, own):
+        host.call(kernel.remove, each, INTERFACE)
+    assert host.call(kernel.find, own) == (INTERFACE, True)
+    routes = host.ip(f"-{own.version} route")
+    assert "default" in routes
+    assert str(address.ip) not in routes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("forwards", [False, True])
+def test_a_machine_that_forwards_announces_itself_as_a_router(switch, forwards):
+    router, client, _ = switch.hosts
+    router.call(Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text, f"{forwards:d}")
+    client.ip("neigh add fd09::100 dev eth0 lladdr 02:00:00:00:00:01 nud stale")
+    router.call(announce, ip_interface("fd09::100/64"))
+    until("it is heard", lambda: "02:00:00:00:00:01" not in client.ip("neigh show fd09::100"))
+    assert ("router" in client.ip("neigh show fd09::100")) is forwards
 
 
 @pytest.mark.parametrize(

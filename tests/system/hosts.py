@@ -10,11 +10,12 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from ctypes import CDLL, get_errno
+from ipaddress import ip_interface
 from typing import TypeVar
 
 import pytest
 
-from serfd.net.interfaces import addresses_of
+from plugins.vip.kernel import find
 from tests.programs import require
 
 T = TypeVar("T")
@@ -60,7 +61,9 @@ class Host:
 
     def has(self, address: str) -> bool:
         """Whether the kernel has this address at the moment."""
-        return address in map(str, self.call(addresses_of, INTERFACE))
+        return (found := self.call(find, ip_interface(address))) is not None and found[
+            0
+        ] == INTERFACE
 
     def close(self) -> None:
         self._thread.shutdown()
