@@ -209,7 +209,7 @@ class LimitedLog:
         now: float,
         text: str,
         *args: object,
-        exc_info: bool = False,
+        exc_info: bool | BaseException = False,
     ) -> None:
         """Log `text % args`, unless too many lines of this kind were logged just before.
 

@@ -94,6 +94,10 @@ class PluginStats(Struct, frozen=True):
     """Time in which the plugin blocked the daemon."""
     last_error: str
     """Empty if there was no error."""
+    stalls: int = 0
+    """How often the plugin blocked the daemon for more than 100 ms."""
+    stalled_hook: str = ""
+    """The hook or function that did so last."""
 
 
 class Agent:

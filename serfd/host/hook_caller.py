@@ -3,197 +3,169 @@
 Whatever a hook raises ends here: as a `HookResult`, in the log and in the plugin's counters.
 """
 
+import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
-from enum import Enum, auto
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from msgspec import Struct
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from serfd.agent.mailbox import Lost, Pending
 from serfd.config.durations import Seconds
-from serfd.events import Member, MemberEvent, Query, UserEvent
-from serfd.host.loader import LoadedPlugin
-from serfd.host.stall import StallWatch
+from serfd.errors import ConfigError
+from serfd.host.guest_loop import GuestLoop
+from serfd.host.hook_calls import HookCall, HookResult, Outcome, Tally
+from serfd.host.plugin_ports import PluginPorts
+from serfd.host.plugin_tasks import PluginTasks
+from serfd.host.stall import Interrupted, StallWatch
 from serfd.limits import LimitedLog
-from serfd.metrics import Metrics
+from serfd.net.ports import Opener
+
+if TYPE_CHECKING:
+    from serfd.host.loader import LoadedPlugin
+
+T = TypeVar("T")
 
 BLOCKING_MAX = Seconds(0.1)
-"""A hook that holds the reactor longer than this is logged."""
-ERROR_MAX = 300
-"""The most characters of an error that `serfctl plugins` shows."""
+"""A hook that holds the reactor longer than this has stalled the daemon."""
 
-_MEMBERS_NAMED = 3
-"""The most members that a log line about a call names."""
-# The messages of exceptions that Python raises when asyncio is used without its event loop.
-_ASYNCIO_ERRORS = ("no running event loop", "await wasn't used with future")
+# Not even sys.exit() in a plugin may end the daemon.
+_ERRORS = (Exception, SystemExit, Interrupted, asyncio.CancelledError, BaseExceptionGroup)
 
 log = logging.getLogger("serfd.hooks.hook_caller")
 
 
-class HookCall(NamedTuple):
-    """A hook to call, and its arguments."""
+class Runtime(NamedTuple):
+    """What the plugins of one process share."""
 
-    hook: str
-    arguments: Mapping[str, object] = {}
-    """By name; each implementation takes the ones it wants."""
-    about: str = ""
-    """The arguments as the log shows them."""
-
-    def __str__(self) -> str:
-        """`member_join('n1', 'n2')`, for logs."""
-        return self.hook + self.about
-
-
-START, LEAVING, STOP = HookCall("start"), HookCall("leaving"), HookCall("stop")
-
-
-def hook_of(event: MemberEvent | UserEvent) -> str:
-    """Return the name of the hook for an event."""
-    return event.name.replace("-", "_") if isinstance(event, MemberEvent) else "user_event"
-
-
-def call_for(event: Pending | Query) -> HookCall:
-    """Return the call that hands an event to a plugin."""
-    match event:
-        case MemberEvent():
-            arguments = {"members": event.members, "before": event.before}
-            return HookCall(hook_of(event), arguments, _names(event.members))
-        case UserEvent():
-            return HookCall(hook_of(event), {"event": event}, f"({event.name!r})")
-        case Lost(count):
-            return HookCall("events_lost", {"count": count}, f"({count})")
-        case Query():
-            return HookCall("query", {"query": event}, f"({event.name!r} of {event.source!r})")
-
-
-class Outcome(Enum):
-    """How a call ended."""
-
-    DONE = auto()
-    FAILED = auto()
-    """It raised, or returned what the hook must not return."""
-    TIMED_OUT = auto()
-
-
-class HookResult(NamedTuple):
-    """How a call ended, and what it returned."""
-
-    outcome: Outcome
-    answer: Any = None
-    """The answer of `query`, bytes, or of `http_request`; None from every other hook."""
+    clock: IReactorTime
+    loop: GuestLoop
+    opener: Opener
+    watch: StallWatch | None
+    """None in a plugin's own process, which it may block."""
 
 
 class HookCaller:
-    """Calls the hooks of one plugin, and its functions that run like hooks."""
+    """Calls the hooks of a plugin in this process, and its functions that run like hooks."""
 
     def __init__(
-        self, plugin: LoadedPlugin, clock: IReactorTime, metrics: Metrics, watch: StallWatch
+        self, plugin: "LoadedPlugin", runtime: Runtime, tally: Tally, changed: Callable[[], None]
     ) -> None:
-        """`watch` measures how long the steps of a call hold the reactor."""
+        """`changed` is called when a function that runs like a hook has paused or ended."""
         self._name = plugin.name
         self._hooks = plugin.hooks
         self._agent = plugin.agent
-        self.settings: Struct | None = plugin.settings
-        """What every hook gets as its argument `settings`."""
-        self._clock = clock
-        self._metrics = metrics
-        self._calls_metric = f"plugin.calls.{plugin.name}"
-        self._errors_metric = f"plugin.errors.{plugin.name}"
-        self._watch = watch
+        self._settings = plugin.settings
+        self.clock = runtime.clock
+        self._watch = runtime.watch
+        self._tally = tally
+        self._changed = changed
         self._under_way: dict[Deferred[HookResult], Callable[[], None]] = {}
         """The results that are still to come, each with a function that ends its call."""
-        self._port_log = LimitedLog(log)
-        self.calls = self.errors = self.timeouts = 0
-        self.seconds = 0.0
-        """The time that calls have held the reactor."""
-        self.last_error = "; ".join(plugin.warnings)
+        self._limited_log = LimitedLog(log)
+        self._tasks = PluginTasks(runtime.loop, self._step, self._callback_failed)
+        self._ports = PluginPorts(plugin.name, runtime.opener, self._port_step, self.clock)
+        plugin.agent.use_ports(self._ports)
+        plugin.agent.as_task = self._as_task
 
     @property
     def is_busy(self) -> bool:
         """Whether a call is under way."""
         return bool(self._under_way)
 
-    def call(self, call: HookCall, limit: float) -> Deferred[HookResult]:
-        """Call a hook. The Deferred never fails, and fires within `limit` seconds."""
-        result = self.begin(call, limit)
-        return result if isinstance(result, Deferred) else succeed(result)
-
     def begin(self, call: HookCall, limit: float) -> HookResult | Deferred[HookResult]:
-        """Do the same as `call`, but return the result itself if the hook has ended already."""
+        """Call a hook. If it has not ended yet, the result comes within `limit` seconds."""
         implementation = self._hooks.get(call.hook)
         if implementation is None:
             return HookResult(Outcome.DONE)
-        known = {"agent": self._agent, "settings": self.settings, **call.arguments}
+        known = {"agent": self._agent, "settings": self._settings, **call.arguments}
         arguments = {name: known[name] for name in implementation.arguments}
         return self._begin(call, limit, partial(implementation.function, **arguments))
 
-    def call_function(
-        self, name: str, function: Callable[[], object], limit: float
-    ) -> Deferred[HookResult]:
-        """Call a function of the plugin as `call` calls a hook."""
-        result = self._begin(HookCall(name, about="()"), limit, function)
-        return result if isinstance(result, Deferred) else succeed(result)
+    def take_settings(self, plugin: "LoadedPlugin") -> None:
+        """Pass these new settings to all hooks from now on."""
+        self._settings = plugin.settings
 
-    def step(self, call: HookCall, function: Callable[..., object], *arguments: object) -> bool:
-        """Call a callback of one of the plugin's ports; return whether it succeeded.
+    def serve(self, *, runs: bool) -> None:
+        """Start or stop the plugin's timers and subscriptions."""
+        self._agent.serve(self if runs else None)
 
-        A stranger can cause such calls, so their errors are logged at a limited rate.
-        """
-        self.calls += 1
-        self._metrics.count(self._calls_metric)
-        began = self._watch.begin((self._name, call))
+    def read_certificates(self) -> None:
+        """Use certificates that were renewed, for new connections to the plugin's ports."""
         try:
-            function(*arguments)
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - logged below, at a limited rate
-            now = self._clock.seconds()
-            self._port_log(
-                logging.ERROR,
-                call.hook,
-                now,
-                "plugin %s: %s failed",
-                self._name,
-                call,
-                exc_info=True,
-            )
-            self._raised(call, error)
-            return False
-        else:
-            return True
-        finally:
-            self._measure(began, call)
+            self._ports.read_certificates()
+        except ConfigError as error:
+            log.error("plugin %s: keeps its old certificates: %s", self._name, error)
 
     def cancel_all(self) -> None:
         """End the calls under way as if their time was up."""
         while self._under_way:  # the end of one call may be that of another
             next(iter(self._under_way.values()))()
 
-    def count_error(self, why: str) -> None:
+    def release(self, limit: float, *, for_good: bool) -> Deferred[None]:
+        """End the plugin's tasks and close its ports: for good, or after a failed start."""
+
+        def ended(_: None) -> Deferred[None]:
+            self._tasks.has_stopped |= for_good
+            return closed
+
+        closed = self._ports.close(keep=for_good)
+        return self._tasks.cancel(limit).addCallback(ended)
+
+    # For the plugin's agent.
+
+    def call(self, function: Callable[[], object]) -> "Deferred[object]":
+        """Call a function of the plugin like a hook."""
+        call = HookCall(getattr(function, "__name__", repr(function)), about="()")
+        result = self._begin(call, self._agent.hook_timeout, function)
+        self._changed()
+        if isinstance(result, Deferred):
+            return result.addCallback(lambda _: self._changed())
+        return succeed(None)
+
+    def failed(self, why: str) -> None:
         """Count an error that no hook has raised, and keep it as the last one."""
-        self.errors += 1
-        self._keep_error(why)
+        self._tally.failed(why)
+
+    def _as_task(self, awaitable: Awaitable[T]) -> "Deferred[T]":
+        name = getattr(awaitable, "__qualname__", "a task")
+        return self._tasks.start(awaitable, HookCall(name, about="()"))
+
+    # The steps.
+
+    def _port_step(self, call: HookCall, function: Callable[..., object], *args: object) -> bool:
+        self._tally.called()
+        return self._step(call, function, *args)
+
+    def _step(self, call: HookCall, function: Callable[..., object], *args: object) -> bool:
+        """Run a callback of a port or of asyncio; return whether it succeeded."""
+        try:
+            self._measured(call, function, *args)
+        except _ERRORS as error:
+            self._callback_failed(call, error)
+            return False
+        return True
+
+    def _callback_failed(self, call: HookCall, error: BaseException) -> None:
+        """A stranger can cause such errors, so they are logged at a limited rate."""
+        self._count(call, error)
+        self._limited_log(
+            logging.ERROR, call.hook, self.clock.seconds(),
+            "plugin %s: %s failed", self._name, call, exc_info=error,
+        )  # fmt: skip
 
     def _begin(
         self, call: HookCall, limit: float, function: Callable[[], object]
     ) -> HookResult | Deferred[HookResult]:
-        self.calls += 1
-        self._metrics.count(self._calls_metric)
-        began = self._watch.begin((self._name, call))
+        self._tally.called()
         try:
-            result = function()
-            if not isinstance(result, Awaitable):
+            result = self._measured(call, function)
+            if result is None or not isinstance(result, Awaitable):
                 return _done(call, result)
-        # SystemExit: sys.exit() in a plugin must not end the daemon.
-        except (Exception, SystemExit) as error:
-            _add_advice(error)
-            log.exception("plugin %s: %s failed", self._name, call)
+        except _ERRORS as error:
             return self._raised(call, error)
-        finally:
-            self._measure(began, call)
         return self._wait_for(result, call, limit)
 
     def _wait_for(
@@ -221,8 +193,7 @@ class HookCaller:
             result.callback(ended)
 
         def time_out() -> None:
-            self.timeouts += 1
-            self._keep_error(f"{call} did not finish in time")
+            self._tally.failed(f"{call} did not finish in time", timed_out=True)
             log.error("plugin %s: %s did not finish in time; cancelling it", self._name, call)
             # The result comes first, so that a hook which resists cancelling delays nothing.
             finish(HookResult(Outcome.TIMED_OUT))
@@ -234,8 +205,8 @@ class HookCaller:
             )
 
         self._under_way[result] = time_out
-        timer = self._clock.callLater(limit, time_out)
-        running = Deferred.fromCoroutine(self._measured(self._ended(awaitable, call, result), call))
+        timer = self.clock.callLater(limit, time_out)
+        running = self._tasks.start(self._ended(awaitable, call, result), call)
         _ = running.addCallbacks(finish, not_cancelled)
         return result
 
@@ -245,57 +216,45 @@ class HookCaller:
         """Await the end. An exception after `result` has fired is not an error any more."""
         try:
             return _done(call, await awaitable)
-        except (Exception, SystemExit) as error:
+        except _ERRORS as error:
             if result.called:
                 log.debug("plugin %s: %s has ended", self._name, call, exc_info=True)
                 return HookResult(Outcome.FAILED)
-            _add_advice(error)
-            log.exception("plugin %s: %s failed", self._name, call)
             return self._raised(call, error)
 
     def _raised(self, call: HookCall, error: BaseException) -> HookResult:
-        notes = "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
-        self.count_error(f"{call}: {type(error).__name__}: {error}{notes}")
+        self._count(call, error)
+        log.error("plugin %s: %s failed", self._name, call, exc_info=error)
         return HookResult(Outcome.FAILED)
 
-    def _measured(
-        self, steps: Coroutine[Any, Any, HookResult], call: HookCall
-    ) -> Generator[Any, Any, HookResult]:
-        """Run a coroutine step by step, as `await` does, and measure each step."""
-        value: Any = None
-        error: BaseException | None = None
-        while True:
-            began = self._watch.begin((self._name, call))
-            try:
-                awaited = steps.send(value) if error is None else steps.throw(error)
-            except StopIteration as ended:
-                result: HookResult = ended.value
-                return result
-            finally:
-                self._measure(began, call)
-            try:
-                value, error = (yield awaited), None
-            except GeneratorExit:  # the call timed out and nothing refers to it any more
-                steps.close()
-                raise
-            except BaseException as raised:  # noqa: BLE001
-                error = raised
+    def _count(self, call: HookCall, error: BaseException) -> None:
+        if isinstance(error, RuntimeError) and "no running event loop" in str(error):
+            error.add_note("asyncio runs in hooks that are defined with async def")
+        notes = "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
+        self._tally.failed(
+            f"{call}: {type(error).__name__}: {error}{notes}",
+            timed_out=isinstance(error, Interrupted),
+        )
 
-    def _measure(self, began: float, call: HookCall) -> None:
-        """Count the time of a step that has ended, and log it if it blocked the reactor."""
-        took, place = self._watch.end(began)
-        self.seconds += took
-        if took > BLOCKING_MAX:
-            log.warning(
-                "plugin %s: %s blocked the daemon for %d ms; blocking work belongs in "
-                "agent.in_thread()%s",
-                self._name, call, took * 1000, place and ". It was here:",
-                extra={"details": place},
-            )  # fmt: skip
-
-    def _keep_error(self, why: str) -> None:
-        self.last_error = _shortened(" ".join(why.split()))
-        self._metrics.count(self._errors_metric)
+    def _measured(self, call: HookCall, function: Callable[..., object], *args: object) -> object:
+        """Run a step and count its time; log it if it stalled the daemon."""
+        if self._watch is None:
+            return function(*args)
+        began = self._watch.begin((self._name, call), self._agent.hook_timeout)
+        try:
+            return function(*args)
+        finally:
+            took, place = self._watch.end(began)
+            self._tally.seconds += took
+            if took > BLOCKING_MAX:
+                self._tally.stalls += 1
+                self._tally.stalled_hook = call.hook
+                log.warning(
+                    "plugin %s: %s blocked the daemon for %d ms; set own_process = true, or use "
+                    "agent.in_thread()%s",
+                    self._name, call, took * 1000, place and ". It was here:",
+                    extra={"details": place},
+                )  # fmt: skip
 
 
 def log_stuck(step: tuple[str, HookCall], seconds: float, place: str) -> None:
@@ -304,23 +263,6 @@ def log_stuck(step: tuple[str, HookCall], seconds: float, place: str) -> None:
         "plugin %s: %s holds up the daemon, for %.0f s so far; it is here:",
         *step, seconds, extra={"details": place},
     )  # fmt: skip
-
-
-def _add_advice(error: BaseException) -> None:
-    """Add to an exception of asyncio what to use in serfd instead."""
-    if isinstance(error, RuntimeError) and any(text in str(error) for text in _ASYNCIO_ERRORS):
-        error.add_note(
-            "asyncio does not run in serfd; await agent.sleep(seconds) instead of asyncio.sleep, "
-            "agent.run(...) for programs, agent.in_thread(...) for what blocks"
-        )
-
-
-def _shortened(text: str) -> str:
-    """Cut a string to ERROR_MAX characters, between two words if there are any."""
-    if len(text) <= ERROR_MAX:
-        return text
-    cut = text[: ERROR_MAX - 1]
-    return f"{cut.rpartition(' ')[0] or cut} …"
 
 
 def _done(call: HookCall, returned: object) -> HookResult:
@@ -358,10 +300,3 @@ def _http_answer(returned: object) -> object:
     raise TypeError(
         f"http_request returned a {type(returned).__name__}, expected HttpAnswer or None"
     )
-
-
-def _names(members: Sequence[Member]) -> str:
-    """`('n1', 'n2', 'n3' and 7 more)`."""
-    names = ", ".join(repr(member.name) for member in members[:_MEMBERS_NAMED])
-    more = len(members) - _MEMBERS_NAMED
-    return f"({names} and {more} more)" if more > 0 else f"({names})"

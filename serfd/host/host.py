@@ -25,7 +25,9 @@ from serfd.config.durations import Seconds
 from serfd.errors import CommandError, ConfigError, SerfdError
 from serfd.events import Event, Query
 from serfd.host.finding import run_plugin_code
-from serfd.host.hook_caller import BLOCKING_MAX, HookCall, HookResult, Outcome, call_for, log_stuck
+from serfd.host.guest_loop import GuestLoop
+from serfd.host.hook_caller import BLOCKING_MAX, Runtime, log_stuck
+from serfd.host.hook_calls import HookCall, HookResult, Outcome, call_for
 from serfd.host.loader import LoadedPlugin, in_call_order
 from serfd.host.runner import PluginRunner, PluginState
 from serfd.host.stall import StallWatch
@@ -58,6 +60,7 @@ class PluginHost:
         seconds: Callable[[], float] = time.monotonic,
         journal: Callable[[LoadedPlugin], Journal] | None = None,
         opener: Opener | None = None,
+        loop: GuestLoop | None = None,
     ) -> None:
         """Run no plugins yet.
 
@@ -68,13 +71,15 @@ class PluginHost:
             seconds: the clock that measures how long hooks block.
             journal: opens the journal of a durable plugin's mailbox; raises ConfigError.
             opener: opens the plugins' ports; by default with `clock`.
+            loop: the plugins' asyncio loop; by default on `clock`.
         """
         self._agent = agent
         self._clock = clock
         self._hook_timeout = hook_timeout
-        self._watch = StallWatch(BLOCKING_MAX, seconds, stuck=log_stuck)
+        watch = StallWatch(BLOCKING_MAX, seconds, stuck=log_stuck)
         self._journal = journal
         self._opener = PortOpener(clock) if opener is None else opener
+        self._runtime = Runtime(clock, loop or GuestLoop(clock), self._opener, watch)
         self._runners: dict[str, PluginRunner] = {}
         self._answerers: Sequence[PluginRunner] = ()
         """The plugins that answer queries, in the order in which they are asked."""
@@ -253,15 +258,7 @@ class PluginHost:
             for pending in old.empty_mailbox() if old is not None else ():
                 mailbox.put(pending)
         plugin.agent.ask_plugin = self._http_requested
-        return PluginRunner(
-            plugin,
-            mailbox,
-            self._agent.metrics,
-            self._clock,
-            self._hook_timeout,
-            self._watch,
-            self._opener,
-        )
+        return PluginRunner(plugin, mailbox, self._agent.metrics, self._runtime, self._hook_timeout)
 
     async def _replace(self, loaded: Sequence[LoadedPlugin]) -> None:
         if self._stopped:

@@ -285,6 +285,9 @@ class PluginAgent(ClusterAgent):
     ask_plugin: "Callable[[str, HttpRequest], Deferred[HttpAnswer | None]]"
     """Passes a request to the hook `http_request` of the plugin of this name, for `http`."""
 
+    as_task: "Callable[[Any], Deferred[Any]]" = staticmethod(Deferred.fromCoroutine)
+    """Starts a coroutine as `Deferred.fromCoroutine` does, but so that it may use asyncio."""
+
     def use_ports(self, ports: "PluginPorts") -> None:
         """Listen through `ports` from now on."""
         self._ports = ports

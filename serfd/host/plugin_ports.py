@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from serfd.config.settings import TlsFiles
 from serfd.effects import Address
-from serfd.host.hook_caller import HookCall
+from serfd.host.hook_calls import HookCall
 from serfd.net.load_tls import load_tls
 from serfd.net.ports import Opener, OpenPort, Received
 

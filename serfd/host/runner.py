@@ -4,34 +4,31 @@ Events wait in a mailbox and are delivered one at a time. Queries and timers do 
 """
 
 import logging
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Mapping, Set
 from enum import Enum, auto
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 
 from serfd.agent.agent import PluginStats
 from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox, Pending
 from serfd.config.durations import Seconds
-from serfd.errors import ConfigError
 from serfd.events import MemberEvent, UserEvent
-from serfd.host.hook_caller import (
+from serfd.host.hook_caller import HookCaller, Runtime
+from serfd.host.hook_calls import (
     LEAVING,
     START,
     STOP,
     HookCall,
-    HookCaller,
     HookResult,
     Outcome,
+    Tally,
     call_for,
     hook_of,
 )
 from serfd.host.loader import LoadedPlugin
-from serfd.host.plugin_ports import PluginPorts
-from serfd.host.stall import StallWatch
 from serfd.metrics import Metrics
-from serfd.net.ports import Opener
 
 SLICE = Seconds(0.005)
 """A plugin may handle waiting events for this long before other plugins have their turn."""
@@ -142,20 +139,18 @@ class PluginRunner:
         plugin: LoadedPlugin,
         mailbox: Mailbox,
         metrics: Metrics,
-        clock: IReactorTime,
+        runtime: Runtime,
         hook_timeout: Seconds,
-        watch: StallWatch,
-        opener: Opener,
     ) -> None:
         """`hook_timeout` is the limit for a hook, unless the plugin has its own."""
         self.plugin = plugin
-        self.clock = clock
+        self.clock = runtime.clock
         self._metrics = metrics
         self._hook_timeout = plugin.hook_timeout or hook_timeout
         plugin.agent.hook_timeout = self._hook_timeout
-        self._caller = HookCaller(plugin, clock, metrics, watch)
-        self._ports = PluginPorts(plugin.name, opener, self._caller.step, clock)
-        plugin.agent.use_ports(self._ports)
+        self._tally = Tally(plugin.name, metrics)
+        self._tally.last_error = "; ".join(plugin.warnings)
+        self._caller = HookCaller(plugin, runtime, self._tally, self._check_drained)
         self._state = PluginState.LOADED
         self._drained: Deferred[None] | None = None
         """Fires when the plugin is drained; None unless it is to stop."""
@@ -198,14 +193,16 @@ class PluginRunner:
             state="failing" if is_failing else SHOWN[self._state],
             source=self.plugin.source,
             durable=self.plugin.durable,
-            calls=self._caller.calls,
-            errors=self._caller.errors,
-            timeouts=self._caller.timeouts,
+            calls=self._tally.calls,
+            errors=self._tally.errors,
+            timeouts=self._tally.timeouts,
             merged=self._mailbox.merged,
             lost=self._mailbox.lost + self._dropped,
             waiting=len(self._mailbox),
-            seconds=self._caller.seconds,
-            last_error=self._caller.last_error,
+            seconds=self._tally.seconds,
+            last_error=self._tally.last_error,
+            stalls=self._tally.stalls,
+            stalled_hook=self._tally.stalled_hook,
         )
 
     # Events, queries and timers.
@@ -243,7 +240,7 @@ class PluginRunner:
             answer: bytes | None = result.answer
             return answer
 
-        return self._caller.call(call, limit).addCallback(answered)
+        return self._call(call, limit).addCallback(answered)
 
     def request(self, call: HookCall) -> Deferred[HookResult]:
         """Pass an HTTP request to the plugin; it has failed if the plugin does not run."""
@@ -254,31 +251,18 @@ class PluginRunner:
             self._check_drained()
             return result
 
-        return self._caller.call(call, self._hook_timeout).addCallback(answered)
+        return self._call(call, self._hook_timeout).addCallback(answered)
 
     def read_certificates(self) -> None:
         """Use certificates that were renewed, for new connections to the plugin's ports."""
-        try:
-            self._ports.read_certificates()
-        except ConfigError as error:
-            log.error("plugin %s: keeps its old certificates: %s", self.plugin.name, error)
-
-    def call(self, function: Callable[[], object]) -> "Deferred[object]":
-        """Call a function of the plugin like a hook; for the plugin's agent."""
-        name = getattr(function, "__name__", repr(function))
-        called = self._caller.call_function(name, function, self._hook_timeout)
-        return called.addCallback(lambda _: self._check_drained())
-
-    def failed(self, why: str) -> None:
-        """Count an error that no hook has raised; for the plugin's agent."""
-        self._caller.count_error(why)
+        self._caller.read_certificates()
 
     # The plugin's life.
 
     def start(self) -> Deferred[None]:
         """Call `start`; fires when it has ended. Then events are delivered, or it is retried."""
         self._enter(PluginState.STARTING)
-        return self._caller.call(START, self._hook_timeout).addCallback(self._started)
+        return self._call(START, self._hook_timeout).addCallback(self._started)
 
     def take_settings(self, plugin: LoadedPlugin) -> Deferred[None]:
         """Pass new settings to the hook `reload` before the next event; fires when it has ended.
@@ -312,11 +296,11 @@ class PluginRunner:
         """Call `leaving` beside other hooks, if the plugin runs; fires within `limit` seconds."""
         if self._state not in RUNNING:
             return succeed(None)
-        return self._caller.call(LEAVING, limit).addCallback(lambda _: self._check_drained())
+        return self._call(LEAVING, limit).addCallback(lambda _: self._check_drained())
 
     def drain(self, limit: float) -> Deferred[None]:
         """End the calls under way and deliver what waits, for at most `limit` seconds."""
-        self.plugin.agent.serve(None)
+        self._caller.serve(runs=False)
         self._drained = drained = Deferred[None]()
         match self._state:
             case PluginState.STARTING:
@@ -339,19 +323,23 @@ class PluginRunner:
 
     def stop(self, limit: float) -> Deferred[None]:
         """Call `stop` on a drained plugin, but only if its `start` succeeded."""
+        deadline = self.clock.seconds() + limit
+
+        def release(_: None = None) -> Deferred[None]:
+            self._mailbox.close()
+            return self._caller.release(max(0.0, deadline - self.clock.seconds()), for_good=True)
+
         if self._state is PluginState.STOPPED:
-            self._mailbox.close()
-            return succeed(None)
-
-        def stopped(result: HookResult) -> Deferred[None]:
-            self._enter(PluginState.STOPPED)
-            self._mailbox.close()
-            return self._ports.close(keep=True)
-
+            return release()
         self._enter(PluginState.STOPPING)
-        return self._caller.call(STOP, limit).addCallback(stopped)
+        stopped = self._call(STOP, limit).addCallback(lambda _: self._enter(PluginState.STOPPED))
+        return stopped.addCallback(release)
 
     # The steps.
+
+    def _call(self, call: HookCall, limit: float) -> Deferred[HookResult]:
+        result = self._caller.begin(call, limit)
+        return result if isinstance(result, Deferred) else succeed(result)
 
     def _enter(self, state: PluginState) -> None:
         assert state in NEXT[self._state], f"{self._state} → {state}"
@@ -369,11 +357,11 @@ class PluginRunner:
         elif is_started:
             self._enter(PluginState.RUNNING)
             self._record(self._starts, result)
-            self.plugin.agent.serve(self)
+            self._caller.serve(runs=True)
             self._schedule()
         else:
             self._enter(PluginState.START_FAILED)
-            _ = self._ports.close(keep=False)
+            _ = self._caller.release(REST_MIN, for_good=False)
             self._starts.length += 1
             rest = self._starts.rest
             log.error("plugin %s: start failed, next attempt in %g s", self.plugin.name, rest)
@@ -410,10 +398,9 @@ class PluginRunner:
             self._check_drained()
 
     def _reload(self, change: SettingsChange) -> None:
-        settings = change.plugin.settings
-        self._caller.settings = settings
-        call = HookCall("reload", {"settings": settings})
-        _ = self._caller.call(call, self._hook_timeout).addCallback(self._reloaded, change)
+        self._caller.take_settings(change.plugin)
+        call = HookCall("reload")
+        _ = self._call(call, self._hook_timeout).addCallback(self._reloaded, change)
 
     def _reloaded(self, result: HookResult, change: SettingsChange) -> None:
         if result.outcome is Outcome.DONE:

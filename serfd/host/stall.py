@@ -1,7 +1,9 @@
-"""`StallWatch`: measures how long a step of a plugin holds the process, and notes where."""
+"""`StallWatch`: measures how long a step of a plugin holds the process, and ends it."""
 
+import math
 import os
 import signal
+import sys
 import threading
 import time
 import traceback
@@ -17,6 +19,17 @@ intervals."""
 FRAMES_MAX = 8
 """The most calls of a stack that are reported, the innermost ones."""
 _HOOKS = os.path.dirname(__file__) + os.sep
+
+_RETRY, _CLEANUP_TIME = 0.0005, 1.0
+"""Seconds until the next try to interrupt a step: if it was in serfd's code, and if it was not."""
+_NOT_INTERRUPTED = ("serfd", "twisted", "logging", "bdb")
+"""Packages whose state the daemon needs, and the debugger."""
+_CALLERS = ("serfd.host.hook_caller", "serfd.host.guest_loop", "serfd.host.plugin_ports")
+"""The modules that call plugins and expect `Interrupted`."""
+
+
+class Interrupted(BaseException):
+    """Raised in a step that has blocked for too long. `except Exception` does not catch it."""
 
 
 class StallWatch:
@@ -51,6 +64,7 @@ class StallWatch:
         self._step: object = None
         self._began = 0.0
         self._next_report = stuck_after
+        self._time_max = math.inf
         self._depth = 0
         self._place = ""
         self._is_armed = False
@@ -60,8 +74,11 @@ class StallWatch:
             signal.signal(signal.SIGALRM, StallWatch._rung)
             self._is_armed = True
 
-    def begin(self, step: object = None) -> float:
-        """Begin a step; return the value to pass to `end`. `step` is what `stuck` gets."""
+    def begin(self, step: object = None, time_max: float = math.inf) -> float:
+        """Begin a step, which is interrupted after `time_max`; return the value to pass to `end`.
+
+        `step` is what `stuck` gets.
+        """
         self._depth += 1
         began = self._seconds()
         if self._depth == 1 and self._is_armed:
@@ -69,6 +86,7 @@ class StallWatch:
             self._place = ""
             self._step = step
             self._began = began
+            self._time_max = time_max
             signal.setitimer(signal.ITIMER_REAL, self._limit)
         return began
 
@@ -89,18 +107,38 @@ class StallWatch:
     def _rung(number: int, frame: FrameType | None) -> None:
         watch = StallWatch._watching
         if watch is not None and watch._depth:
-            watch._ring(_place(frame))
+            watch._ring(frame)
 
-    def _ring(self, place: str) -> None:
+    def _ring(self, frame: FrameType | None) -> None:
+        took = self._seconds() - self._began
         if not self._place:
-            self._place = place
+            self._place = _place(frame)
             self._next_report = self._stuck_after
-            signal.setitimer(signal.ITIMER_REAL, max(self._stuck_after - self._limit, self._limit))
-            return
-        if self._stuck is not None:
-            self._stuck(self._step, self._seconds() - self._began, place)
-        signal.setitimer(signal.ITIMER_REAL, self._next_report)
-        self._next_report = Seconds(2 * self._next_report)
+        if took >= self._next_report:
+            self._next_report = Seconds(2 * took)
+            if self._stuck is not None:
+                self._stuck(self._step, took, _place(frame))
+        if took >= self._time_max and (error := _safe_error(frame)) is not None:
+            signal.setitimer(signal.ITIMER_REAL, _CLEANUP_TIME)
+            raise error(f"blocked the daemon for {took:.1f} s; set own_process = true")
+        wait = min(self._next_report, self._time_max) - took
+        signal.setitimer(signal.ITIMER_REAL, max(wait, _RETRY))
+
+
+def _safe_error(frame: FrameType | None) -> type[BaseException] | None:
+    """Return an exception that reaches serfd only where it has called the plugin, or None."""
+    is_foreign, callee = False, ""
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        package = module.partition(".")[0]
+        if package in _NOT_INTERRUPTED:
+            if module in _CALLERS:
+                return Interrupted if is_foreign else None
+            # Those who call a plugin's functions, such as `GeneratedFile`, expect an Exception.
+            return TimeoutError if callee.startswith("serfd_plugin_") else None
+        is_foreign |= package not in sys.stdlib_module_names and frame.f_code.co_filename[0] != "<"
+        frame, callee = frame.f_back, module
+    return None
 
 
 def _place(frame: FrameType | None) -> str:

@@ -33,6 +33,7 @@ from serfd.net.reactor import MonotonicReactor
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand, Process
 from serfd.subprocesses.process import ProcessResult, run_process
+from serfd.testing.guest_loop import VirtualLoop
 from serfd.testing.virtual_ports import VirtualOpener
 
 P = ParamSpec("P")
@@ -295,6 +296,7 @@ class VirtualDaemon:
         logging.getLogger("serfd").addHandler(self.agent.log)
         self.reactor: VirtualReactor = self.agent.reactor
         self.ports = VirtualOpener()
+        self._loop = VirtualLoop(self.reactor, self.agent.in_thread)
         self.host = PluginHost(
             self.agent,
             self.reactor,
@@ -302,6 +304,7 @@ class VirtualDaemon:
             seconds=self.agent.own_seconds,
             journal=self._journal,
             opener=self.ports,
+            loop=self._loop,
         )
         self.agent.plugins = self.host.stats
         self.agent.before_leave = self.host.prepare_leave
@@ -321,6 +324,7 @@ class VirtualDaemon:
         self.reactor.end()
         self._driver.stop()
         self.agent.end_threads()
+        self._loop.close()
         for journal in self._journals:
             journal.close()
         for plugin in self.plugins:

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from serfd.host.hook_caller import ERROR_MAX
+from serfd.host.hook_calls import ERROR_MAX
 from tests.host.hosting import ANSWER, TROUBLE, start, stats, turns
 
 
@@ -108,19 +108,6 @@ def test_waiting_is_not_blocking(agent, clock, host, plugins, caplog):
     assert "blocked" not in caplog.text
 
 
-@pytest.mark.parametrize(
-    "wait", ["asyncio.sleep(1)", "asyncio.Future(loop=asyncio.new_event_loop())"]
-)
-def test_errors_of_asyncio_name_what_to_use_instead(agent, clock, host, plugins, caplog, wait):
-    source = "@hookimpl\nasync def user_event(self):\n    import asyncio\n    await "
-    plugins.write("a", source + wait)
-    start(host, plugins, "a")
-    agent.user_event_happens("e")
-    turns(clock)
-    assert "asyncio does not run in serfd; await agent.sleep(seconds)" in caplog.text
-    assert "await agent.sleep(seconds)" in stats(host, "a").last_error
-
-
 def test_a_long_error_is_cut_between_two_words(agent, clock, host, plugins):
     plugins.write("a", "@hookimpl\ndef user_event(self): raise ValueError('word ' * 200)")
     plugins.write("b", "@hookimpl\ndef user_event(self): raise ValueError('x' * 1000)")
@@ -198,10 +185,10 @@ def test_a_hook_that_does_not_return_is_logged_while_it_holds_up_the_daemon(
         """
         @hookimpl
         def user_event(self, event):
-            while "holds up the daemon" not in self.agent.log.text: pass
+            while "holds up the daemon" not in self.agent.log.text: self.agent.time = 0.3
         """,
     )
-    monkeypatch.setattr(host._watch, "_stuck_after", 0.2)
+    monkeypatch.setattr(host._runtime.watch, "_stuck_after", 0.2)
     agent.log = caplog
     start(host, plugins, "a")
     agent.user_event_happens("e")

@@ -8,7 +8,9 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from serfd.config.durations import Seconds
+from serfd.host.host import PluginHost
 from serfd.host.stall import StallWatch
+from tests.host.hosting import start, stats, turns
 
 
 @pytest.fixture(autouse=True)
@@ -99,3 +101,28 @@ def test_a_step_that_does_not_end_is_reported_repeatedly() -> None:
     assert waited[0] >= 0.03
     assert waited == sorted(waited)
     assert signal.getitimer(signal.ITIMER_REAL) == (0, 0)
+
+
+@pytest.mark.parametrize("define", ["def", "async def"])
+@pytest.mark.parametrize("block", ["pass", "time.sleep(60)", "serfd_code(self.agent.seen)"])
+def test_a_hook_that_blocks_is_interrupted_but_not_in_serfd(agent, clock, plugins, define, block):
+    source = f"""
+    @hookimpl
+    {define} user_event(self):
+        import time
+        names = dict(__name__="serfd.serf.node", time=time)
+        exec("def code(seen): seen.append(1); time.sleep(0.2); seen.pop()", names)
+        serfd_code, until = names["code"], time.monotonic() + 20
+        while time.monotonic() < until:
+            try: {block}; time.sleep(0.01)
+            except Exception: pass
+    """
+    plugins.write("a", source)
+    host = PluginHost(agent, clock, hook_timeout=Seconds(0.11))
+    start(host, plugins, "a")
+    agent.user_event_happens()
+    turns(clock)
+    found = stats(host, "a")
+    assert (found.timeouts, found.stalled_hook, agent.seen) == (1, "user_event", [])
+    assert found.stalls
+    assert "own_process" in found.last_error

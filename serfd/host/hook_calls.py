@@ -1,0 +1,109 @@
+"""Calls of hooks and their results as values, and the count of how they have ended."""
+
+from collections.abc import Mapping, Sequence
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from serfd.agent.mailbox import Lost, Pending
+from serfd.events import Member, MemberEvent, Query, UserEvent
+from serfd.metrics import Metrics
+
+ERROR_MAX = 300
+"""The most characters of an error that `serfctl plugins` shows."""
+
+_MEMBERS_NAMED = 3
+"""The most members that a log line about a call names."""
+
+
+class HookCall(NamedTuple):
+    """A hook to call, and its arguments."""
+
+    hook: str
+    arguments: Mapping[str, object] = {}
+    """By name; each implementation takes the ones it wants."""
+    about: str = ""
+    """The arguments as the log shows them."""
+
+    def __str__(self) -> str:
+        """`member_join('n1', 'n2')`, for logs."""
+        return self.hook + self.about
+
+
+START, LEAVING, STOP = HookCall("start"), HookCall("leaving"), HookCall("stop")
+
+
+def hook_of(event: MemberEvent | UserEvent) -> str:
+    """Return the name of the hook for an event."""
+    return event.name.replace("-", "_") if isinstance(event, MemberEvent) else "user_event"
+
+
+def call_for(event: Pending | Query) -> HookCall:
+    """Return the call that hands an event to a plugin."""
+    match event:
+        case MemberEvent():
+            arguments = {"members": event.members, "before": event.before}
+            return HookCall(hook_of(event), arguments, _names(event.members))
+        case UserEvent():
+            return HookCall(hook_of(event), {"event": event}, f"({event.name!r})")
+        case Lost(count):
+            return HookCall("events_lost", {"count": count}, f"({count})")
+        case Query():
+            return HookCall("query", {"query": event}, f"({event.name!r} of {event.source!r})")
+
+
+class Outcome(Enum):
+    """How a call ended."""
+
+    DONE = auto()
+    FAILED = auto()
+    """It raised, or returned what the hook must not return."""
+    TIMED_OUT = auto()
+    CRASHED = auto()
+    """The plugin's process has ended, or was killed."""
+
+
+class HookResult(NamedTuple):
+    """How a call ended, and what it returned."""
+
+    outcome: Outcome
+    answer: Any = None
+    """The answer of `query`, bytes, or of `http_request`; None from every other hook."""
+
+
+class Tally:
+    """The numbers of one plugin's calls, as `PluginStats` describes them."""
+
+    def __init__(self, plugin: str, metrics: Metrics) -> None:
+        self._metrics = metrics
+        self._calls_metric = f"plugin.calls.{plugin}"
+        self._errors_metric = f"plugin.errors.{plugin}"
+        self.calls = self.errors = self.timeouts = self.stalls = 0
+        self.seconds = 0.0
+        self.last_error = self.stalled_hook = ""
+
+    def called(self, times: int = 1) -> None:
+        """Count calls."""
+        self.calls += times
+        self._metrics.count(self._calls_metric, times)
+
+    def failed(self, why: str, *, timed_out: bool = False) -> None:
+        """Count an error or a timeout, and keep it as the last one."""
+        self.timeouts += timed_out
+        self.errors += not timed_out
+        self.last_error = _shortened(" ".join(why.split()))
+        self._metrics.count(self._errors_metric)
+
+
+def _shortened(text: str) -> str:
+    """Cut a string to ERROR_MAX characters, between two words if there are any."""
+    if len(text) <= ERROR_MAX:
+        return text
+    cut = text[: ERROR_MAX - 1]
+    return f"{cut.rpartition(' ')[0] or cut} …"
+
+
+def _names(members: Sequence[Member]) -> str:
+    """`('n1', 'n2', 'n3' and 7 more)`."""
+    names = ", ".join(repr(member.name) for member in members[:_MEMBERS_NAMED])
+    more = len(members) - _MEMBERS_NAMED
+    return f"({names} and {more} more)" if more > 0 else f"({names})"

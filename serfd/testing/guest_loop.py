@@ -1,0 +1,66 @@
+"""`VirtualLoop`: asyncio on a simulated node's clock, with real sockets and threads."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from time import monotonic
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from serfd.host.guest_loop import GuestLoop
+
+PATIENCE = 1.0
+"""Real seconds for which virtual time stands still while a task may be waiting for a socket."""
+POLL_INTERVAL = 0.05
+"""Virtual seconds between later looks at the sockets."""
+
+
+class VirtualLoop(GuestLoop):
+    """Timers follow virtual time, which waits for threads, and a while for sockets."""
+
+    def __init__(self, reactor: Any, in_thread: Callable[..., "Deferred[Any]"]) -> None:
+        self._in_thread = in_thread
+        self._from_threads: deque[Callable[[], None]] = deque()
+        self._poll: Any = None
+        self._patient_until = 0.0
+        super().__init__(reactor)
+
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":
+        if executor is not None:
+            func, args = executor.submit(func, *args).result, ()
+        return self._in_thread(func, *args).asFuture(self)
+
+    def create_future(self) -> "asyncio.Future[Any]":
+        self._watch_sockets()  # a thread may complete it
+        return super().create_future()
+
+    def _from_thread(self, function: Callable[[], None]) -> None:
+        self._from_threads.append(function)
+
+    def _watch_sockets(self) -> None:
+        if self._poll is not None and self._poll.active():
+            self._poll.cancel()
+        self._patient_until = monotonic() + PATIENCE
+        self._poll = self._reactor.callLater(0, self._look)
+
+    def _look(self) -> None:
+        while self._from_threads:
+            self._from_threads.popleft()()
+        is_patient = bool(self._sockets.get_map()) and monotonic() < self._patient_until
+        is_patient = is_patient and any(map(_awaits_outside, asyncio.all_tasks(self)))
+        is_ready = self._sockets.select(0.005 if is_patient and not self._due else 0)
+        if is_patient or self._sockets.get_map() or asyncio.all_tasks(self):
+            self._poll = self._reactor.callLater(0 if is_patient else POLL_INTERVAL, self._look)
+        if is_ready:
+            self._read_sockets()
+
+
+def _awaits_outside(task: "asyncio.Task[Any]") -> bool:
+    """Whether a task awaits something other than a Deferred or `asyncio.sleep`."""
+    steps: Any = task.get_coro()
+    if getattr(steps, "wait", None) is not None:
+        return False
+    while hasattr(steps.cr_await, "cr_await"):
+        steps = steps.cr_await
+    return steps.cr_code is not asyncio.sleep.__code__
