@@ -23,7 +23,7 @@ IDS_MAX: Final = 4096
 forgotten early could be used again."""
 _SIGNATURE_SIZE: Final = 64
 
-Id = Annotated[str, Meta(pattern="^[0-9a-f]{16}$")]
+Id = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
 
 
 class Refused(Exception):

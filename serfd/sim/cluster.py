@@ -73,6 +73,7 @@ class Cluster:
         self.started: list[Process] = []
         """Every process of the run, in the order in which they started."""
         self.seed = seed
+        self.names = names
         self._rng = Random(f"{seed} cluster")
         self._has_snapshots = snapshots
         self._was_faulty = loss > 0
@@ -453,3 +454,22 @@ class Cluster:
     @property
     def _score(self) -> int:
         return max((process.score_max for process in self.running), default=0)
+
+    # The names in 0.1.0, which tests of plugins reach through `SerfCluster.simulation`.
+
+    def tell(self, who: str, what: str, about: str = "") -> None:
+        """Add an entry to the history."""
+        self.record.note(who, what, about)
+
+    def insist(self, fault: str | None) -> None:
+        """Raise CheckFailed if there is a fault."""
+        self.record.fail_on(fault)
+
+    ask = issue
+    gone = ended
+    asked = property(lambda self: self.unfinished)
+    everyone = property(lambda self: self.started)
+
+
+# Inside the class, this name would hide the type in annotations.
+Cluster.bytes = Cluster.packet_bytes  # type: ignore[attr-defined]

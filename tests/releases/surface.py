@@ -58,6 +58,7 @@ def names():
             continue
         for each in getattr(module, "__all__", None) or " ".join(module._HOMES.values()).split():
             yield from described(f"{module.__name__}.{each}", getattr(module, each))
+    yield from described("serfd.sim.cluster.Cluster", wherever("Cluster", "sim.cluster"))
     for hook, passed in wherever("HOOKS", "host.specs", "hooks.specs").items():
         yield f"hook {hook}", *passed
 
@@ -94,6 +95,9 @@ def attributes(kind):
 
 
 def arguments(function):
+    if inspect.isfunction(function):
+        # The client's methods pass their arguments on to the function that builds the request.
+        function = inspect.getclosurevars(function).nonlocals.get("request", function)
     try:
         parameters = inspect.signature(function).parameters.values()
     except (TypeError, ValueError):  # inherited from a built-in class

@@ -131,6 +131,16 @@ def test_a_relative_plugin_dir_is_beside_the_file_then_in_the_working_directory(
     assert [cluster.load(name).home for name in ("both", "only")] == ["etc/mine", "mine"]
 
 
+def test_the_simulator_answers_to_its_first_names(serf_cluster):
+    cluster = serf_cluster(2)
+    cluster.fail("n2")
+    simulation = cluster.simulation
+    simulation.tell("n1", "waits")
+    assert len(simulation.happened("waits")) == 1
+    assert simulation.gone() == simulation.everyone[1:]
+    assert simulation.bytes > simulation.packets
+
+
 # Settings whose names serfd claimed after 0.1.0.
 
 
