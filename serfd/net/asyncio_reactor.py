@@ -9,7 +9,7 @@ from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 
 from serfd.net.reactor import seconds_since_boot
-from serfd.net.resolve import SystemResolver
+from serfd.net.resolve import install_resolver
 
 
 class AsyncioReactor(AsyncioSelectorReactor):
@@ -29,7 +29,7 @@ class AsyncioReactor(AsyncioSelectorReactor):
         self.seconds = seconds
         super().__init__(loop)
         self._loop = loop
-        self.installNameResolver(SystemResolver(self))
+        install_resolver(self)
 
     def installWaker(self) -> None:
         """Do nothing: threads wake the loop themselves."""
@@ -50,7 +50,7 @@ class AsyncioReactor(AsyncioSelectorReactor):
             selectable.connectionLost(Failure(ConnectionLost()))
         for call in self.getDelayedCalls():
             call.cancel()
-        timer: asyncio.TimerHandle | None = self._timerHandle
+        timer: asyncio.TimerHandle | None = getattr(self, "_timerHandle", None)
         if timer is not None:
             timer.cancel()
 

@@ -9,10 +9,15 @@ from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.main import installReactor
 from twisted.python import runtime
 
-from serfd.net.resolve import SystemResolver
+from serfd.net.resolve import install_resolver
 
 seconds_since_boot = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 """Return monotonic seconds. Unlike `time.monotonic`, this clock also runs during a suspend."""
+
+PRIVATE_NAMES = (
+    "_insertNewDelayedCalls", "_pendingTimedCalls", "_cancellations", "_doReadOrWrite", "_POLL_OUT",
+)  # fmt: skip
+"""What the shortcuts in `addWriter` and `timeout` need; without one, both act as Twisted's do."""
 
 
 class MonotonicReactor(EPollReactor):
@@ -28,7 +33,8 @@ class MonotonicReactor(EPollReactor):
         self._to_write: dict[Any, None] = {}
         """Transports that got something to write in this turn."""
         super().__init__(*args)  # type: ignore[no-untyped-call]
-        self.installNameResolver(SystemResolver(self))
+        install_resolver(self)
+        self._takes_shortcuts = all(hasattr(self, name) for name in PRIVATE_NAMES)
 
     def addWriter(self, writer: Any) -> None:
         """Let a transport write at the end of this turn.
@@ -36,7 +42,10 @@ class MonotonicReactor(EPollReactor):
         Twisted's own reactor first asks the kernel in the next turn whether the socket has room. It
         nearly always has, and the question costs three system calls, more than the write itself.
         """
-        self._to_write[writer] = None
+        if self._takes_shortcuts:
+            self._to_write[writer] = None
+        else:
+            super().addWriter(writer)  # type: ignore[no-untyped-call]
 
     def removeWriter(self, writer: Any) -> None:
         """A transport has written everything, or is closed."""
@@ -49,6 +58,8 @@ class MonotonicReactor(EPollReactor):
         Twisted's own reactor also wakes up at the former time of a call that was cancelled or
         postponed. A quarter of an idle node's turns were such: one for each ack that had arrived.
         """
+        if not self._takes_shortcuts:
+            return super().timeout()
         self._insertNewDelayedCalls()
         pending = self._pendingTimedCalls
         while pending and (pending[0].cancelled or pending[0].delayed_time > 0.0):

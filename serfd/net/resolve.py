@@ -2,12 +2,12 @@
 
 import logging
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from inspect import signature
 from itertools import product
 from pathlib import Path
 from typing import Any
 
-from twisted.internet._resolver import GAIResolver
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.error import CannotListenError, ConnectError, ConnectionClosed
 from twisted.internet.interfaces import (
@@ -186,11 +186,19 @@ class _Receiver:
         self.done.callback(list(self._hosts))
 
 
+def install_resolver(reactor: Any) -> None:
+    """Let failed lookups say why, if the reactor's resolver, a private class, still allows it."""
+    stock = type(reactor.nameResolver)
+    if "getaddrinfo" in signature(stock).parameters:
+        reactor.installNameResolver(SystemResolver(reactor, stock))
+
+
 @implementer(IHostnameResolver)
 class SystemResolver:
     """Twisted's resolver, which also reports to a `_Receiver` why no address was found."""
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: Any, stock: Callable[..., IHostnameResolver]) -> None:
+        self._stock = stock
         self._reactor = reactor
 
     def resolveHostName(
@@ -211,5 +219,5 @@ class SystemResolver:
                 # only gaierror; after any other exception it would never answer.
                 raise socket.gaierror(socket.EAI_FAIL, str(error)) from error
 
-        asking = GAIResolver(self._reactor, getaddrinfo=look_up)
+        asking = self._stock(self._reactor, getaddrinfo=look_up)
         return asking.resolveHostName(resolutionReceiver, *args, **kwargs)

@@ -264,3 +264,17 @@ def _taken(path: str, key: str) -> UnavailableError:
 
 def _cannot_listen(path: str, key: str, why: str) -> UnavailableError:
     return UnavailableError(f"cannot listen on unix:{path} ({key}): {why}")
+
+
+class BoundSocket:
+    """A socket that is bound already, for a port of Twisted that would bind a new one."""
+
+    def __init__(self, bound: socket.socket) -> None:
+        self._bound = bound
+        self.recvfrom, self.sendto = bound.recvfrom, bound.sendto  # needed for every packet
+
+    def bind(self, address: object) -> None:
+        """Do nothing."""
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._bound, name)

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from serfd.address import unmap_host
 from serfd.effects import Address, StreamId
+from serfd.net.sockets import BoundSocket
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IConnector
@@ -55,8 +56,12 @@ class UdpPort(udp.Port):
         super().__init__(  # type: ignore[no-untyped-call]
             None, protocol, host, maxPacketSize=PACKET_MAX, reactor=reactor
         )
-        self._preexistingSocket = bound  # type: ignore[assignment]
+        self._bound = BoundSocket(bound)
         self.startListening()  # type: ignore[no-untyped-call]
+
+    def createInternetSocket(self) -> Any:
+        """Return the socket that was taken over."""
+        return self._bound
 
     def doRead(self) -> None:
         """Read some of the datagrams that have arrived; the reactor calls again for the others."""

@@ -9,7 +9,7 @@ from twisted.internet import tcp, unix
 from twisted.internet.interfaces import IProtocolFactory
 from twisted.python.failure import Failure
 
-from serfd.net.sockets import BACKLOG, remove_socket
+from serfd.net.sockets import BACKLOG, BoundSocket, remove_socket
 
 
 class UnixPort(unix.Port):
@@ -34,7 +34,11 @@ class UnixPort(unix.Port):
         self._file = None if keeps_file else file
         mode = stat.S_IMODE(file.st_mode)
         super().__init__(path, factory, backlog=BACKLOG, mode=mode, reactor=reactor)
-        self._preexistingSocket = bound
+        self._bound = BoundSocket(bound)
+
+    def createInternetSocket(self) -> Any:
+        """Return the socket that was taken over."""
+        return self._bound
 
     def connectionLost(self, reason: Failure) -> None:
         """Remove the socket's file after the port was closed."""

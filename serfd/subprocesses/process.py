@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.error import ConnectionLost
+from twisted.internet.error import ConnectionLost, ProcessExitedAlready
 from twisted.internet.interfaces import IDelayedCall, IProcessTransport
 from twisted.internet.process import Process
 from twisted.internet.protocol import ProcessProtocol
@@ -309,7 +309,9 @@ class _Run(ProcessProtocol):
         try:
             os.killpg(self._group, number)
         except ProcessLookupError:
-            return  # every process of the group has ended
+            # The group has ended, or there is none because Twisted no longer calls `_fork`.
+            with suppress(ProcessExitedAlready):
+                self._process.signalProcess(number)
         except PermissionError as error:
             log.warning("cannot send signal %d to process group %d: %s", number, self._group, error)
 
