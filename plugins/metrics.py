@@ -26,6 +26,7 @@ from serfd.hooks import (
     Status,
     Struct,
     hookimpl,
+    install_command,
     pages,
     readable,
     why_not_ready,
@@ -42,7 +43,7 @@ try:
     )
     from prometheus_client.registry import Collector
 except ImportError as error:
-    raise ImportError(f"{error}; pip install 'serfd[metrics]'") from error
+    raise ImportError(f"{error}; {install_command('prometheus-client')}") from error
 
 JSON = "application/json"
 _PLAIN_TEXT, PROMETHEUS = choose_encoder("")

@@ -30,6 +30,7 @@ from serfd.hooks import (
     Struct,
     UserEvent,
     hookimpl,
+    is_litter,
     last_lines,
 )
 
@@ -124,7 +125,7 @@ class ScriptDirectories:
         try:
             why = _OPEN if os.stat(folder).st_mode & stat.S_IWOTH else ""
             if not why:
-                names = sorted(os.listdir(folder))
+                names = sorted(name for name in os.listdir(folder) if not is_litter(name))
         except OSError as error:
             why = str(error.strerror)
         return names if self._is_usable(folder, why) else []

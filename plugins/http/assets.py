@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from serfd.hooks import HttpAnswer, HttpRequest
+from serfd.hooks import HttpAnswer, HttpRequest, is_litter
 
 FOLDER = Path(__file__).parent / "ui"
 MEDIA = {
@@ -30,7 +30,7 @@ def load() -> Mapping[str, HttpAnswer]:
     answers = {}
     for file in sorted(FOLDER.rglob("*")):
         media = MEDIA.get(file.suffix)
-        if media is None or not file.is_file():
+        if media is None or is_litter(file.name) or not file.is_file():
             continue
         name = file.relative_to(FOLDER).as_posix()
         content = file.read_bytes()

@@ -78,14 +78,18 @@ class Gate:
     def seal(self, message: Start | Done) -> bytes:
         """Return the message as it is sent, signed if there is a secret."""
         body = msgspec.json.encode(message)
-        return self._sign(body) + b" " + body if self._key else body
+        return self._sign(body, self._key) + b" " + body if self._key else body
 
     def open(self, payload: bytes, kind: type[T]) -> tuple[T, bool]:
         """Return a message, and whether it is signed. Raises Refused if it is not genuine."""
         is_signed = not payload.startswith(b"{")
         if is_signed:
             signature, payload = payload[:_SIGNATURE_SIZE], payload[_SIGNATURE_SIZE + 1 :]
-            if not self._key or not hmac.compare_digest(signature, self._sign(payload)):
+            # serfctl drops the line end of a secret that comes from a file or a variable.
+            right = (
+                self._sign(payload, key) for key in (self._key, self._key.rstrip(b"\r\n")) if key
+            )
+            if not any(hmac.compare_digest(signature, each) for each in right):
                 raise Refused("its signature is wrong")
         try:
             return msgspec.json.decode(payload, type=kind), is_signed
@@ -113,5 +117,5 @@ class Gate:
         self._ids[identity] = start.time
         write_atomically(self._file, msgspec.json.encode(self._ids))
 
-    def _sign(self, body: bytes) -> bytes:
-        return hmac.new(self._key, body, "sha256").hexdigest().encode()
+    def _sign(self, body: bytes, key: bytes) -> bytes:
+        return hmac.new(key, body, "sha256").hexdigest().encode()

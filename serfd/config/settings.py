@@ -155,7 +155,7 @@ class MdnsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class TlsFiles(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The certificate of a TLS server. Needs `pip install serfd[tls]`."""
+    """The certificate of a TLS server. Needs `pip install pyopenssl service-identity`."""
 
     certificate: str = ""
     """PEM file with the server's certificate, followed by any intermediate certificates."""

@@ -30,6 +30,7 @@ from serfd.events import (
 )
 from serfd.host.plugin_agent import PluginAgent as Agent
 from serfd.host.specs import hookimpl
+from serfd.installation import install_command
 from serfd.metrics import METRICS, Metrics
 from serfd.net.netlink import netlink_request
 from serfd.serf.coordinates import Coordinate
@@ -47,6 +48,7 @@ from serfd.toolkit.generated_file import (
     GeneratedFile,
     RenderError,
 )
+from serfd.user_files import is_litter, read_text
 
 if TYPE_CHECKING:
     from serfd.checks.plan import CheckPlan
@@ -96,6 +98,9 @@ __all__ = [
     "NOT_WELL",
     "readable",
     "write_atomically",
+    "read_text",
+    "is_litter",
+    "install_command",
     "netlink_request",
     "GeneratedFile",
     "FileSettings",

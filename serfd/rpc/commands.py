@@ -40,6 +40,7 @@ from serfd.rpc.records import EventFilter, RecordSender
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE
 from serfd.serf.patterns import PatternTooLong, rpc_matcher
 from serfd.serf.query_values import QueryParams
+from serfd.user_files import trimmed
 
 log = logging.getLogger("serfd.agent.ipc")
 
@@ -118,7 +119,7 @@ def handshake(session: Session, version: int) -> None:
 async def auth(session: Session, key: str) -> None:
     """Check the client's key. A wrong key does not affect a client that is already trusted."""
     await session.wait_to_authenticate()
-    shown, right = (k.encode("utf-8", "surrogateescape") for k in (key, session.auth))
+    shown, right = (trimmed(k).encode("utf-8", "surrogateescape") for k in (key, session.auth))
     import hmac  # loads OpenSSL, 3 MB that an agent without keys does not need
 
     if not hmac.compare_digest(shown, right):

@@ -541,7 +541,7 @@ def test_invalid_settings_are_reported_before_the_plugin_starts(table, error):
 
 def test_without_prometheus_client_the_error_says_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
-    with pytest.raises(ConfigError, match=r"pip install 'serfd\[metrics\]'"):
+    with pytest.raises(ConfigError, match=r"install .*prometheus-client"):
         load(Config(plugins={"metrics": {}}), Node())
 
 
