@@ -22,6 +22,7 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 from serfd.config.durations import Seconds
+from serfd.subprocesses.pid_file import check_ended, remember
 from serfd.subprocesses.shebang import diagnosis, with_interpreter
 from serfd.text import escape_line
 
@@ -91,6 +92,7 @@ def run_process(
     env: Mapping[str, str],
     timeout: Seconds | None,
     output_max: int,
+    pid_file: str = "",
 ) -> Deferred[ProcessResult]:
     """Run `argv` with exactly the environment `env`; return how the program ended.
 
@@ -102,7 +104,8 @@ def run_process(
     Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist or
     is not in the PATH of `env`, PermissionError if it is not executable; both name the program.
     Fails with ValueError for a NUL byte in an argument or in the environment. A script whose
-    interpreter is missing ends with status 127, as in a shell.
+    interpreter is missing ends with status 127, as in a shell. Fails with BlockingIOError while
+    the last program that was started with this `pid_file` still runs.
     """
     assert output_max > 0
     run = _Run(reactor, stdin=stdin, timeout=timeout, output_max=output_max)
@@ -111,11 +114,15 @@ def run_process(
         command = (program, *argv[1:])
         if (interpreted := with_interpreter(command)) != command:
             program, argv = _find(interpreted, os.defpath), interpreted
-        _GroupLeader(  # type: ignore[no-untyped-call]
+        if pid_file:
+            check_ended(pid_file, KILL_AFTER)
+        process = _GroupLeader(  # type: ignore[no-untyped-call]
             reactor, program, tuple(argv), env, None, run, childFDs=_CHILD_FILES
         )
     except (OSError, ValueError):
         return fail()
+    if pid_file:
+        remember(pid_file, process.pid or 0, timeout)
     return run.result.addCallback(_diagnosed, command, output_max)
 
 

@@ -1,0 +1,54 @@
+"""Remembers a running program beyond the end of the daemon, so that it is not started twice.
+
+The file has one line: the format's version, the process id, the time after which the program is
+overdue, and the boot id and start time, which tell the process from a later one with its id.
+"""
+
+import errno
+import logging
+import math
+import os
+import signal
+import time
+from contextlib import suppress
+from pathlib import Path
+
+_log = logging.getLogger(__name__)
+
+
+def remember(file: str, pid: int, timeout: float | None) -> None:
+    """Write the file for a program that has just started."""
+    deadline = math.inf if timeout is None else time.monotonic() + timeout
+    try:
+        Path(file).write_text(f"1 {pid} {deadline} {_birth(pid)}")
+    except OSError as error:
+        _log.warning("cannot write %s, so its program may run twice: %s", file, error.strerror)
+
+
+def check_ended(file: str, kill_after: float) -> None:
+    """Raise BlockingIOError if the program still runs; signal its group if it is overdue."""
+    try:
+        _, number, deadline, birth = Path(file).read_text().split()
+        pid, overdue = int(number), time.monotonic() - float(deadline)
+    except (FileNotFoundError, ValueError):  # ValueError: it had ended, or the power failed
+        return
+    if _birth(pid) != birth:
+        return
+    why = f"it is still running, as process {pid}"
+    if overdue > 0:
+        with suppress(OSError):
+            os.killpg(pid, signal.SIGKILL if overdue > kill_after else signal.SIGTERM)
+            why += ", which is ended now because of its timeout"
+    raise BlockingIOError(errno.EAGAIN, why)
+
+
+def _birth(pid: int) -> str:
+    """Return what identifies a running process; nothing if it has ended."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return ""
+    boot = ""
+    with suppress(OSError):  # a sandbox may hide it
+        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return "" if fields[0] == b"Z" else f"{boot}/{int(fields[19])}"
