@@ -5,7 +5,7 @@
     tags = { role = "db" }
 
 Each thing belongs to one member, which starts its unit; the others stop it. Which member that is,
-`serfd.hooks.Owners` determines; docs/plugins.md describes what happens while members disagree.
+`serfd.hooks.Owners` determines; it starts the unit once it has the lease.
 """
 
 import json
@@ -120,10 +120,12 @@ class Thing:
         self._agent = agent
         self._name = name
         self.owners = settings.owners(agent)
+        start_max = settings.timeout * (bool(settings.unit) + bool(settings.gained))
+        self._lease = self.owners.lease(name, self._lease_changed, start_max=start_max)
         self.holder = Holder(
-            agent, name, take=self._take, release=self._release, changed=self._changed
-        )
-        self.owners.on_change(lambda: self.holder.want(is_wanted=self.owners.mine(name)))
+            agent, name, take=self._take, release=self._release, changed=self._changed,
+            lease=self._lease,
+        )  # fmt: skip
 
     async def settled(self) -> None:
         """Wait until no program is running for the thing."""
@@ -137,6 +139,9 @@ class Thing:
             "state": self.holder.state,
             "error": self.holder.error,
         }
+
+    def _lease_changed(self) -> None:
+        self.holder.want(is_wanted=self._lease.is_held)
 
     async def _take(self) -> None:
         try:

@@ -1,11 +1,14 @@
 """One virtual address: taken, renewed, announced and released."""
 
 import errno
+import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from ipaddress import ip_interface
 from typing import Final
+
+from msgspec.structs import replace
 
 from serfd.hooks import Agent, Holder, HolderError, OwnedSettings, Seconds, run_command
 
@@ -21,6 +24,8 @@ ANNOUNCED_AFTER: Final = (0.0, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0)
 taken it, and neighbours must not remember the former one."""
 ANNOUNCE_INTERVAL: Final = 60.0
 """Seconds between announcements when nothing changes."""
+CARRIER_INTERVAL: Final = 0.5
+"""Seconds between two looks at the interface."""
 
 LIFETIME_MIN: Final = 2
 LIFETIME_MAX: Final = 3600
@@ -66,18 +71,26 @@ class VirtualAddress:
         """When the lifetime was last renewed, on a clock that counts suspended time too."""
         self._stop_renewing: Callable[[], None] = lambda: None
         self._announcements: list[Callable[[], None]] = []
-        self.owners = settings.owners(agent)
+        self._has_carrier = True
+        self._no_carrier_at = -math.inf
+        # Removing the address takes no time.
+        allowance = settings.allowance if settings.lost else Seconds(0.0)
+        self.owners = replace(settings, allowance=allowance).owners(agent)
+        start_max = settings.timeout if settings.gained else 0.0
+        self._lease = self.owners.lease(name, self._lease_changed, start_max=start_max)
         self._holder = Holder(
             agent, name, take=self._take, release=self._release, changed=self._changed,
-            retry_max=RETRY,
+            retry_max=RETRY, lease=self._lease,
         )  # fmt: skip
         # Not steps of the same holder: a program that hangs must not keep the address here.
         self._programs = Holder(
             agent, f"{name}, programs",
             take=lambda: run_command(agent, name, settings.gained, settings.timeout),
             release=lambda: run_command(agent, name, settings.lost, settings.timeout),
+            lease=self._lease,
         )  # fmt: skip
-        self.owners.on_change(self._owners_changed)
+        self.owners.on_change(self.announce)
+        agent.later(0, self._check_carrier)
 
     def announce(self) -> None:
         """Let the neighbours know where the address is, several times, if it is here."""
@@ -94,9 +107,25 @@ class VirtualAddress:
         await self._holder.settled()
         await self._programs.settled()
 
-    def _owners_changed(self) -> None:
-        self._holder.want(is_wanted=self.owners.mine(self._name))
-        self.announce()
+    def _lease_changed(self) -> None:
+        self._holder.want(is_wanted=self._lease.is_held)
+
+    def _check_carrier(self) -> None:
+        if self.owners.is_closed:
+            return
+        self._agent.later(CARRIER_INTERVAL, self._check_carrier)
+        interface, log = self.settings.interface, self._agent.logger
+        had_carrier, self._has_carrier = self._has_carrier, kernel.has_carrier(interface)
+        if not self._has_carrier:
+            self._no_carrier_at = _now()
+            if had_carrier:
+                log.warning("%s: %s is down or has no carrier", self._name, interface)
+        elif not had_carrier:
+            log.info("%s: %s has a carrier again", self._name, interface)
+            self.announce()
+        # A link that flaps must not move the address to and fro.
+        is_steady = _now() >= self._no_carrier_at + self.settings.settle
+        self.owners.set_fit(self._name, is_fit=self._has_carrier and is_steady)
 
     def _changed(self) -> None:
         is_held = self._holder.is_held is True
@@ -119,7 +148,8 @@ class VirtualAddress:
                 raise HolderError(f"it is configured on {found.interface}, but not by serfd")
             if neighbour := await self._agent.in_thread(self._neighbour):
                 raise HolderError(f"{neighbour} on {interface} answers for it")
-            self._add()
+            if self._lease.is_held:
+                self._add()
         except OSError as error:
             raise HolderError(self._explained(error)) from None
 
@@ -142,6 +172,8 @@ class VirtualAddress:
     # While the address is here.
 
     def _renew(self) -> None:
+        if not self._lease.is_held:
+            return  # it is about to be released
         pause = _now() - self._renewed_at
         if pause < self.settings.lifetime:
             try:

@@ -15,7 +15,7 @@ from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.effects import Address, Command
-from serfd.errors import JoinFailed
+from serfd.errors import CommandError, JoinFailed
 from serfd.events import (
     Event,
     Member,
@@ -27,6 +27,7 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
+from serfd.gossip.votes import Ballot, Vote
 from serfd.limits import event_lines
 from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics
@@ -137,6 +138,7 @@ class Agent:
         self.random = Random()
         """The plugins' source of randomness; a simulated node seeds it."""
         self._event_lines = event_lines(_log)
+        self._sessions: dict[int, Callable[[Vote], None]] = {}
         self._listeners: list[Callable[[Event], None]] = []
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
         """Returns each plugin's numbers; set by the daemon, which has the plugin host."""
@@ -293,6 +295,20 @@ class Agent:
         """Answer a query, once and before its deadline. Fails with CommandError."""
         return self._driver.run(self._node.respond, query, payload)
 
+    def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
+        """Send a ballot about a lease to members, unless the daemon is ending."""
+        sent = self._driver.run(self._node.ask_votes, voters, ballot, self._voted)
+        _ = sent.addErrback(lambda failure: failure.trap(CommandError))
+
+    def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
+        """Call `listener` with the votes on a session's ballots; the result ends the calls."""
+        self._sessions[session] = listener
+
+        def end() -> None:
+            self._sessions.pop(session, None)
+
+        return end
+
     def change_keys(self, query: str, key: str = "") -> "Deferred[KeyResult]":
         """Install, use, remove or list keys on all members (`serfd.serf.keys`); `key` is base64.
 
@@ -350,6 +366,7 @@ class Agent:
         env: Mapping[str, str],
         timeout: Seconds | None,
         output_max: int,
+        pid_file: str = "",
     ) -> "Deferred[ProcessResult]":
         """Run a program in its own process group; fires when it has ended, whatever its status.
 
@@ -361,9 +378,16 @@ class Agent:
             env: its environment.
             timeout: after this time the whole process group gets SIGTERM, and SIGKILL 5 s later.
             output_max: bytes kept of the end of stdout and of the end of stderr.
+            pid_file: keeps the program from running twice; see `run_process`.
         """
         return run_process(
-            self.reactor, argv, stdin=stdin, env=env, timeout=timeout, output_max=output_max
+            self.reactor,
+            argv,
+            stdin=stdin,
+            env=env,
+            timeout=timeout,
+            output_max=output_max,
+            pid_file=pid_file,
         )
 
     def shut_down(self) -> None:
@@ -384,6 +408,10 @@ class Agent:
             raise failed
 
     # Steps.
+
+    def _voted(self, vote: Vote) -> None:
+        if listener := self._sessions.get(vote.ballot.session):
+            listener(vote)
 
     def _end_preparation(self) -> None:
         if self._may_leave is not None and not self._may_leave.called:

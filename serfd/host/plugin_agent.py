@@ -20,6 +20,7 @@ from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
 from serfd.events import Event
+from serfd.gossip.votes import Ballot, Vote
 from serfd.host.log_followers import Listener, LogFollowers
 from serfd.host.plugin_timers import Caller, PluginTimers
 from serfd.logs.formats import level_number
@@ -137,6 +138,7 @@ class PluginAgent(ClusterAgent):
         env: Mapping[str, str] | None = {},
         timeout: float | None = 60.0,
         output_max: int = OUTPUT_MAX,
+        pid_file: str = "",
     ) -> "Deferred[ProcessResult]":
         """Run a program in its own process group; return how it ended, whatever its status.
 
@@ -148,6 +150,8 @@ class PluginAgent(ClusterAgent):
             timeout: after this many seconds the whole group gets SIGTERM, and SIGKILL 5 s later;
                 None: never.
             output_max: how many bytes to keep of the end of stdout and of stderr each.
+            pid_file: fail with BlockingIOError while the last program that was started with this
+                file still runs, even if serfd was restarted meanwhile.
 
         Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist,
         PermissionError if it is not executable.
@@ -158,6 +162,7 @@ class PluginAgent(ClusterAgent):
             env={**self._environment, **(env or {})},
             timeout=None if timeout is None else Seconds(timeout),
             output_max=output_max,
+            pid_file=pid_file,
         )
 
     @cached_property
@@ -268,6 +273,18 @@ class PluginAgent(ClusterAgent):
         Return a function that ends the calls.
         """
         return self._while_running(lambda: self._agent.subscribe(listener))
+
+    def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
+        """Send a ballot about a lease to members."""
+        self._agent.ask_votes(voters, ballot)
+
+    def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
+        """Call `listener` with a session's votes, also during `stop`; the result ends the calls."""
+        return self._agent.follow_votes(session, listener)
+
+    def at_stop(self, function: Callable[[], None]) -> Callable[[], None]:
+        """Call a function when the running plugin's timers end, or the result is called."""
+        return self._while_running(lambda: function)
 
     def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
         self._subscriptions[begin] = None if self._caller is None else begin()

@@ -267,12 +267,19 @@ class VirtualAgent(Agent):
         env: Mapping[str, str],
         timeout: Seconds | None,
         output_max: int,
+        pid_file: str = "",
     ) -> "Deferred[ProcessResult]":
         """Run a real program to its end; `timeout` is in real seconds."""
         started = monotonic()
         reactor = _real_reactor()
         result = run_process(
-            reactor, argv, stdin=stdin, env=env, timeout=timeout, output_max=output_max
+            reactor,
+            argv,
+            stdin=stdin,
+            env=env,
+            timeout=timeout,
+            output_max=output_max,
+            pid_file=pid_file,
         )
         while not result.called:
             reactor.iterate(POLL_INTERVAL)

@@ -15,8 +15,10 @@ from serfd.agent.selection import Selection
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
 from serfd.subprocesses.process import last_lines
+from serfd.toolkit.common_settings import common_settings
 from serfd.toolkit.generated_file import Command, argv_of
-from serfd.toolkit.owners import Owners, quorum_size
+from serfd.toolkit.lease import Lease
+from serfd.toolkit.owners import ALLOWANCE, TERM, Owners, check_lease, quorum_size
 
 RETRY_MIN = 1.0
 """Seconds to wait after a failure; twice as long after each further one."""
@@ -55,6 +57,12 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     sticky: bool = False
     """It does not move back to a member that returns."""
 
+    lease: Seconds = Seconds(TERM)
+    """With `quorum`: the owner lets go when no quorum has answered it for this long."""
+
+    allowance: Seconds = Seconds(ALLOWANCE)
+    """With `quorum`: how long the others then wait for it to stop."""
+
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
         if self.timeout <= 0:
@@ -62,14 +70,23 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         if self.settle < 0:
             raise ValueError("settle must not be negative")
         quorum_size(self.quorum)
+        check_lease(*_lease_of(self))
         Selection(tags=self.tags)
 
     def owners(self, agent: PluginAgent) -> Owners:
         """Return who owns the thing."""
+        lease, allowance = _lease_of(self)
         return Owners(
             agent, tags=self.tags, settle=self.settle, quorum=self.quorum, prefer=self.prefer,
-            sticky=self.sticky,
+            sticky=self.sticky, lease=lease, allowance=allowance,
         )  # fmt: skip
+
+
+def _lease_of(settings: OwnedSettings) -> tuple[float, float]:
+    """Return `lease` and `allowance`, or their defaults if a subclass uses the names itself."""
+    if type(settings) is not OwnedSettings:
+        settings = common_settings(settings, OwnedSettings(), shared=())
+    return settings.lease, settings.allowance
 
 
 class HolderError(Exception):
@@ -88,6 +105,7 @@ class Holder:
         release: Callable[[], Awaitable[object]],
         changed: Callable[[], object] = lambda: None,
         retry_max: float = RETRY_MAX,
+        lease: Lease | None = None,
     ) -> None:
         """Create it in the plugin's `__init__` or later.
 
@@ -100,7 +118,9 @@ class Holder:
                 may have ended while it had the thing.
             changed: is called when `is_held` has changed.
             retry_max: the longest pause after a failure, in seconds.
+            lease: is kept until `release` has ended, so that the next owner starts only then.
         """
+        self._lease = lease
         self._agent = agent
         self._name = name
         self._steps = {True: take, False: release}
@@ -111,7 +131,7 @@ class Holder:
         self.error = ""
         """Why the last step failed; empty after a success."""
         self._was_taken = False
-        self._is_busy = False
+        self._is_busy = self._is_taking = False
         self._waiting: list[Deferred[None]] = []
         self._retry = self._retry_min = min(RETRY_MIN, retry_max)
         self._retry_max = retry_max
@@ -133,6 +153,8 @@ class Holder:
         elif self.error:
             return  # the next attempt is planned
         self._is_wanted = is_wanted
+        if self._is_busy:
+            self._use_lease()
         self._start()
 
     def gone(self) -> None:
@@ -153,13 +175,15 @@ class Holder:
         if not self._is_busy and self._is_wanted is not self.is_held:
             self._is_busy = True
             # Not in a hook: a step may take longer than a hook may, and must not be cut off.
-            _ = Deferred.fromCoroutine(self._work()).addBoth(self._done)
+            _ = self._agent.as_task(self._work()).addBoth(self._done)
 
     async def _work(self) -> None:
         while self._is_wanted is not self.is_held:
             goal = self._is_wanted
             self._was_taken |= goal
+            self._is_taking = goal
             self._set(is_held=None)
+            self._use_lease()
             try:
                 await self._steps[goal]()
             except Exception as error:  # noqa: BLE001 - logged; the step is repeated
@@ -193,8 +217,15 @@ class Holder:
             self._logged_at = now
             self._agent.logger.error("%s%s", what, next_one, extra=details)
 
+    def _use_lease(self) -> None:
+        if self._lease is not None:
+            is_starting = self._is_taking or (self._is_wanted and not self.is_held)
+            is_running = self._is_busy or bool(self.is_held)
+            self._lease.use(self, is_running=is_running, is_starting=is_starting)
+
     def _done(self, result: Any) -> None:
-        self._is_busy = False
+        self._is_busy = self._is_taking = False
+        self._use_lease()
         waiting, self._waiting = self._waiting, []
         for done in waiting:
             if not done.called:  # the hook that waited was cancelled

@@ -1,25 +1,39 @@
-"""`Owners`: the members agree on an owner for each thing, without exchanging any messages.
+"""`Owners`: the members agree on an owner for each thing.
 
 Each member sorts all members in an order that depends on the thing, and the first one owns it
 (rendezvous hashing: Thaler and Ravishankar, 1998). Things are spread evenly that way, and when a
 member leaves, only its things move, to different members. Members that see the same cluster come
-to the same result; docs/plugins.md describes what happens while they see different ones.
+to the same result; while they see different ones, a `Lease` lets only one of them act.
 """
 
 import math
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
 from hashlib import sha256
+from heapq import nlargest
 
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import DeferredLock
 
 from serfd.agent.selection import Selection
 from serfd.errors import CommandError
-from serfd.events import Event, Member, MemberEvent, MemberEventKind, Status
+from serfd.events import Event, Member, MemberEvent, MemberEventKind, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
+from serfd.toolkit.lease import Lease
+from serfd.toolkit.lease_state import MARGIN, Terms
 
 CLAIM = "own-"
 """With `sticky`, the tag of a claim is this and the key."""
+UNFIT = "unfit-"
+"""A member that cannot serve a thing now has a tag of this and the key."""
+LEASES_MAX = 64
+"""The most keys for which `mine` takes a lease by itself."""
+VOTERS = 5
+"""The first so many candidates for a key vote on it; more if the quorum is a majority of more."""
+TERM, TERM_MIN, TERM_MAX = 4.0, 0.5, 3600.0
+"""Seconds for which a lease holds."""
+ALLOWANCE = 3.0
+"""Seconds in which a holder that has lost its lease must have stopped."""
 CLAIMS_MAX = 32
 """The most keys that are sticky on one node; a node's tags have room for about that many."""
 BURST = 0.05
@@ -43,6 +57,8 @@ class Owners:
         quorum: int | str = 0,
         prefer: Sequence[str] = (),
         sticky: bool = False,
+        lease: float = TERM,
+        allowance: float = ALLOWANCE,
     ) -> None:
         """Create it in the plugin's `__init__` or `start`. Raises ValueError for invalid arguments.
 
@@ -51,15 +67,28 @@ class Owners:
             tags: only members with matching tags own anything; the same patterns as in `members`.
             settle: seconds for which a member must have been there before others rely on it.
             quorum: a node that sees fewer such members owns nothing: a number, or
-                `"majority of 5"`; 0: each part of a parted cluster has its own owners.
+                `"majority of 5"`; 0: each side of a partition has its own owners.
             prefer: the names of members that own everything while they are there, best one first.
             sticky: things do not move back to a member that returns. Their owner has a tag for
                 each, `own-KEY`.
+            lease: seconds after which a holder lets go if no quorum has answered it.
+            allowance: seconds that the others then wait for it to stop.
         """
         selection = Selection(statuses=[Status.ALIVE], tags=tags)
         if settle < 0:
             raise ValueError(f"settle is {settle:g}, expected 0 or more seconds")
+        check_lease(lease, allowance)
         self._agent = agent
+        self._term, self._allowance = lease, allowance
+        self._scope = ascii((sorted(tags.items()), list(prefer)))
+        """Keeps apart the keys of two `Owners` in one plugin."""
+        self._leases: dict[str, Lease] = {}
+        self._own_leases: list[Lease] = []
+        """The leases that `mine` took, whose work the functions of `on_change` do."""
+        self._last_owner: dict[str, str] = {}
+        """For each leased key, the last owner other than this node."""
+        self._is_fit: dict[str, bool] = {}
+        self._is_stopped = False
         self._settle = settle
         self._quorum = quorum_size(quorum)
         self._preferred = {name: -place for place, name in enumerate(prefer)}
@@ -91,6 +120,7 @@ class Owners:
         """Held while the functions are called."""
         self._unfollow = agent.follow(self._happened)
         self._candidates = agent.watch(selection, lambda _: self._catch_up(), trusted=False)
+        self._ends = [agent.on_trust_change(lambda _: self._outdated()), agent.at_stop(self._stop)]
 
     def owner(self, key: str | bytes, *, besides: Collection[str] = ()) -> Member | None:
         """Return the member that owns something; None if this node sees no quorum.
@@ -98,6 +128,7 @@ class Owners:
         `besides`: the names of members that cannot own it.
         """
         able = self._look().difference(besides)
+        able = able - self._with_tag(UNFIT + _string(key)) or able
         if self._sticky:
             able = self._claimants(_string(key), able) or able
         return self._candidates.by_name[max(able, key=self._rank(key))] if able else None
@@ -105,11 +136,31 @@ class Owners:
     def mine(self, key: str | bytes) -> bool:
         """Whether this node owns something.
 
-        A node that has not met any other yet would own everything; it waits for them, at most until
-        `settle` has passed.
+        A node that is still joining owns nothing. With a quorum, a key that a function of
+        `on_change` asks for is owned only under a lease.
         """
-        owner = None if self._is_waiting else self.owner(key)
-        return owner is not None and owner.name == self._agent.name
+        name = _string(key)
+        is_new = name not in self._leases and len(self._leases) < LEASES_MAX
+        if is_new and self._quorum and self._reports.locked and not self._is_stopped:
+            changed = partial(self._own_lease_changed, name)
+            lease = self._add_lease(name, self._scope, changed, self._agent.hook_timeout)
+            self._own_leases.append(lease)
+        if name in self._leases:
+            return self._leases[name].is_held and self._is_elected(key)
+        return self._is_elected(key) and (self._quorum < 2 or bool(self._agent.trust))
+
+    def lease(self, key: str, changed: Callable[[], object], *, start_max: float = 0.0) -> Lease:
+        """Own a key only under a lease; `changed()` is called when its `is_held` has changed.
+
+        `start_max`: the seconds that starting the thing may take.
+        """
+        return self._add_lease(key, "", changed, start_max)
+
+    def set_fit(self, key: str, *, is_fit: bool) -> None:
+        """Announce whether this node can serve a key; if not, it owns it only if nobody can."""
+        if self._is_fit.get(key) is not is_fit:
+            self._is_fit[key] = is_fit
+            self._plan(0)
 
     def on_change(self, function: Callable[[], object]) -> None:
         """Call a function whenever owners may have changed, and once after the plugin's start.
@@ -127,20 +178,81 @@ class Owners:
         """
         self._is_released = True
         self._settled_until = -math.inf
-        await self._reports.run(lambda: Deferred.fromCoroutine(self._report()))
+        self._update_leases()
+        await self._reports.run(lambda: self._agent.as_task(self._report()))
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called, or the plugin is stopping."""
+        return self._is_stopped
 
     def close(self) -> None:
         """Call no function any more, for a plugin that goes on without these owners."""
-        self._unfollow()
-        self._candidates.close()
+        for end in (self._unfollow, *self._ends, self._candidates.close):
+            end()
         self._cancel()
         self._functions = []
+        self._end_own_leases()
+
+    # Leases.
+
+    def _add_lease(
+        self, key: str, scope: str, changed: Callable[[], object], start_max: float
+    ) -> Lease:
+        memory = MARGIN * self._term + self._allowance
+        terms = Terms(self._quorum, self._term, self._allowance, start_max, memory)
+
+        def report() -> None:
+            self._plan(0)
+            changed()
+
+        self._leases[key] = Lease(self._agent, key, scope, terms, report)
+        self._plan(0)
+        return self._leases[key]
+
+    def _update_leases(self) -> None:
+        me = self._agent.name
+        for key, lease in list(self._leases.items()):
+            if self._is_stopped:
+                lease.give_back()
+                continue
+            owner = self.owner(key)
+            if owner is not None and owner.name != me:
+                self._last_owner[key] = owner.name
+            # The survivor of two members is isolated, and without a quorum it must take over.
+            may_begin = self._agent.trust in (Trust.TRUSTED, Trust.ISOLATED)
+            is_wanted = self._is_elected(key) and (may_begin or lease.is_held)
+            lease.want(self._voters(key), self._term, is_wanted=is_wanted)
+
+    def _voters(self, key: str) -> list[str]:
+        voters = {*nlargest(max(VOTERS, 2 * self._quorum - 1), self._hashes, key=self._rank(key))}
+        voters |= {self._agent.name} & self._hashes.keys()
+        # An owner that is no candidate any more may be the only one that knows its claim.
+        last = self._agent.member(self._last_owner.get(key, ""))
+        if self._quorum < 2 and last is not None and last.status is Status.ALIVE:
+            voters.add(last.name)
+        return sorted(voters)
+
+    def _own_lease_changed(self, key: str) -> None:
+        if (lease := self._leases[key]).is_held:
+            lease.use(self, is_running=True, is_starting=True)
+            self._seen = None
+
+    def _stop(self) -> None:
+        self._is_stopped = True
+        self._update_leases()
+        if self._own_leases:  # the hook `stop` may still call `release`
+            self._agent.reactor.callLater(self._agent.hook_timeout, self._end_own_leases)
+
+    def _end_own_leases(self) -> None:
+        for lease in self._own_leases:
+            lease.use(self, is_running=False)
 
     # The members.
 
-    @property
-    def _is_waiting(self) -> bool:
-        return self._agent.awaits_others and self._agent.uptime < self._settle
+    def _is_elected(self, key: str | bytes) -> bool:
+        owner = None if self._agent.awaits_others else self.owner(key)
+        return owner is not None and owner.name == self._agent.name
 
     def _happened(self, event: Event) -> None:
         if not isinstance(event, MemberEvent) or event.kind is MemberEventKind.UPDATE:
@@ -154,7 +266,7 @@ class Owners:
                     self._joined[member.name] = now
             else:
                 self._joined.pop(member.name, None)
-            if member.name in self._hashes or self._met_at == now:
+            if member.name in self._hashes or member.name in self._last_owner.values():
                 self._outdated()
 
     def _catch_up(self) -> None:
@@ -165,14 +277,14 @@ class Owners:
                 del self._hashes[name]
             elif before is None:
                 self._hashes[name] = _hash(name)
-            if member and (tags := frozenset(t for t in member.tags if t.startswith(CLAIM))):
+            if member and (tags := frozenset(filter(_is_about_owners, member.tags))):
                 self._tagged[name] = tags
             if before is None or member is None or old != self._tagged.get(name):
                 self._outdated()
 
     def _outdated(self) -> None:
         self._settled_until = -math.inf
-        if self._functions or self._keys:
+        if self._functions or self._keys or self._leases:
             self._plan(BURST)
 
     def _with_tag(self, tag: str) -> set[str]:
@@ -208,40 +320,45 @@ class Owners:
     def _plan(self, delay: float) -> None:
         """Report changes after `delay` seconds, unless that is due earlier."""
         due = self._agent.reactor.seconds() + delay
-        if due < self._due:
+        if due < self._due and not self._is_stopped:
             self._cancel()
             self._due = due
             self._cancel = self._agent.later(delay, self._owners_changed)
 
     async def _owners_changed(self) -> None:
         self._due = math.inf
-        if not self._reports.waiting:  # a report that waits already will include this change
-            await self._reports.run(lambda: Deferred.fromCoroutine(self._report()))
-
-    async def _report(self) -> None:
-        settled = self._look()
+        self._look()
         if self._settled_until < math.inf:
             self._plan(max(0.0, self._settled_until - self._agent.reactor.seconds()))
-        if is_waiting := self._is_waiting:
-            self._plan(self._settle - self._agent.uptime + BURST)
+        self._update_leases()
+        if not self._reports.waiting:  # a report that waits already will include this change
+            await self._reports.run(lambda: self._agent.as_task(self._report()))
+
+    async def _report(self) -> None:
+        settled, is_waiting = self._look(), self._agent.awaits_others
         # With a quorum, members that this node has just met are never relied on: they may not rely
         # on this one either.
         self._is_alone = is_waiting and not self._quorum
-        claims = {
-            name: tags for name, tags in self._tagged.items() if self._sticky and name in settled
-        }
-        if self._keys:
-            self._agent.later(0, self._update_claims)
-        seen = settled, claims, is_waiting
+        if self._keys or self._is_fit:
+            self._agent.later(0, self._update_tags)
+        tagged = {name: tags for name, tags in self._tagged.items() if name in settled}
+        held = {lease for lease in self._leases.values() if lease.is_held}
+        seen = settled, tagged, is_waiting, held, self._quorum > 1 and bool(self._agent.trust)
         if seen == self._seen:
             return
         self._seen = seen
-        for function in self._functions:
-            result = function()
-            if isinstance(result, Awaitable):
-                await result
+        try:
+            for function in self._functions:
+                result = function()
+                if isinstance(result, Awaitable):
+                    await result
+        finally:
+            for lease in self._own_leases:
+                # A lease that was granted meanwhile waits for the next report.
+                if self._seen is not None:
+                    lease.use(self, is_running=lease in held)
 
-    # Claims.
+    # Tags.
 
     def _claimants(self, key: str, able: frozenset[str]) -> frozenset[str]:
         """Return the members with a claim to something."""
@@ -254,14 +371,19 @@ class Owners:
             claimants -= {me}  # its claim comes from the tags file, from before its restart
         return claimants
 
-    async def _update_claims(self) -> None:
-        """Set the tags of the keys that this node owns, and delete those of all others."""
+    def _keeps_claim(self, key: str) -> bool:
+        lease = self._leases.get(key)
+        if lease is not None and lease.is_undecided and CLAIM + key in self._agent.tags:
+            return self._is_elected(key)
+        return self._is_elected(key) and (lease is None or lease.is_held)
+
+    async def _update_tags(self) -> None:
+        """Set the tags that are due for this node's keys, and delete the others."""
         tags = self._agent.tags
-        mine = {CLAIM + key for key in self._keys if self.mine(key)} - self._refused
-        new = {tag: "1" for tag in mine if tag not in tags}
-        old = [
-            tag for tag in (CLAIM + key for key in self._keys) if tag in tags and tag not in mine
-        ]
+        due = {CLAIM + key: self._keeps_claim(key) for key in list(self._keys)}
+        due |= {UNFIT + key: not (fit or self._is_released) for key, fit in self._is_fit.items()}
+        new = {tag: "1" for tag in due if due[tag] and tag not in tags and tag not in self._refused}
+        old = [tag for tag in due if tag in tags and not due[tag]]
         if not new and not old:
             return
         try:
@@ -283,6 +405,17 @@ def quorum_size(quorum: int | str) -> int:
     elif (found := re.fullmatch(r"majority of ([1-9][0-9]{0,5})", quorum)) is not None:
         return int(found[1]) // 2 + 1
     raise ValueError(f"quorum is {quorum!r}, expected a number, or a string like 'majority of 5'")
+
+
+def check_lease(lease: float, allowance: float) -> None:
+    """Raise ValueError if these seconds are out of range."""
+    for name, value, least in (("lease", lease, TERM_MIN), ("allowance", allowance, 0)):
+        if not least <= value <= TERM_MAX:
+            raise ValueError(f"{name} is {value:g} s, expected {least:g} to {TERM_MAX:g} seconds")
+
+
+def _is_about_owners(tag: str) -> bool:
+    return tag.startswith((CLAIM, UNFIT))
 
 
 def _hash(key: str | bytes) -> int:

@@ -138,7 +138,7 @@ def test_the_second_example_works(agent, clock, host, plugins, caplog):
     (plugins.own / "deploy.py").write_text(SECOND_EXAMPLE.read_text())
     calls = []
 
-    def run(argv, *, stdin, env, timeout, output_max):
+    def run(argv, *, stdin, env, timeout, output_max, pid_file):
         calls.append(argv)
         return succeed(ProcessResult(3, b"", b"", timed_out=False, seconds=Seconds(1)))
 

@@ -84,6 +84,7 @@ class StandInNode(Agent):
         env: Mapping[str, str],
         timeout: Seconds | None,
         output_max: int,
+        pid_file: str = "",
     ) -> "Deferred[ProcessResult]":
         self.ran = {"argv": argv, "env": env, "timeout": timeout}
         return succeed(RAN)

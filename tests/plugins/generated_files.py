@@ -139,6 +139,7 @@ class Node(Agent):
         env: Mapping[str, str],
         timeout: Seconds | None,
         output_max: int,
+        pid_file: str = "",
     ) -> "Deferred[ProcessResult]":
         if self.program_result is not None:
             return succeed(self.program_result)

@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from serfd.hooks import ConfigError
+from serfd.hooks import ConfigError, Holder, OwnedSettings, hookimpl
 from tests.plugins.http_clients import TOKENS, get
 
 pytestmark = pytest.mark.slow  # together they take several seconds
@@ -194,6 +194,7 @@ def test_a_command_that_hangs_or_does_not_exist_is_logged(serf_cluster, command,
         ({"a": {"unit": "--now"}}, "unit is '--now', expected a name like 'backup.timer'"),
         ({"a": {"unit": "a.timer", "quorum": "most"}}, "quorum is 'most'"),
         ({"a": {"unit": "a.timer", "timeout": "0s"}}, "timeout must be longer than 0"),
+        ({"a": {"unit": "a.timer", "lease": "0s"}}, "lease is 0 s, expected 0.5 to 3600"),
         ({"a": {"unit": "a.timer", "settel": "0s"}}, "settel"),
         ({"a": {"unit": "a.timer", "tags": {"role": "("}}}, "tags: the pattern of 'role'"),
     ],
@@ -201,6 +202,97 @@ def test_a_command_that_hangs_or_does_not_exist_is_logged(serf_cluster, command,
 def test_invalid_settings_are_refused(serf_cluster, things, error):
     with pytest.raises(ConfigError, match=error):
         serf_cluster(1).load("owner", things=things)
+
+
+# Handovers and leases
+
+
+class Service:
+    """Needs 2 s to start, and `stop_time` to stop."""
+
+    Settings = OwnedSettings
+
+    def __init__(self, agent, settings):
+        self.agent, self.owners = agent, settings.owners(agent)
+        lease = self.owners.lease(
+            "x", lambda: self.holder.want(is_wanted=lease.is_held), start_max=2
+        )
+        self.holder = Holder(agent, "x", take=self.take, release=self.release, lease=lease)
+
+    async def take(self):
+        self.story.append(f"+{self.agent.name}")
+        await self.agent.sleep(2)
+
+    async def release(self):
+        if self.story.count(f"+{self.agent.name}") > self.story.count(f"-{self.agent.name}"):
+            await self.agent.sleep(self.stop_time)
+            self.story.append(f"-{self.agent.name}")
+
+    @hookimpl
+    async def stop(self):
+        await self.owners.release()
+        await self.holder.settled()
+
+    leaving = stop
+
+
+class PlainService(Service):
+    """Knows only `on_change` and `mine`."""
+
+    def __init__(self, agent, settings):
+        self.agent, self.owners, self.has = agent, settings.owners(agent), False
+        self.owners.on_change(self.changed)
+
+    async def changed(self):
+        if self.has is not self.owners.mine("x"):
+            self.has = not self.has
+            await (self.take() if self.has else self.release())
+
+    @hookimpl
+    async def stop(self):
+        await self.owners.release()
+
+    leaving = stop
+
+
+def services(cluster, kind, stop_time, **settings):
+    """Let n1 to n3 be candidates; return who starts and stops."""
+    plugin = type("Service", (kind,), {"story": [], "stop_time": stop_time})
+    for name in cluster.names[3:]:
+        cluster.update_tags(name, role="web")
+    cluster.load(plugin, on=NODES[:3], prefer=NODES, tags={"role": ""}, **settings)
+    cluster.run(15)
+    return plugin.story
+
+
+@pytest.mark.parametrize(("kind", "quorum"), [(Service, 0), (Service, 2), (PlainService, 2)])
+def test_every_move_waits_for_a_slow_stop(serf_cluster, kind, quorum):
+    cluster = serf_cluster(3)
+    story = services(cluster, kind, 12, quorum=quorum)
+    for move in (
+        cluster.leave,
+        cluster.restart,
+        lambda name: cluster.update_tags(name, role="web"),
+    ):
+        move("n1")
+        cluster.run(26)
+    assert story == ["+n1", "-n1", "+n2", "-n2", "+n1", "-n1", "+n2"]
+
+
+@pytest.mark.parametrize("kind", [Service, PlainService])
+def test_an_owner_that_is_cut_off_among_many_stops_before_the_next_starts(serf_cluster, kind):
+    cluster = serf_cluster(12)
+    story = services(cluster, kind, 9, quorum=2, allowance="9s")
+    with cluster.simulation.partition({"n1", "n4"}):
+        cluster.run(14)
+    assert story == ["+n1", "-n1", "+n2"]
+
+
+def test_a_plugin_keeps_its_own_setting_called_lease(serf_cluster):
+    class Settings(OwnedSettings, frozen=True, kw_only=True):
+        lease: str = "/var/lib/dhcp"
+
+    assert services(serf_cluster(3), type("Own", (Service,), {"Settings": Settings}), 0) == ["+n1"]
 
 
 # Partitions

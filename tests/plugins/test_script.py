@@ -65,7 +65,7 @@ class FakeAgent(Agent):
         self.listener = listener
         return lambda: None
 
-    def run(self, argv, *, stdin=b"", env, timeout, output_max):
+    def run(self, argv, *, stdin=b"", env, timeout, output_max, pid_file):
         if len(argv) > 1:
             self.check_shell(argv, env)
         done: Deferred[ProcessResult] = Deferred()

@@ -186,6 +186,18 @@ def add_link(host: Host) -> None:
     host.ip("link set d1 up")
 
 
+def test_the_address_moves_away_from_a_link_without_a_carrier_and_back(nodes):
+    first, second, _ = nodes
+    for node in (first, second):
+        add_link(node.host)
+        node.configure(interface="d0", prefer=["lb1"], settle="0s")
+        node.start()
+    for state, expected in (("up", [True, False]), ("down", [False, True]), ("up", [True, False])):
+        first.host.ip(f"link set d1 {state}")
+        until_is("who has it", lambda: [ADDRESS in n.host.ip("addr") for n in nodes[:2]], expected)
+    first.agent.wait_for_log("d0 is down or has no carrier")
+
+
 def test_an_interface_that_disappears_and_a_reload_with_another_one(nodes):
     first = nodes[0]
     add_link(first.host)

@@ -1,0 +1,134 @@
+"""The lease protocol alone, among members that disagree about the owner, on a hostile network."""
+
+from heapq import heappop, heappush
+from itertools import count
+from random import Random
+
+import pytest
+
+from serfd.gossip.votes import ClaimTable, Vote
+from serfd.toolkit.lease_state import LeaseState, Phase, Terms, Work
+
+NAMES = ["a", "b", "c"]
+
+
+class World:
+    """Every start and stop takes as long as it may."""
+
+    def __init__(self, seed=1, quorum=2, start=0.0):
+        self.rng, self.now, self.agenda, self.order = Random(seed), 0.0, [], count()
+        self.terms = Terms(quorum, term=4, allowance=3, start_max=start, memory=7.2)
+        self.stop = self.terms.allowance
+        self.states = {name: LeaseState(name, b"k", n, self.terms) for n, name in enumerate(NAMES)}
+        self.tables = {name: ClaimTable(name, -100) for name in NAMES}
+        self.cut, self.busy, self.starts, self.delay = set(), set(), [], 0.01
+
+    def after(self, delay, *call):
+        heappush(self.agenda, (self.now + delay + 1e-9, next(self.order), call))
+
+    def run(self, seconds):
+        end = self.now + seconds
+        while self.agenda and self.agenda[0][0] <= end:
+            self.now, _, (function, *arguments) = heappop(self.agenda)
+            function(*arguments)
+        self.now = end
+        return self.running
+
+    @property
+    def running(self):
+        return [name for name, state in self.states.items() if state.work]
+
+    def want(self, *names):
+        for name, state in self.states.items():
+            state.voters, state.is_wanted = NAMES, name in names
+            self.step(name)
+
+    def step(self, name):
+        state = self.states[name]
+        state.advance(self.now)
+        if name not in self.busy and (state.phase is Phase.HOLDING) != bool(state.work):
+            self.busy.add(name)
+            if state.work:
+                self.after(self.stop, self.done, name, Work.NONE)
+            else:
+                assert not self.running, f"{name} starts at {self.now}"
+                state.work = Work.STARTING
+                self.starts.append(self.now)
+                self.after(self.terms.start_max, self.done, name, Work.RUNNING)
+        due = state.due
+        voters, ballot = state.ballot(self.now) or ((), None)
+        for voter in voters:
+            self.send(name, voter, self.asked, name, voter, ballot)
+        if state.due != due:
+            self.after(state.due - self.now, self.step, name)
+
+    def done(self, name, work):
+        self.busy.remove(name)
+        self.states[name].work = work
+        self.step(name)
+
+    def send(self, source, to, *call):
+        if source == to:
+            self.after(0, *call)
+        elif (source, to) not in self.cut:
+            self.after(self.rng.uniform(0, self.delay), *call)
+
+    def asked(self, name, voter, ballot):
+        table = self.tables[voter]
+        if vote := Vote(voter, ballot) if table is None else table.vote(self.now, name, ballot):
+            self.send(voter, name, self.voted, name, vote)
+
+    def voted(self, name, vote):
+        self.states[name].voted(self.now, vote)
+        self.step(name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", [0, 10])
+def test_no_two_members_run_whatever_they_want_and_the_network_does(start):
+    world = World(start=start)
+    rng, links = world.rng, [(a, b) for a in NAMES for b in NAMES if a != b]
+    for _ in range(250):
+        world.want(*rng.sample(NAMES, rng.randint(1, 3)))
+        world.cut = set(rng.sample(links, rng.randint(0, 4)))
+        world.delay = rng.choice((0.01, 0.01, 0.5, 6))
+        world.run(rng.uniform(0, 12))
+    assert len(world.starts) > 30
+
+
+@pytest.mark.parametrize("quorum", [0, 2])
+def test_a_handover_waits_for_a_stop_of_any_length_and_no_longer(quorum):
+    world = World(quorum=quorum)
+    world.stop = 25
+    world.want("a")
+    world.run(5)
+    world.want("b")
+    assert (world.run(24.9), world.run(0.4)) == (["a"], ["b"])
+
+
+def test_a_holder_that_hears_nothing_does_not_block_the_others():
+    world = World()
+    world.want("a")
+    world.run(5)
+    world.cut = {("b", "a"), ("c", "a")}
+    world.want("a", "b")
+    assert world.run(7.5) == ["b"]
+
+
+def test_voters_that_have_restarted_wait_for_the_claims_that_they_may_have_forgotten():
+    world = World()
+    world.want("a")
+    world.run(5)
+    world.cut = {("a", "b"), ("a", "c")}
+    world.tables |= {name: ClaimTable(name, world.now) for name in "bc"}
+    world.want("a", "b")
+    assert world.run(7.6) == ["b"]
+
+
+def test_members_that_know_no_leases_count_while_they_answer():
+    world = World()
+    world.tables |= dict.fromkeys("bc")
+    world.want("a")
+    assert world.run(20) == ["a"]
+    world.cut = {("a", "b"), ("a", "c")}
+    assert world.run(7) == []
