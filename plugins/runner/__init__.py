@@ -16,8 +16,10 @@ and nothing else from the network gets into a command.
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from hashlib import sha256
 from logging import ERROR, INFO
+from pathlib import Path
 from secrets import token_hex
 from typing import Annotated, Any, Final
 
@@ -34,18 +36,22 @@ from serfd.hooks import (
     HttpRequest,
     Member,
     Meta,
-    Owners,
     ProcessResult,
     Query,
+    Selection,
+    Status,
     Struct,
+    Trust,
     UserEvent,
     hookimpl,
     problem,
+    write_atomically,
 )
 
 from .history import OUTPUT_MAX, History, Record
 from .jobs import Job
 from .messages import Done, Gate, NotHere, Refused, Start
+from .once import CLOCK_CHECK, OnceJob
 from .turns import Turns
 
 RUN: Final = "run"
@@ -56,8 +62,7 @@ ANSWER_MAX: Final = 800
 """Bytes of an answer to a query, so that it fits into a packet with its envelope."""
 BEFORE_DEADLINE: Final = 1.0
 """Seconds before the end of a query at which a job that is still running is reported as such."""
-CLOCK_CHECK: Final = 60.0
-"""The longest time, in seconds, until a timer looks at the clock again."""
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 LOG_PAUSE: Final = 10.0
 """Seconds until the next refused request is logged."""
 
@@ -66,11 +71,6 @@ _REQUESTS = re.compile(r"/v1/[^/]+/run")
 
 Answer = Callable[[Mapping[str, Any]], None]
 """Sends the outcome of a request to the one who asked."""
-
-
-def wall_clock() -> float:
-    """Return the seconds since 1970."""
-    return datetime.now(UTC).timestamp()
 
 
 class Plugin:
@@ -96,17 +96,20 @@ class Plugin:
         agent: Agent,
         settings: Settings,
         run: Callable[..., Deferred[ProcessResult]] | None = None,
-        now: Callable[[], float] = wall_clock,
+        now: Callable[[], float] | None = None,
     ) -> None:
         """`run` runs programs as `agent.run` does; `now` returns the seconds since 1970."""
         self._agent = agent
         self._settings = settings
-        self._run = run or agent.run
-        self._now = now
+        self._run = run
+        self._now = now or agent.wall_clock
+        self._signing_clock = now or (lambda: datetime.now(UTC).timestamp())
         self._turns = Turns(agent)
-        self._owners = {
-            name: Owners(agent, tags=job.tags) for name, job in settings.jobs.items() if job.once
-        }
+        self._once: dict[str, OnceJob] = {}
+        self._selections = {name: Selection(tags=job.tags) for name, job in settings.jobs.items()}
+        self._lost_in_doubt: set[str] = set()
+        """The members that have failed since this node lost trust in its view."""
+        agent.on_trust_change(self._trust_changed)
         self._running: dict[str, str] = {}
         """The id of the current run of each job that runs or waits for its turn."""
         self._refused = 0
@@ -119,12 +122,22 @@ class Plugin:
         """Read which requests came before a restart, and start the timers."""
         directory = self._agent.state_dir
         try:
-            self._gate = Gate(self._settings.secret or "", directory / "requests.json", self._now)
+            self._gate = Gate(
+                self._settings.secret or "", directory / "requests.json", self._signing_clock
+            )
         except OSError as error:
             raise ConfigError(str(error)) from None
         self._history = History(directory / "runs")
         for name, job in self._settings.jobs.items():
-            if job.runs_by_itself:
+            if job.once:
+                self._once[name] = OnceJob(
+                    self._agent, name, job, file=self._file(name, "json"), now=self._now,
+                    may_act=self._may_act, begin=partial(self._begin_turn, name),
+                    missed=partial(self._missed, name),
+                )  # fmt: skip
+            elif job.runs_at_boot:
+                self._agent.later(0, self._run_after_boot, name)
+            elif job.runs_by_itself:
                 self._plan(name, job, job.next_time(self._now()))
 
     @hookimpl
@@ -168,6 +181,8 @@ class Plugin:
     @hookimpl
     def member_failed(self, members: Sequence[Member]) -> None:
         """Let others take their turn."""
+        if not self._agent.trust:
+            self._lost_in_doubt.update(m.name for m in members if m.status is Status.FAILED)
         self._turns.gone(members)
 
     member_leave = member_reap = member_failed
@@ -211,7 +226,10 @@ class Plugin:
             answer({"error": f"refused: {error}"})
             return ""
         identity = start.id if is_signed and start.id else _digest(payload, start, occasion)
-        self._begin(identity, start.job, argv, answer)
+        if why := self._why_not_here(start.job):
+            answer({"id": identity, "skipped": why})
+        else:
+            self._begin(identity, start.job, argv, answer)
         return identity
 
     def _checked(self, payload: bytes) -> tuple[Start, Job, bool]:
@@ -273,35 +291,75 @@ class Plugin:
         if left > 0:  # the clock may be set meanwhile
             self._agent.later(min(left, CLOCK_CHECK), self._plan, name, job, at)
             return
+        self._begin_turn(name, at)
+        self._plan(name, job, job.next_time(max(at, self._now())))
+
+    async def _run_after_boot(self, name: str) -> None:
+        file, boot = self._file(name, "boot"), BOOT_ID.read_bytes()
+        if not file.exists() or file.read_bytes() != boot:
+            await self._agent.in_thread(write_atomically, file, boot)
+            self._begin_turn(name, self._now())
+
+    def _begin_turn(self, name: str, at: float) -> None:
+        def ended(outcome: Mapping[str, Any]) -> None:
+            if "error" in outcome:
+                self._missed(name, [at], outcome["error"])
+
         # All members give the same id to the same turn, so `at_once` works for timers too.
         identity = sha256(f"{name} at {at:.0f}".encode()).hexdigest()[:16]
-        self._begin(identity, name, job.argv({}), lambda outcome: None)
-        self._plan(name, job, job.next_time(max(at, self._now())))
+        if name in self._once or self._selections[name](self._agent.me):
+            self._begin(identity, name, self._settings.jobs[name].argv({}), ended)
+
+    def _missed(self, name: str, turns: Sequence[float], why: str) -> None:
+        first, last = (f"{datetime.fromtimestamp(turns[at], UTC):%FT%TZ}" for at in (0, -1))
+        which = f"its turn of {first}" if first == last else f"its turns from {first} to {last}"
+        self._agent.logger.warning("Job %r has missed %s: %s", name, which, why)
+        self._agent.metrics.count("missed", len(turns))
+
+    def _file(self, name: str, suffix: str) -> Path:
+        return self._agent.state_dir / f"job-{sha256(name.encode()).hexdigest()[:16]}.{suffix}"
+
+    def _trust_changed(self, trust: Trust) -> None:
+        if trust:
+            self._lost_in_doubt.clear()
+
+    def _may_act(self) -> bool:
+        """Whether this node may do what depends on the other members.
+
+        A node that loses its only peer goes on. One that loses several at once is cut off.
+        """
+        if (trust := self._agent.trust) is not Trust.ISOLATED:
+            return bool(trust)
+        return len(self._lost_in_doubt) == self._agent.status_counts()[Status.ALIVE] == 1
 
     # Runs.
 
     def _begin(self, identity: str, name: str, argv: Sequence[str], answer: Answer) -> None:
-        """Run a job on this node, if it is meant."""
+        """Run a job on this node."""
         job = self._settings.jobs[name]
-        why = self._why_not_here(name, job)
-        if why:
-            answer({"id": identity, "skipped": why})
-        elif name in self._running:
+        if name in self._running:
             self._agent.logger.warning("Job %r is still running; it is not started again", name)
             answer({"id": identity, "error": f"it is still running, as {self._running[name]}"})
             self._report(identity, job, ok=False)
         else:
             self._running[name] = identity
+            if name in self._once:
+                self._once[name].set_running(is_running=True)
             ended = Deferred.fromCoroutine(self._take_part(identity, name, job, argv, answer))
             self._watch(ended, f"Job {name!r}")
 
-    def _why_not_here(self, name: str, job: Job) -> str:
-        if self._agent.me not in self._agent.members(tags=job.tags):
+    def _why_not_here(self, name: str) -> str:
+        if not self._selections[name](self._agent.me):
             return "this member's tags do not match"
-        if name in self._owners and not self._owners[name].mine(name):
-            owner = self._owners[name].owner(name)
-            return f"{owner.name if owner else 'nobody'} runs it"
-        return ""
+        once = self._once.get(name)
+        if once is None or name in self._running or once.owners.mine(name):
+            return ""
+        owner = once.owners.owner(name)
+        if owner is not None and owner.name != self._agent.name:
+            return f"{owner.name} runs it"
+        why = self._agent.trust.reason or "it has not been handed over to this member"
+        self._agent.logger.warning("Job %r is not run here: %s", name, why)
+        return why
 
     async def _take_part(
         self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer
@@ -313,7 +371,8 @@ class Plugin:
                 return
             turn = self._turns.take(identity, job)
             try:
-                if why := await turn.verdict:
+                why = await turn.verdict or ("" if self._may_act() else self._agent.trust.reason)
+                if why:
                     self._agent.logger.warning("Job %r (%s) is not run: %s", name, identity, why)
                     answer({"id": identity, "skipped": why})
                     is_good = False
@@ -327,6 +386,8 @@ class Plugin:
                 self._turns.forget(identity)
         finally:
             del self._running[name]
+            if name in self._once:
+                self._once[name].set_running(is_running=False)
 
     async def _carry_out(
         self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer
@@ -334,7 +395,12 @@ class Plugin:
         """Run a job now; return whether it succeeded."""
         log = self._agent.logger
         log.info("Running job %r (%s)", name, identity)
-        record = await self._execute(identity, name, job, argv)
+        try:
+            record = await self._execute(identity, name, job, argv)
+        except BlockingIOError as error:
+            log.warning("Job %r (%s) is not started: %s", name, identity, error.strerror)
+            answer({"id": identity, "error": error.strerror})
+            return False
         is_good = record.exit == 0
         log.log(
             INFO if is_good else ERROR, "Job %r (%s) ended after %.1f s: %s",
@@ -351,8 +417,12 @@ class Plugin:
         return is_good
 
     async def _execute(self, identity: str, name: str, job: Job, argv: Sequence[str]) -> Record:
+        """Raises BlockingIOError if a run from before a restart or reload has not ended."""
+        run = self._run or partial(self._agent.run, pid_file=str(self._file(name, "pid")))
         try:
-            result = await self._run(argv, timeout=job.timeout, output_max=OUTPUT_MAX)
+            result = await run(argv, timeout=job.timeout, output_max=OUTPUT_MAX)
+        except BlockingIOError:
+            raise
         except (OSError, ValueError) as error:
             return Record(
                 id=identity, job=name, exit=None, seconds=0.0, stdout="", stderr=str(error)

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Annotated
 from zoneinfo import ZoneInfo
 
-from serfd.hooks import Meta, Seconds, Struct, matcher
+from serfd.hooks import Meta, Seconds, Struct, matcher, quorum_size
 
 from .messages import Refused
 
@@ -55,6 +55,12 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     once: bool = False
     """Only one of the members runs it."""
 
+    catch_up: Seconds = Seconds(300.0)
+    """With `once`: a turn that was missed is made up within this time."""
+
+    quorum: int | str = 0
+    """With `once`: it runs only where so many of its members answer, such as `"majority of 5"`."""
+
     at_once: Annotated[int, Meta(ge=0)] = 0
     """At most this many members run it at the same time, in the order of their names; 0: all."""
 
@@ -87,12 +93,18 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             raise ValueError("a job with `every` or `cron` cannot have arguments")
         if self.every % 1:
             raise ValueError(f"every is {self.every:g} s, expected whole seconds")
-        if self.cron:
+        if self.runs_at_boot and (self.once or self.at_once):
+            raise ValueError("@reboot concerns each member alone: it excludes `once` and `at_once`")
+        if self.cron and not self.runs_at_boot:
             self.next_time(0)
         if self.timeout <= 0:
             raise ValueError("timeout must be longer than 0")
         if self.once and self.at_once:
             raise ValueError("a job has either `once` or `at_once`")
+        if self.catch_up < 0:
+            raise ValueError("catch_up must not be negative")
+        if quorum_size(self.quorum) and not self.once:
+            raise ValueError("quorum needs once")
         if self.stop_on_failure and not self.at_once:
             raise ValueError("stop_on_failure needs at_once")
 
@@ -100,6 +112,11 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     def runs_by_itself(self) -> bool:
         """Whether it has a timer."""
         return bool(self.every or self.cron)
+
+    @property
+    def runs_at_boot(self) -> bool:
+        """Whether it runs once after each start of the machine."""
+        return self.cron.strip().lower() == "@reboot"
 
     def next_time(self, after: float) -> float:
         """Return when the job runs by itself next, later than `after`; in seconds since 1970.
@@ -124,7 +141,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             # In the hour that is repeated when summer time ends, CronSim yields its first pass.
             return next(at for at in map(datetime.timestamp, times) if at > after)
         except (CronSimError, StopIteration):
-            expected = f"expected five fields like '30 3 * * 1-5', or {', '.join(_NICKNAMES)}"
+            expected = f"expected five fields like '30 3 * * 1-5', @reboot, {', '.join(_NICKNAMES)}"
             raise ValueError(f"cron is {self.cron!r}, {expected}") from None
 
     def argv(self, values: Mapping[str, str]) -> list[str]:

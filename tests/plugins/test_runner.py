@@ -3,6 +3,7 @@
 import hmac
 import json
 import os
+import subprocess
 from datetime import UTC, datetime
 from itertools import count
 from random import Random
@@ -16,6 +17,7 @@ from plugins.runner.jobs import Job
 from plugins.runner.messages import AGE_MAX, IDS_MAX, Refused
 from serfd.ctl.commands.run import request
 from serfd.hooks import ConfigError, ProcessResult, Seconds
+from serfd.subprocesses.pid_file import remember
 from tests.plugins.http_clients import TOKENS, ask, get
 
 SECRET = "correct horse battery"
@@ -342,6 +344,86 @@ def test_a_job_that_runs_once_runs_on_its_owner(serf_cluster):
     start(cluster)
     assert sum(len(runner.spans) for runner in runners) == 2
     assert len(owner.spans) == 1
+
+
+class Ledger(Runner):
+    """Notes the turns that it begins."""
+
+    def _begin_turn(self, name, at):
+        self.turns.append((at, self._agent.name))
+        super()._begin_turn(name, at)
+
+
+def once(cluster, monkeypatch, **job):
+    """Let a job run every 20 s, until 2 s before a turn; return the turns and their member."""
+    monkeypatch.setattr(Ledger, "turns", [], raising=False)
+    jobs = {"work": {"command": ["true"], "every": "20s", "once": True, **job}}
+    cluster.load(Ledger, jobs=jobs, on=cluster.names)
+    cluster.run(58 - cluster.now)
+    return Ledger.turns, Ledger.turns[-1][1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [1, 2, 3])
+@pytest.mark.parametrize("fault", ["fail", "leave", "stop"])
+def test_each_turn_runs_once_while_its_member_goes_and_returns(
+    serf_cluster, monkeypatch, size, fault
+):
+    cluster = serf_cluster(size)
+    turns, owner = once(cluster, monkeypatch)
+    getattr(cluster, fault)(owner)
+    cluster.run(95 - cluster.now)
+    assert len(turns) == (2 if size == 1 else 4)
+    cluster.restart(owner)
+    cluster.run(170 - cluster.now)
+    assert [at for at, _ in turns] == list(range(20, 170, 20))
+    assert turns[-1][1] == owner
+
+
+@pytest.mark.slow
+def test_a_member_that_is_cut_off_leaves_the_turns_to_the_others(serf_cluster, monkeypatch):
+    cluster = serf_cluster(3)
+    turns, owner = once(cluster, monkeypatch)
+    with cluster.partition(owner):
+        cluster.run(60)
+    cluster.run(230 - cluster.now)
+    assert [at for at, _ in turns] == list(range(20, 230, 20))
+
+
+def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatch):
+    cluster = serf_cluster(1)
+    turns, _ = once(cluster, monkeypatch, catch_up="15s")
+    cluster.fail("n1")
+    cluster.run(105 - cluster.now)
+    cluster.restart("n1")
+    cluster.run(2)
+    assert [at for at, _ in turns] == [20, 40, 100]
+    assert "from 1970-01-01T00:01:00Z to 1970-01-01T00:01:20Z" in cluster.log
+    assert cluster.metrics.counters["plugins.ledger.missed"] == 2
+
+
+def test_a_job_for_the_boot_does_not_run_again_when_serfd_restarts(serf_cluster):
+    cluster = serf_cluster(1)
+    (first,) = load(cluster, cron="@reboot")
+    cluster.run(20)
+    cluster.restart("n1")
+    cluster.run(20)
+    assert (len(first.spans), runs(cluster)) == (1, 0)
+
+
+def test_a_program_from_before_a_restart_is_waited_for_until_its_timeout(serf_cluster):
+    cluster = serf_cluster(1)
+    plugin = cluster.load("runner", jobs={"work": {"command": ["true"], "unsigned": True}})
+    file = plugin._file("work", "pid")
+    assert answers(cluster, b'{"job": "work"}')["n1"]["exit"] == 0
+    assert file.exists()
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0) as left:
+        for timeout in (600, -1):
+            assert left.poll() is None
+            remember(file, left.pid, timeout)
+            assert f"process {left.pid}" in answers(cluster, b'{"job": "work"}')["n1"]["error"]
+        assert left.wait(60) < 0
+    assert answers(cluster, b'{"job": "work"}')["n1"]["exit"] == 0
 
 
 def test_a_job_runs_only_on_members_with_its_tags(serf_cluster):

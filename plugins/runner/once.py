@@ -1,0 +1,145 @@
+"""`OnceJob`: each turn of a job runs on one member.
+
+The member that has the job's lease runs the turns, and leaves the time up to which all are dealt
+with as the lease's mark. The next holder goes on from there.
+"""
+
+import math
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from serfd.hooks import Agent, Owners, Struct, write_atomically
+
+from .jobs import Job
+
+CLOCK_CHECK: Final = 60.0
+"""The longest time, in seconds, until a timer looks at the clock again."""
+PUNCTUAL: Final = 2.0
+"""Seconds by which a turn may be late even without `catch_up`."""
+SKEW_MAX: Final = 300
+"""A mark that is more seconds in the future comes from a wrong clock."""
+COUNTED_MAX: Final = 1000
+"""Missed turns that are counted at a time."""
+
+
+class _Saved(Struct):
+    """The mark on disk, for the case that all members restart."""
+
+    version: Literal[1]
+    schedule: str
+    mark: int
+
+
+class OnceJob:
+    """The lease of a job with `once`, and its timer."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        name: str,
+        job: Job,
+        *,
+        file: Path,
+        now: Callable[[], float],
+        may_act: Callable[[], bool],
+        begin: Callable[[float], None],
+        missed: Callable[[list[float], str], None],
+    ) -> None:
+        """`begin(turn)` runs a turn, and `missed(turns, why)` reports those that are not run."""
+        self._agent, self._name, self._job, self._file = agent, name, job, file
+        self._now, self._may_act, self._begin, self._missed = now, may_act, begin, missed
+        self._schedule = f"{job.every:.0f} {job.cron} {job.timezone}"
+        self._running_since: float | None = None
+        self._asked_at = -math.inf
+        """When the voters were last asked whether a turn may begin."""
+        self._was_held = False
+        self._cancel: Callable[[], None] = lambda: None
+        self.owners = Owners(agent, tags=job.tags, quorum=job.quorum, allowance=0)
+        self._lease = self.owners.lease(name, self._lease_changed)
+        if job.runs_by_itself:
+            self._raise_mark(self._read())
+            self._wake_in(0)
+
+    def set_running(self, *, is_running: bool) -> None:
+        """Note that a run has begun or ended. The job does not move during a run."""
+        self._running_since = self._now() if is_running else None
+        self._lease.use(self, is_running=is_running)
+        self._wake_in(0)
+
+    def _lease_changed(self) -> None:
+        lease = self._lease
+        is_unknown = not lease.mark or lease.has_old_voters
+        if self._job.runs_by_itself and lease.is_held and not self._was_held and is_unknown:
+            self._dealt_with(self._now())
+        self._was_held = lease.is_held
+        self._wake_in(0)
+
+    def _wake_in(self, delay: float) -> None:
+        self._cancel()
+        if self._job.runs_by_itself:
+            self._cancel = self._agent.later(min(delay, CLOCK_CHECK), self._check_turns)
+
+    def _check_turns(self) -> None:
+        job, lease, now = self._job, self._lease, self._now()
+        self._raise_mark(0)
+        turn = job.next_time(lease.mark or now)
+        if not lease.is_held:
+            self._wake_in(CLOCK_CHECK)
+        elif turn > now:
+            self._raise_mark(now)
+            self._wake_in(turn - now)
+        elif self._running_since is not None:
+            # A run that only began late delays the next turn; one that is too long costs it.
+            if now - self._running_since >= job.next_time(turn) - turn:
+                self._skip(turn, now, "it is still running")
+            self._wake_in(1)
+        elif not (self._may_act() and self._is_confirmed()):
+            self._wake_in(1)
+        elif turn < (oldest := now - max(job.catch_up, PUNCTUAL)):
+            self._skip(turn, oldest, "catch_up has passed")
+            self._wake_in(0)
+        else:
+            self._asked_at = -math.inf
+            self._dealt_with(turn)
+            self._begin(turn)
+            self._wake_in(0)
+
+    def _is_confirmed(self) -> bool:
+        """Whether others have just answered: a holder that is cut off leaves the turn to them."""
+        if (now := self._agent.reactor.seconds()) > self._asked_at + PUNCTUAL:
+            self._asked_at = now
+        return self._lease.is_confirmed(self._asked_at)
+
+    def _skip(self, first: float, until: float, why: str) -> None:
+        turns = [first]
+        while len(turns) < COUNTED_MAX and (turn := self._job.next_time(turns[-1])) <= until:
+            turns.append(turn)
+        self._dealt_with(until)
+        self._missed(turns, why)
+
+    def _dealt_with(self, until: float) -> None:
+        self._raise_mark(until)
+        self._agent.later(0, self._save_mark)
+
+    def _raise_mark(self, mark: float) -> None:
+        self._lease.raise_mark(int(mark), limit=int(self._now()) + SKEW_MAX)
+
+    async def _save_mark(self) -> None:
+        content = msgspec.json.encode(_Saved(1, self._schedule, self._lease.mark))
+        try:
+            await self._agent.in_thread(write_atomically, self._file, content)
+        except OSError as error:
+            self._agent.logger.error("The last turn of job %r is not saved: %s", self._name, error)
+
+    def _read(self) -> int:
+        try:
+            saved = msgspec.json.decode(self._file.read_bytes(), type=_Saved)
+        except FileNotFoundError:
+            return 0
+        except (OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
+            self._agent.logger.warning("Ignoring %s: %s", self._file, error)
+            return 0
+        return saved.mark if saved.schedule == self._schedule else 0
