@@ -2,10 +2,11 @@
 
 import json
 from collections import Counter
+from errno import EAGAIN
 from math import inf
 from random import Random
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
@@ -34,6 +35,7 @@ class Machine:
         self.is_ending = False
         self._fleet = fleet
         self._read_when = None
+        self._by_pid_file = {}
 
     @property
     def takes_orders(self):
@@ -43,7 +45,7 @@ class Machine:
         return load([], flags=self._fleet.plan.settings(self.name, self.folder, self.edits))
 
     def settle(self):
-        self._fleet.pass_time(0)
+        self._fleet.pass_time(1e-5)
 
     def read(self):
         """Return the backends that a client gets now."""
@@ -56,10 +58,12 @@ class Machine:
                 self._fleet.record.note(self.name, "lists", shown or "(nothing)")
         return self.listed
 
-    def run(self, program):
+    def run(self, program, pid_file):
         """Run a program on virtual time. It goes on while the daemon is paused or dead."""
         fleet, reactor = self._fleet, self.daemon.reactor
-        span = Span(self.name, program, fleet.now)
+        if pid_file and (last := self._by_pid_file.get(pid_file)) and last.until == inf:
+            return fail(BlockingIOError(EAGAIN, "it is still running"))
+        span = self._by_pid_file[pid_file] = Span(self.name, program, fleet.now)
         fleet.programs.append(span)
         if program in ("gained", "lost", "once"):
             fleet.record.note(self.name, "runs", f"`{program}`")

@@ -53,7 +53,7 @@ class Plan:
         self.prefer = rng.sample(self.candidates, rng.choice((0, 1, 2)))
         self.takes = {
             "gained": rng.choice((0.05, 1.0, 4.0)),
-            "lost": rng.choice((0.05, 1.0, 4.5)),
+            "lost": rng.choice((0.05, 1.0, 2.8 if self.has_quorum else 9.0)),
             "once": rng.choice((0.05, 3.0)),
             "long": 2.5 * TURN,
             "check": 0.05,
@@ -97,8 +97,8 @@ class Plan:
         for at in moments(2):
             changed = rng.choice(("", "owner", "runner", "webhook"))
             yield Errand(at, "reload", (rng.choice(victims), changed))
-        for at in moments(8):
-            yield Errand(at, "send_event", (rng.choice(victims),))
+        for at in moments(6):
+            yield Errand(at / 2 + self.seconds / 2, "send_event", (rng.choice(victims),))
         if rng.random() < 0.3:
             yield Errand(rng.uniform(0, 10), "stop_receiver", (rng.uniform(5, self.seconds),))
         if rng.random() < 0.15:

@@ -149,10 +149,12 @@ class Run:
             has_reporter = any(name in heard[one] for one in reporters)
             if judges("events are posted", has_reporter) and not posts[name]:
                 yield Complaint(at, f"lost post: {name}")
-            # A second post needs a reason: a fault of a reporter before the post.
+            # Each further post needs a reason: a reporter that is new, or has had a fault.
             last = max((time for time, what in fleet.posts if what == name), default=at)
-            faults = truth.ailing(at - RECOVERY, last) & set(self.plan.candidates)
-            if judges("events are not posted twice", not faults) and posts[name] > 1:
+            spells = truth.during(at - RECOVERY, last)
+            most = 1 + sum(key in self.plan.candidates for one in spells for key in one.who)
+            is_limited = at > AFTERMATH + 2 and most < len(self.plan.candidates)
+            if judges("events are not posted too often", is_limited) and posts[name] > most:
                 yield Complaint(at, f"repeated post: {name}, {posts[name]} times")
             is_known = any(name in heard[one] for one in fleet.running)
             for process in fleet.running:

@@ -3,6 +3,7 @@
 import logging
 import os
 from contextlib import ExitStack, contextmanager
+from itertools import count
 from unittest.mock import patch
 
 from twisted.internet.address import IPv4Address
@@ -15,16 +16,27 @@ from serfd.http.client import HttpPost, HttpReply
 from serfd.sim.record import Record
 from serfd.testing.virtual_daemon import VirtualAgent, VirtualDriver, VirtualReactor
 
-_find, _init = Places.find, PluginAgent.__init__
+TICK = 1e-6
+"""Seconds that a turn of the reactor takes: a real clock does not stand still."""
+CALLS_MAX = 20_000
+"""Timers per machine after which a run fails."""
+
+_find, _init, _call_later = Places.find, PluginAgent.__init__, VirtualReactor.callLater
 _found = {}
 
 
 @contextmanager
 def stand_ins(fleet):
     """Connect programs, names, the receiver of webhooks and the log to a fleet."""
+    calls = count()
 
-    def run(agent, argv, **_):
-        return fleet.machines[agent.name].run(argv[0])
+    def call_later(reactor, delay, *call, **kwargs):
+        if next(calls) == CALLS_MAX * len(fleet.machines):
+            fleet.after(0, fleet.record.fail_on, f"a daemon spins, calling {call}")
+        return _call_later(reactor, max(delay, TICK), *call, **kwargs)
+
+    def run(agent, argv, pid_file="", **_):
+        return fleet.machines[agent.name].run(argv[0], pid_file)
 
     def resolve(reactor, receiver, host):
         asker = next(one.agent.name for one in fleet.daemons if one.reactor is reactor)
@@ -46,6 +58,7 @@ def stand_ins(fleet):
     replacements = [
         (VirtualAgent, "run", run),
         (VirtualReactor, "resolveHostName", resolve),
+        (VirtualReactor, "callLater", call_later),
         (HttpPost, "run", post),
         (PluginAgent, "__init__", init),
         (logging.Logger, "handle", log),
