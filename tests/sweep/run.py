@@ -4,6 +4,7 @@ import os
 import re
 import traceback
 from collections import Counter
+from datetime import datetime
 from hashlib import sha256
 from math import inf
 from pathlib import Path
@@ -16,7 +17,7 @@ from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_daemon import EPOCH
-from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
+from tests.sweep.audits import AFTERMATH, REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
 from tests.sweep.plan import TURN, WARM_UP
 from tests.sweep.stand_ins import stand_ins
@@ -135,8 +136,10 @@ class Run:
             for turn in filter(None, map(by_id.get, re.findall("[0-9a-f]{16}", line))):
                 if line.startswith("Running") and (who, at) in started:
                     runs[turn].append(who)
-                elif "missed" in line:
-                    missed.add(turn)
+            if line.startswith("Job 'once' has missed"):
+                dates = map(datetime.fromisoformat, re.findall(r"[\d-]+T[\d:]+Z", line))
+                ends = [date.timestamp() - EPOCH for date in dates]
+                missed.update(turn for turn in times if ends[0] <= turn <= ends[-1])
         return runs, missed
 
     def _events(self, audit):
