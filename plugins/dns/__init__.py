@@ -8,37 +8,32 @@ members that have the tag role=web, over UDP and TCP. `zone.py` lists all names.
 """
 
 import re
-from collections.abc import Callable, Iterable, Mapping
-from functools import partial
+from collections.abc import Iterable, Mapping
 from ipaddress import ip_network
 from typing import Annotated, Literal
 
 from serfd.hooks import (
     NOT_WELL,
     Agent,
-    Member,
     Meta,
     Seconds,
+    Selection,
+    ServiceRule,
     Struct,
     hookimpl,
-    lacks_tags,
-    matcher,
 )
 
 from .answers import Responder
 from .records import Options
 from .server import Network, Server, is_loopback
-from .zone import Rules, Service
+from .zone import Rules
 
 DOMAIN_SIZE_MAX = 200
 """Characters of a domain. The names of members must fit before it."""
 TTL_MAX = 86_400
-NUMBER_MAX = 65_535
-"""The highest port and the highest weight."""
 
 _LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 _DOMAIN = re.compile(rf"{_LABEL.pattern}(?:\.{_LABEL.pattern})*")
-_NUMBER = re.compile(r"[0-9]{1,5}", re.ASCII)
 
 
 class ServiceSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -47,7 +42,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     tags: Mapping[str, str] = {}
     """The tags of its members: for each tag, a regular expression for the whole value."""
 
-    port: Annotated[int, Meta(ge=0, le=NUMBER_MAX)] = 0
+    port: Annotated[int, Meta(ge=0, le=65_535)] = 0
     """The port in SRV records; 0: the one in the member's tag."""
 
     port_tag: str = ""
@@ -97,8 +92,8 @@ class Plugin:
         """How long clients may cache an answer, in whole seconds."""
 
         when_isolated: Literal["fail", "answer"] = "fail"
-        """What to do while all other members are lost: `"fail"`, so that clients ask another
-        server, or `"answer"` with this node alone."""
+        """What to do while this node distrusts its view: `"fail"`, so that clients ask another
+        server, or `"answer"` with what it sees."""
 
         def __post_init__(self) -> None:
             """Check the values that types cannot describe."""
@@ -116,15 +111,24 @@ class Plugin:
                     )
             if self.datacenter and not _LABEL.fullmatch(self.datacenter):
                 raise ValueError(f"datacenter is {self.datacenter!r}, expected a word like 'dc1'")
-            lacks_tags(self.exclude)
+            Selection(exclude=self.exclude)
             if not 0 <= self.ttl <= TTL_MAX or self.ttl % 1:
                 raise ValueError(f"ttl is {self.ttl:g} s, expected whole seconds, at most a day")
             for service in self.services.values():
-                matching(service.tags)
+                Selection(tags=service.tags)
 
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
         self._settings = settings
+        usual = rules(settings).tagged
+        tables = [
+            usual._replace(
+                name=name, tags=tuple(table.tags.items()),
+                port=table.port, port_tag=table.port_tag or usual.port_tag,
+            )
+            for name, table in settings.services.items()
+        ]  # fmt: skip
+        agent.service_rules = (usual, *tables)
 
     @hookimpl
     def start(self) -> None:
@@ -148,17 +152,13 @@ class Plugin:
 
 def rules(settings: Plugin.Settings) -> Rules:
     """Return the rules that decide which names exist."""
-    services = {}
-    for name, service in settings.services.items():
-        port_of = number_in(service.port_tag or settings.port_tag, default=0)
-        if service.port:
-            port_of = partial(_same, service.port)
-        services[name.lower()] = Service(matching(service.tags), port_of)
     return Rules(
-        services=services,
-        service_tag=settings.service_tag.lower(),
-        port_of=number_in(settings.port_tag, default=0),
-        is_in_services=lacks_tags(settings.exclude),
+        tagged=ServiceRule(
+            name_tag=settings.service_tag,
+            port_tag=settings.port_tag,
+            weight_tag=settings.weight_tag,
+        ),
+        is_in_services=Selection(exclude=settings.exclude),
         domain_size=2 + max(map(len, (settings.domain, *settings.aliases))),
     )
 
@@ -172,7 +172,6 @@ def options(settings: Plugin.Settings) -> Options:
         domains=domains,
         datacenter=settings.datacenter.lower().encode(),
         ttl=int(settings.ttl),
-        weight_of=number_in(settings.weight_tag, default=1),
     )
 
 
@@ -185,24 +184,3 @@ def networks(allow: Iterable[str]) -> list[Network]:
         except ValueError:
             raise ValueError(f"allow has {entry!r}, expected a network like '10.0.0.0/8'") from None
     return found
-
-
-def matching(tags: Mapping[str, str]) -> Callable[[Member], bool]:
-    """Return a function that checks whether a member has matching tags. Raises ValueError."""
-    wanted = [(tag, matcher(pattern, whole=True)) for tag, pattern in tags.items()]
-    return lambda member: all(matches(member.tags.get(tag, "")) for tag, matches in wanted)
-
-
-def number_in(tag: str, *, default: int) -> Callable[[Member], int]:
-    """Return a function that reads a port or weight from a member's tag."""
-
-    def read(member: Member) -> int:
-        value = member.tags.get(tag, "")
-        number = int(value) if _NUMBER.fullmatch(value) else default
-        return number if number <= NUMBER_MAX else default
-
-    return read
-
-
-def _same(number: int, _: Member) -> int:
-    return number

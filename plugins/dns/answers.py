@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from random import Random
 from typing import NamedTuple
 
-from serfd.hooks import Agent, Status
+from serfd.hooks import Agent, Selection, Status
 
 from .messages import IN, MESSAGE_SIZE_MAX, Answer, Code, Name, Refusal, Request, read, refuse
 from .records import REFUSED, Found, Options, Records
@@ -18,8 +18,8 @@ HOSTS_MAX = 1000
 """Members in one answer, chosen at random if there are more. Twisted's resolver reads at most
 this many records."""
 RENEWAL_PAUSE = 200e-6
-"""Seconds between two updates of the records while members keep changing, for each member: with
-thousands of them, an update takes a while."""
+"""Seconds that cached answers stay while members keep changing, for each host in them: with
+thousands, encoding them again takes a while."""
 ORDER_TIME_MAX = 10.0
 """Seconds until the members of an answer are chosen and sorted again."""
 
@@ -55,26 +55,27 @@ class Responder:
     ) -> None:
         """With `is_sorted`, the nearest members come first; otherwise their order is random."""
         self._agent = agent
-        self._rules = rules
-        self._options = options
         self._is_sorted = is_sorted
         self._fails_if_isolated = fails_if_isolated
         self._rng = rng
-        self._is_lost = False
-        """Whether this node does not see the members that exist."""
-        self._version = -1
-        self._renewable_at = self._reordered_at = 0.0
-        self._has_logged_name = False
+        self._renewed_at = self._expires_at = 0.0
+        alive = agent.watch(Selection(statuses=[Status.ALIVE]), self._changed, trusted=False)
+        agent.on_trust_change(lambda _: self._forget())
+        self._zone = Zone(agent, alive, rules)
+        self._records = Records(
+            self._zone, options, serial=lambda: alive.version, order=self._order
+        )
         self._answers: dict[tuple[bytes, int], Answer] = {}
         """By the query without its ID, and the most bytes that its answer may have."""
         self._found: dict[tuple[Name, int], Found] = {}
         self.kept_size = 0
         """The approximate size of cached records and answers, in bytes."""
-        self._renew(0.0)
 
     def respond(self, query: bytes, room: Room) -> bytes:
         """Return the answer to a query; nothing if it must not be answered."""
-        self._renew_if_due()
+        if (now := self._agent.reactor.seconds()) >= self._expires_at:
+            self._renewed_at, self._expires_at, self._zone.examined = now, now + ORDER_TIME_MAX, 0
+            self._forget()
         id_, key = query[:2], (query[2:], room.most)
         answer = self._answers.get(key)
         if answer is None:
@@ -111,7 +112,7 @@ class Responder:
                 more = KEPT_OVERHEAD // 4 * len(found.answers.records)
                 self._make_room(found.answers.size + found.additional.size + more)
                 self._found[name, kind] = found
-        if self._is_lost and found.code != Code.REFUSED:
+        if self._fails_if_isolated and not self._agent.trust and found.code != Code.REFUSED:
             return Found(Code.SERVFAIL)
         return found
 
@@ -131,29 +132,10 @@ class Responder:
 
     # The members.
 
-    def _renew_if_due(self) -> None:
-        now = self._agent.reactor.seconds()
-        may_differ = self._is_lost or self._agent.members_version != self._version
-        if may_differ and now >= self._renewable_at:
-            self._renew(now)
-        elif now >= self._reordered_at:
-            self._forget()
-            self._reordered_at = now + ORDER_TIME_MAX
-
-    def _renew(self, now: float) -> None:
-        agent = self._agent
-        self._version = agent.members_version
-        self._is_lost = self._fails_if_isolated and (
-            agent.is_isolated or agent.awaits_others or agent.me.status is not Status.ALIVE
-        )
-        members = agent.members(status=Status.ALIVE)
-        # Another member may have announced an address of any length.
-        hosts = [Host(member) for member in members if len(member.addr) in (4, 16)]
-        self._renewable_at = now + RENEWAL_PAUSE * len(hosts)
-        self._reordered_at = now + ORDER_TIME_MAX
-        zone = Zone(hosts, agent.name, self._rules, has_no_host_name=self._log_name)
-        self._records = Records(zone, self._options, serial=self._version, order=self._order)
-        self._forget()
+    def _changed(self, _: object) -> None:
+        self._zone.prepare()
+        pause = RENEWAL_PAUSE * min(self._zone.examined, 5 * HOSTS_MAX)
+        self._expires_at = min(self._expires_at, self._renewed_at + pause)
 
     def _order(self, hosts: Sequence[Host]) -> Sequence[Host]:
         """Choose the members of an answer, and put them in order."""
@@ -165,11 +147,3 @@ class Responder:
             return 0.0
         found = self._agent.rtt(host.member.name)
         return float("inf") if found is None else found
-
-    def _log_name(self, host: Host) -> None:
-        if not self._has_logged_name:
-            self._has_logged_name = True
-            self._agent.logger.warning(
-                "%r cannot be a host name: SRV and PTR records call such members %s.addr",
-                host.member.name, host.address.hex(),
-            )  # fmt: skip

@@ -1,10 +1,10 @@
 """The names of a DNS domain, and the members behind them.
 
     NAME.node                         a member
-    SERVICE.service                   the members with this role, or that the settings choose
-    _SERVICE._tcp.service             the same in the form of RFC 2782; also _udp
+    [TAG.]SERVICE.service             the healthy instances of a service, or those with a tag
+    _SERVICE._tcp[.service]           the same in the form of RFC 2782; also _udp and _TAG
     VALUE.TAG[.VALUE.TAG ...].tag     the members with these tags
-    0a000007.addr                     the members at 10.0.0.7
+    0a000007.addr                     the members and instances at 10.0.0.7
     _serf._tcp                        all members, with their gossip ports
     ns                                this node
 
@@ -13,13 +13,11 @@ Names here are in lower case and relative to the domain. Only members that are a
 
 import re
 import socket
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property
 from typing import NamedTuple, TypeAlias
 
-from serfd.hooks import Member
+from serfd.hooks import Agent, Member, Selection, Service, ServiceRule, Watch
 
 from .messages import NAME_SIZE_MAX, Kind, Name, encode_labels
 
@@ -28,219 +26,203 @@ TAGS_MAX = 8
 
 _MAPPED = bytes(10) + b"\xff\xff"
 """The start of an IPv4 address in IPv6 form."""
+_KINDS = {4: Kind.A, 16: Kind.AAAA}
 _HOST_LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
+_NAME = re.compile(r"(?:[\w-]{1,63}\.)+", re.ASCII)
 _PROTOCOLS = ("_tcp", "_udp")
 
 
 class Host:
-    """A member as DNS needs it."""
+    """A member, or an instance of a service on it, as DNS needs it."""
 
-    __slots__ = ("address", "member", "name")
+    __slots__ = ("address", "kind", "member", "service")
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, service: Service | None = None) -> None:
         self.member = member
-        self.name = member.name.lower()
-        self.address = member.addr.removeprefix(_MAPPED)
+        self.service = service
+        if service is not None and service.address:
+            self.kind, self.address = _parse(service.address)
+        else:
+            self.address = member.addr.removeprefix(_MAPPED)
+            self.kind = _KINDS.get(len(self.address))
+            """The type of the record for `address`; None if the member announced nonsense."""
 
     @property
-    def kind(self) -> Kind:
-        """The type of its address record."""
-        return Kind.A if len(self.address) == 4 else Kind.AAAA
+    def is_elsewhere(self) -> bool:
+        """Whether it has another address than its member."""
+        return self.address != self.member.addr.removeprefix(_MAPPED)
 
 
-PortOf: TypeAlias = Callable[[Member], int]
-"""Return the port at which a member offers a service, or 0."""
-
-
-class Group(NamedTuple):
-    """The members behind a name."""
-
-    hosts: Sequence[Host]
-    port_of: PortOf | None = None
-    """None if the name is not that of a service."""
-
-
-NO_MEMBERS = Group(())
-"""The name exists only because there are names below it."""
-
-
-class Service(NamedTuple):
-    """A service that the settings define."""
-
-    offers: Callable[[Member], bool]
-    """Whether a member offers it."""
-    port_of: PortOf
+Group: TypeAlias = Sequence[Host] | None
+"""What a name stands for: None if it does not exist, empty if it has only names below it."""
 
 
 class Rules(NamedTuple):
     """The settings for names."""
 
-    services: Mapping[str, Service]
-    """By name, in lower case."""
-    service_tag: str
-    """The tag whose values are names of services too."""
-    port_of: PortOf
-    """The port of services that the settings do not define."""
-    is_in_services: Callable[[Member], bool]
+    tagged: ServiceRule
+    """Gives ports and weights to the members below `tag`."""
+    is_in_services: Selection
     """Whether a member may be in services and be found by its tags."""
     domain_size: int
     """Bytes of the longest domain, encoded."""
 
 
 class Zone:
-    """The names that exist at one moment."""
+    """The names that exist now."""
 
-    def __init__(
-        self,
-        hosts: Collection[Host],
-        me: str,
-        rules: Rules,
-        *,
-        has_no_host_name: Callable[[Host], None],
-    ) -> None:
-        """`me` is this node's name; `has_no_host_name` gets the members that need another."""
-        self._hosts = tuple(hosts)
-        self._me = me.lower()
+    def __init__(self, agent: Agent, alive: Watch, rules: Rules) -> None:
+        self._agent = agent
+        self._alive = alive
         self._rules = rules
-        self._has_no_host_name = has_no_host_name
-        self._by_name: dict[str, Host] = {}
-        for host in hosts:
-            # Of names that differ only in case, the one in lower case is found.
-            if host.name not in self._by_name or host.member.name.islower():
-                self._by_name[host.name] = host
+        self._has_logged_name = False
+        self.examined = 0
+        """How many hosts were looked at; a measure of the work done."""
 
-    def find(self, labels: Name) -> Group | None:
-        """Return the members behind a name; None if the name does not exist."""
-        if not labels:
-            return NO_MEMBERS
-        *rest, top = [label.decode("utf-8", "surrogateescape").lower() for label in labels]
-        match top:
-            case "node":
-                return self._node(".".join(rest))
-            case "service":
-                return self._service(rest)
-            case "tag":
-                return self._tagged(rest)
-            case "addr":
-                return self.at(rest[0]) if len(rest) == 1 else None if rest else NO_MEMBERS
-            case "_tcp" if rest == ["_serf"]:
-                return Group(self._hosts, lambda member: member.port)
-            case "_tcp" if not rest:
-                return NO_MEMBERS
-            case "ns" if not rest:
-                return self._node(self._me)
+    def prepare(self) -> None:
+        """Build the usual indexes now, so that they grow with the cluster."""
+        self._alive.grouped(_other_names)
+        self._alive.grouped(self._agent.catalog.names_of)
+
+    def find(self, labels: Name) -> Group:
+        """Return the hosts behind a name."""
+        found = self._find([label.decode("utf-8", "surrogateescape").lower() for label in labels])
+        self.examined += len(found or ())
+        return found and ([host for host in found if host.kind] or None)
+
+    def at(self, address: str) -> Group:
+        """Return the members at an address in hexadecimal digits, or else the instances."""
+        members = self._alive.grouped(_addresses).get(address, {}).values()
+        found = [it for each in members for it in _hosts(each) if it.address.hex() == address]
+        return [host for host in found if host.service is None] or found or None
+
+    def name_of(self, host: Host, domain: bytes) -> bytes:
+        """Return an encoded name with the host's address: `web1.node…`, `0a000007.addr…`."""
+        if host.kind is Kind.CNAME:
+            return host.address
+        if not host.is_elsewhere:
+            name = host.member.name.lower()
+            if self.fits(name, "node") and (
+                name == host.member.name or self._member(name) == host.member
+            ):
+                return encode_labels([*name.encode().split(b"."), b"node"]) + domain
+            if not self._has_logged_name:
+                self._has_logged_name = True
+                self._agent.logger.warning(
+                    "%r cannot be a host name: SRV and PTR records call such members %s.addr",
+                    host.member.name, host.address.hex(),
+                )  # fmt: skip
+        return encode_labels([host.address.hex().encode(), b"addr"]) + domain
+
+    def fits(self, name: str, top: str) -> bool:
+        """Whether other programs accept `NAME.TOP.DOMAIN` as a host name. RFC 1123, 2.1."""
+        size = len(f".{name}.{top}") + self._rules.domain_size
+        return size <= NAME_SIZE_MAX and all(map(_HOST_LABEL.fullmatch, name.split(".")))
+
+    def _find(self, labels: list[str]) -> Group:
+        match labels:
+            case [] | ["node" | "service" | "tag" | "addr"]:
+                return ()
+            case [*name, "node"]:
+                return self._node(".".join(name))
+            case ["ns"]:
+                return self._node(self._agent.name.lower())
+            case [*tags, "tag"]:
+                return self._tagged(tags)
+            case [address, "addr"]:
+                return self.at(address)
+            case ["_serf", "_tcp"]:
+                members = self._alive.by_name.values()
+                return [Host(each, Service(id="", name="", port=each.port)) for each in members]
+            case [one, tag] | [one, tag, "service"] if one[0] == tag[0] == "_":
+                return self._service(one[1:], "" if tag in _PROTOCOLS else tag[1:])
+            case [tag] | [tag, "service"] if tag[0] == "_":
+                return self._service(tag) or ()
+            case [*name, "service"]:
+                whole = ".".join(name)
+                found = self._service(whole)
+                if found is None and name[1:]:
+                    found = self._service(name[-1], ".".join(name[:-1]))
+                return () if found is None and self._is_above_service(whole) else found
         return None
 
-    def at(self, address: str) -> Group | None:
-        """Return the members at an address in hexadecimal digits."""
-        hosts = self._by_address.get(address)
-        return Group(hosts) if hosts else None
+    def _node(self, name: str) -> Group:
+        if (member := self._member(name)) is not None:
+            return [Host(member)]
+        return () if name in self._alive.grouped(_other_names) else None
 
-    def has_host_name(self, host: Host) -> bool:
-        """Whether other programs accept `NAME.node` and find this member by it. RFC 1123, 2.1."""
-        return (
-            self._by_name[host.name] is host
-            and len(host.name) + len("..node") + self._rules.domain_size <= NAME_SIZE_MAX
-            and all(map(_HOST_LABEL.fullmatch, host.name.split(".")))
-        )
+    def _member(self, name: str) -> Member | None:
+        """Of names that differ only in case, the one in lower case is found."""
+        members = self._alive.by_name
+        others = () if name in members else self._alive.grouped(_other_names).get(name, ())
+        return members.get(min((each for each in others if each.lower() == name), default=name))
 
-    def labels_of(self, host: Host) -> bytes:
-        """Return the encoded name of a member without the domain: `web1.node`, `0a000007.addr`."""
-        if self.has_host_name(host):
-            return encode_labels([*host.name.encode().split(b"."), b"node"])
-        self._has_no_host_name(host)
-        return encode_labels([host.address.hex().encode(), b"addr"])
+    def _service(self, name: str, tag: str = "") -> Group:
+        catalog = self._agent.catalog
+        members = self._alive.grouped(catalog.names_of).get(name, {}).values()
+        found = [
+            Host(member, service)
+            for member in filter(self._rules.is_in_services, members)
+            for service in catalog.services_of(member, name)
+            if service.is_healthy
+        ]
+        if not tag:
+            return found or (() if name in catalog.named else None)
+        tags = [(it, each.lower()) for it in found if it.service for each in it.service.tags]
+        is_above = any(each.endswith(f".{tag}") for _, each in tags)
+        return [host for host, each in tags if each == tag] or (() if is_above else None)
 
-    # Names below `node`, `service` and `tag`.
+    def _is_above_service(self, name: str) -> bool:
+        catalog = self._agent.catalog
+        names = (*catalog.named, *self._alive.grouped(catalog.names_of))
+        return any(each.endswith(f".{name}") for each in names)
 
-    def _node(self, name: str) -> Group | None:
-        if not name:
-            return NO_MEMBERS
-        host = self._by_name.get(name)
-        if host is not None:
-            return Group((host,))
-        return NO_MEMBERS if name in self._above_names else None
-
-    def _service(self, labels: Sequence[str]) -> Group | None:
-        if labels and labels[-1] in _PROTOCOLS:
-            if len(labels) == 1:
-                return NO_MEMBERS
-            if len(labels) > 2 or not labels[0].startswith("_"):
-                return None
-            labels = [labels[0][1:]]
-        if not labels:
-            return NO_MEMBERS
-        name = ".".join(labels)
-        service = self._rules.services.get(name)
-        if service is not None:
-            offering = [host for host in self._in_services if service.offers(host.member)]
-            return Group(offering, service.port_of)
-        hosts = self._by_tag.get((self._rules.service_tag, name))
-        if hosts:
-            return Group(hosts, self._rules.port_of)
-        return NO_MEMBERS if name in self._above_services else None
-
-    def _tagged(self, labels: Sequence[str]) -> Group | None:
+    def _tagged(self, labels: Sequence[str]) -> Group:
         """`web.role` returns the members with the tag role=web; `role` only exists."""
-        if len(labels) > 2 * TAGS_MAX:
+        index, backwards = self._alive.grouped(self._tags_of), labels[::-1]
+        found = [index.get(tuple(backwards[at : at + 2]), {}) for at in range(0, len(labels), 2)]
+        if len(found) > TAGS_MAX or not all(found):
             return None
-        backwards = labels[::-1]
-        wanted = list(zip(backwards[::2], backwards[1::2], strict=False))
-        found = [self._by_tag.get(each, ()) for each in wanted]
         if len(labels) % 2:
-            return NO_MEMBERS if all(found) and labels[0] in self._tags else None
-        if not found:
-            return NO_MEMBERS
-        first, *others = found
-        for other in others:
-            names = {host.member.name for host in other}
-            first = [host for host in first if host.member.name in names]
-        return Group(first, self._rules.port_of) if first else None
+            return ()
+        return [
+            Host(member, service)
+            for name, member in min(found, key=len).items()
+            if all(name in each for each in found)
+            for service in self._rules.tagged.services("", member.tags)
+        ] or None
 
-    # Indexes, each created when it is first needed.
-
-    @cached_property
-    def _above_names(self) -> Collection[str]:
-        return _parents(self._by_name)
-
-    @cached_property
-    def _by_address(self) -> Mapping[str, Sequence[Host]]:
-        found = defaultdict(list)
-        for host in self._hosts:
-            found[host.address.hex()].append(host)
-        return dict(found)
-
-    @cached_property
-    def _in_services(self) -> Sequence[Host]:
-        is_in_services = self._rules.is_in_services
-        return tuple([host for host in self._hosts if is_in_services(host.member)])
-
-    @cached_property
-    def _by_tag(self) -> Mapping[tuple[str, str], Sequence[Host]]:
-        found = defaultdict(list)
-        for host in self._in_services:
-            for tag, value in host.member.tags.items():
-                found[tag.lower(), value.lower()].append(host)
-        return dict(found)
-
-    @cached_property
-    def _tags(self) -> Collection[str]:
-        return {tag for tag, _ in self._by_tag}
-
-    @cached_property
-    def _above_services(self) -> Collection[str]:
-        roles = [value for tag, value in self._by_tag if tag == self._rules.service_tag]
-        return _parents([*roles, *self._rules.services])
+    def _tags_of(self, member: Member) -> Iterator[tuple[str, ...]]:
+        for tag, value in member.tags.items() if self._rules.is_in_services(member) else ():
+            yield from ((tag.lower(),), (tag.lower(), value.lower()))
 
 
-def _parents(names: Iterable[str]) -> Collection[str]:
-    """Return the names above these: `db.eu` and `eu` for `a.db.eu`."""
-    found = set()
-    for name in names:
-        while "." in name:
-            name = name.partition(".")[2]
-            found.add(name)
-    return found
+def _other_names(member: Member) -> Iterator[str]:
+    """Yield `a.db.eu`, `db.eu` and `eu` for `A.db.eu`, and nothing for most members."""
+    if (name := member.name.lower()) != member.name:
+        yield name
+    while name := name.partition(".")[2]:
+        yield name
+
+
+def _hosts(member: Member) -> list[Host]:
+    return [Host(member), *(Host(member, each) for each in member.services if each.address)]
+
+
+def _addresses(member: Member) -> list[str]:
+    return [host.address.hex() for host in _hosts(member) if host.kind in _KINDS.values()]
+
+
+def _parse(address: str) -> tuple[Kind | None, bytes]:
+    """Return the type and content of the record for an IP address or a host name."""
+    with suppress(OSError, ValueError):
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        packed = socket.inet_pton(family, address).removeprefix(_MAPPED)
+        return _KINDS[len(packed)], packed
+    name = address.removesuffix(".") + "."
+    if len(name) < NAME_SIZE_MAX and _NAME.fullmatch(name):
+        return Kind.CNAME, encode_labels(name.encode().split(b"."))
+    return None, b""
 
 
 def reverse_address(labels: Name) -> str:

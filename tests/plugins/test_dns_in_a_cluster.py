@@ -146,7 +146,7 @@ def test_aliases_have_the_same_names_also_with_a_datacenter(cluster):
         targets = {answer.split()[-1] for answer in ask(cluster, name, SRV).answers}
         assert targets == {f"n{n}.node.consul" for n in (1, 2, 4)}
     assert ask(cluster, "dc1.consul").code == NOERROR
-    assert ask(cluster, "web.service.dc2.consul").code == NXDOMAIN
+    assert ask(cluster, "web.service.dc2.consul").code == SERVFAIL
 
 
 def test_clients_may_cache_answers_for_the_ttl_but_no_negative_ones(cluster):
@@ -386,18 +386,12 @@ def test_wrong_settings_are_reported_at_the_start(serf_cluster, settings, error)
 
 
 def test_the_limits_in_the_docs_are_the_real_ones():
-    page = " ".join(PAGE.split())
-    for text in (
-        f"At most {server.CONNECTIONS_MAX} TCP clients",
-        f"A client has {server.SILENCE_MAX} s for each query, of at most "
-        f"{server.QUERY_SIZE_MAX >> 10} KB",
-        f"at most {answers.KEPT_SIZE_MAX >> 20} MB of memory",
-        f"at most {answers.HOSTS_MAX:,} members",
-        f"up to {answers.LOOPBACK.most:,} bytes",
-        f"up to {answers.NETWORK.most:,}.",
-        f"up to {zone.TAGS_MAX} tags",
-    ):
-        assert text in page, text
+    values = re.findall(r"^\| .* \| ([\d,]+)", PAGE.partition("\n## Limits\n")[2], re.MULTILINE)
+    assert [int(each.replace(",", "")) for each in values] == [
+        answers.HOSTS_MAX, answers.LOOPBACK.most, answers.NETWORK.most, zone.TAGS_MAX,
+        server.CONNECTIONS_MAX, server.SILENCE_MAX, server.QUERY_SIZE_MAX >> 10,
+        answers.KEPT_SIZE_MAX >> 20,
+    ]  # fmt: skip
 
 
 def test_the_docs_describe_the_keys_of_a_service_as_the_code_does():

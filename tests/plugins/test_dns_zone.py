@@ -3,8 +3,9 @@
 import pytest
 
 from plugins import dns
-from plugins.dns.zone import Group, Host, Zone, reverse_address
-from tests.plugins.generated_files import member
+from plugins.dns.zone import Host, Zone, reverse_address
+from serfd.hooks import Selection, ServiceRule
+from tests.plugins.generated_files import Node, agent_of, member
 
 ROWS = [
     # name, members; None: there is no such name
@@ -61,17 +62,10 @@ MEMBERS = [
 
 
 def zone(members, **settings) -> Zone:
-    rules = dns.rules(dns.Plugin.Settings(**settings))
-    return Zone([Host(each) for each in members], "web2", rules, has_no_host_name=renamed.append)
-
-
-renamed: list[Host] = []
-
-
-def existing(group: Group | None) -> Group:
-    """Return the group of a name that exists."""
-    assert group is not None
-    return group
+    node, chosen = Node(), dns.Plugin.Settings(**settings)
+    node.name, node.known = "web2", {each.name: each for each in members}
+    dns.Plugin(agent := agent_of(node, "dns"), chosen)
+    return Zone(agent, agent.watch(Selection()), dns.rules(chosen))
 
 
 @pytest.mark.parametrize(("name", "names"), ROWS, ids=[row[0] or "apex" for row in ROWS])
@@ -82,7 +76,7 @@ def test_a_name_leads_to_members(name, names):
     }
     labels = tuple(label.encode().lower() for label in name.split(".") if label)
     group = zone(MEMBERS, services=services).find(labels)
-    found = None if group is None else sorted(host.member.name for host in group.hosts)
+    found = None if group is None else sorted(host.member.name for host in group)
     assert found == names
 
 
@@ -109,26 +103,22 @@ def test_a_reverse_name_has_an_address(name, address):
 def test_invalid_host_names_are_replaced_by_the_address():
     members = [member("a b", 1), member("ok", 2), member("WEB", 3), member("web", 4)]
     members += [member("x" * 64, 5), member("a..b", 6), member(".".join(["abcdefg"] * 30), 7)]
-    renamed.clear()
     found = zone(members)
-    names = {host.member.name: found.labels_of(host) for host in found._hosts}
+    names = {each.name: found.name_of(Host(each), b"") for each in members}
     assert names.pop("ok") == b"\2ok\4node"
     assert names.pop("web") == b"\3web\4node"
-    assert names == {
-        host.member.name: b"\x08%s\4addr" % host.address.hex().encode() for host in renamed
-    }
-    assert len(renamed) == 5
+    assert list(names.values()) == [b"\x080a00000%d\4addr" % each for each in (1, 3, 5, 6, 7)]
 
 
 def test_of_two_names_that_differ_in_case_the_one_in_lower_case_is_found():
     for members in ([member("WEB", 3), member("web", 4)], [member("web", 4), member("WEB", 3)]):
-        (host,) = existing(zone(members).find((b"web", b"node"))).hosts
+        (host,) = zone(members).find((b"web", b"node"))
         assert host.member.name == "web"
 
 
 def test_several_members_at_one_address_are_all_found_by_it():
-    found = existing(zone([member("a", 1), member("b", 1)]).at("0a000001"))
-    assert [host.member.name for host in found.hosts] == ["a", "b"]
+    found = zone([member("a", 1), member("b", 1)]).at("0a000001")
+    assert [host.member.name for host in found] == ["a", "b"]
 
 
 def test_ports_come_from_the_service_or_from_a_tag():
@@ -137,13 +127,8 @@ def test_ports_come_from_the_service_or_from_a_tag():
         "tagged": dns.ServiceSettings(port_tag="metrics"),
         "usual": dns.ServiceSettings(),
     }
-    found = zone([], services=services)
-    tagged = member("a", 1, {"port": "80", "metrics": "9100"})
-    ports = {}
-    for name in services:
-        port_of = existing(found.find((name.encode(), b"service"))).port_of
-        assert port_of is not None
-        ports[name] = port_of(tagged)
+    found = zone([member("a", 1, {"port": "80", "metrics": "9100"})], services=services)
+    ports = {name: found.find((name.encode(), b"service"))[0].service.port for name in services}
     assert ports == {"fixed": 9000, "tagged": 9100, "usual": 80}
 
 
@@ -161,4 +146,4 @@ def test_ports_come_from_the_service_or_from_a_tag():
     ],
 )
 def test_an_invalid_number_in_a_tag_is_ignored(text, number):
-    assert dns.number_in("weight", default=1)(member("a", 1, {"weight": text})) == number
+    assert ServiceRule(weight_tag="w").services("web", {"w": text})[0].weight == number
