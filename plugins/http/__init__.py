@@ -21,6 +21,7 @@ from serfd.hooks import (
     HttpServer,
     Member,
     Query,
+    ServiceRule,
     Struct,
     TlsFiles,
     UserEvent,
@@ -29,7 +30,7 @@ from serfd.hooks import (
 
 from . import assets
 from .access import RIGHTS, Access, Caller, Right, Rules
-from .consul import Consul, ConsulSettings
+from .consul import FAMILIES, Consul, ConsulSettings
 from .directory import Directory
 from .encoding import member_json, payload_json
 from .events import EventLog, Streams
@@ -137,6 +138,10 @@ class Plugin:
         self._agent = agent
         self._settings = settings
         self._rules = rules(settings)
+        if (consul := settings.consul) is not None:
+            agent.service_rules = (
+                ServiceRule(name_tag=consul.service_tag, port_tag=consul.port_tag),
+            )
         epoch = os.urandom(4).hex()
         listings = Listings(agent, fails_if_isolated=settings.when_isolated == "fail")
         self._directory = Directory(agent, listings, epoch)
@@ -153,7 +158,9 @@ class Plugin:
         if settings.consul is not None:
             reads.routes += Consul(agent, self._directory, settings.consul).routes()
         files = assets.load() if settings.ui else {}
-        service = Service(agent, access, Router(reads.routes), files)
+        service = Service(
+            agent, access, Router(reads.routes), files, FAMILIES if settings.consul else ()
+        )
         self.server = HttpServer(agent, service.answer, LIMITS)
         mode, group = int(settings.socket_mode, 8), settings.socket_group
         for where in settings.listen:

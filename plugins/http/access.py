@@ -83,7 +83,7 @@ class Access:
 
     def caller(self, request: HttpRequest, now: float) -> Caller | None:
         """Return the client that sent the request; None if its token is invalid."""
-        if "x-consul-token" in request.headers:
+        if request.headers.get("x-consul-token"):
             return self.owner_of(request.headers["x-consul-token"])
         # Other schemes, such as Basic, are meant for a proxy in front of this server.
         kind, _, token = request.headers.get("authorization", "").partition(" ")

@@ -1,48 +1,61 @@
 """Consul's paths for reading nodes and services, so that Consul's clients work with serfd.
 
-The format is that of Consul's HTTP API 1.x: https://developer.hashicorp.com/consul/api-docs.
+tests/golden/consul.json has the answers of a real Consul that these are compared with.
 """
 
-import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
-from serfd.hooks import Agent, HttpAnswer, Member, Status, Struct
+from serfd.hooks import Agent, HttpAnswer, Instance, Member, Service, Status, Struct
 
+from . import consul_values as values
 from .access import Right
+from .consul_filter import Filter, Test
+from .consul_values import Json
 from .directory import Directory
 from .encoding import CURRENT, JSON, answer_json, json_of
 from .listings import WAIT_TIME_MAX, Listing, Response, json_list
-from .router import Call, Refused, Route, seconds_of
+from .router import Call, Handler, Refused, Route, seconds_of
 
-WAIT = "5m"
-"""How long a request waits by default, as in Consul."""
+WAIT = 300
+"""Seconds that a request waits by default, as in Consul."""
 SERVER_PORT = 8300
 """The port of a Consul server, which clients expect in the leader's address."""
+FAMILIES = frozenset(
+    {"acl", "agent", "catalog", "config", "connect", "coordinate", "discovery-chain", "event",
+     "health", "internal", "kv", "namespace", "namespaces", "operator", "partition", "partitions",
+     "peering", "peerings", "query", "session", "snapshot", "status", "txn"}
+)  # fmt: skip
+"""What follows `/v1/` in Consul. Clients would read a 404 there as "no such key"."""
 
 _LISTED = (Status.ALIVE, Status.FAILED)
 """Consul forgets a node that leaves, and keeps one that fails."""
-_HEALTH = "health"
-"""The tag that the plugin `health` sets."""
-_PORT = re.compile(r"[0-9]{1,5}", re.ASCII)
-_CHECKS = {"passing": "passing", "warning": "warning", "critical": "critical", "maint": "critical"}
-"""The status of Consul's check for each value of the tag."""
+_EXAMPLE = Service(id="", name="")
+_HEADERS = {**CURRENT, "X-Consul-KnownLeader": "true", "X-Consul-LastContact": "0"}
+_BOOLEANS = {"": True, "1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 
-_IGNORED = dict.fromkeys(
-    ("dc", "stale", "consistent", "cached", "ns", "partition", "pretty"),
-    "ignored: there is one datacenter, and every node answers for itself",
-)
-_WAITING = {
-    "index": "the `X-Consul-Index` of an earlier answer: wait until the answer is different",
-    "wait": f"how long to wait, such as 30s; by default {WAIT}, at most 10m",
+_COMMON = {
+    **dict.fromkeys(
+        ("stale", "max_stale", "consistent", "cached", "ns", "partition", "pretty"),
+        "ignored: every node answers for itself, and there are no namespaces",
+    ),
+    "dc": "the datacenter; any other than this node's is an error",
+    "token": "a token, for clients that cannot send it in a header",
+    "index": "the `X-Consul-Index` of an earlier answer: wait until the list is different",
+    "wait": "how long to wait, such as 30s; by default 5m, at most 10m",
 }
-_CHOICE = {
-    "tag": "a tag of the service, `TAG=VALUE`; may be repeated",
-    "near": "sort by the round trip from this member; `_agent` is the node that answers",
+_FILTER = {"filter": "an expression in Consul's syntax, such as `Service.Port == 80`"}
+_NODES = _FILTER | {
+    "node-meta": "TAG:VALUE, a tag of the member; may be repeated",
+    "near": "sort by the round trip from this member, from `_agent`, or from the client's `_ip`",
 }
-_PASSING = {"passing": "list only members that are alive and whose checks are passing"}
+_TAGGED = _NODES | {"tag": "a tag of the service; may be repeated"}
+_PASSING = _TAGGED | {"passing": "list only instances whose checks are all passing"}
+_FORMAT = {"format": "`text`: only the status"}
+_SEGMENT = {"segment": "ignored: there is one segment"}
 
 
 class ConsulSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -64,206 +77,242 @@ class Consul:
     def __init__(self, agent: Agent, directory: Directory, settings: ConsulSettings) -> None:
         self._agent = agent
         self._directory = directory
-        self._settings = settings
+        self._dc = settings.datacenter
 
     def routes(self) -> list[Route]:
         """Return the paths."""
-        many, read = Sequence[Mapping[str, Any]], Right.READ
-        shared = _IGNORED | _WAITING
+        many = Sequence[Json]
+        lists: list[tuple[str, Callable[[Call], Listing], Mapping[str, str], Any, str]] = [
+            ("agent/members", self._members, _SEGMENT, many, "all members"),
+            ("catalog/nodes", self._nodes, _NODES, many, "the members that are alive or failed"),
+            ("catalog/node/{name}", self._node, _NODES, Json | None, "a node and its services"),
+            ("catalog/node-services/{name}", self._node, _NODES, Json, "a node and its services"),
+            ("catalog/services", self._services, _NODES, Json, "the services with their tags"),
+            ("catalog/service/{name}", self._service, _TAGGED, many, "the instances of a service"),
+            ("health/service/{name}", self._health, _PASSING, many, "instances with their checks"),
+            ("health/checks/{name}", self._of_service, _NODES, many, "the checks of a service"),
+            ("health/node/{name}", self._of_node, _NODES, many, "the checks of a node"),
+            ("health/state/{state}", self._of_state, _NODES, many, "checks by status, or `any`"),
+        ]
+        rows: list[tuple[str, Handler, Mapping[str, str], Any, str]] = [
+            ("agent/self", self._me, {}, Json, "the node that answers"),
+            ("agent/services", self._own_services, _FILTER, Json, "this node's services"),
+            ("agent/service/{id}", self._own_service, {}, Json, "one of this node's services"),
+            ("agent/health/service/id/{id}", self._own_health, _FORMAT, Json, "local health"),
+            ("agent/health/service/name/{name}", self._own_health, _FORMAT, many, "local health"),
+            ("catalog/datacenters", lambda _: answer_json([self._dc]), {}, list[str], "this one"),
+            ("status/leader", lambda _: answer_json(self._leader), {}, str, "this node's address"),
+            ("status/peers", lambda _: answer_json([self._leader]), {}, list[str], "this node"),
+            *((row[0], partial(self._list, row[1]), *row[2:]) for row in lists),
+        ]
         return [
             Route(
-                "GET", "/v1/agent/self", read, self.me,
-                "Consul: the node that answers", options=_IGNORED, returns=Mapping[str, Any],
-            ),
-            Route(
-                "GET", "/v1/status/leader", read, self.leader,
-                "Consul: the address of this node, because there is no leader",
-                options=_IGNORED, returns=str,
-            ),
-            Route(
-                "GET", "/v1/catalog/nodes", read, self.nodes,
-                "Consul: the members that are alive or have failed", options=shared, returns=many,
-            ),
-            Route(
-                "GET", "/v1/catalog/services", read, self.services,
-                "Consul: the services, each with its tags",
-                options=shared, returns=Mapping[str, Sequence[str]],
-            ),
-            Route(
-                "GET", "/v1/catalog/service/{name}", read, self.service,
-                "Consul: the members that have a service", options=shared | _CHOICE, returns=many,
-            ),
-            Route(
-                "GET", "/v1/health/service/{name}", read, self.service_health,
-                "Consul: the members that have a service, with their checks",
-                options=shared | _CHOICE | _PASSING, returns=many,
-            ),
-            Route(
-                "GET", "/v1/health/state/{state}", read, self.checks,
-                "Consul: the checks with this status, or with `any`", options=shared, returns=many,
-            ),
+                "GET", f"/v1/{path}", Right.READ, answer, f"Consul: {summary}",
+                options={**_COMMON, **options}, returns=returns,
+            )
+            for path, answer, options, returns, summary in rows
         ]  # fmt: skip
 
-    def me(self, call: Call) -> HttpAnswer:
-        """Return this node."""
-        agent = self._agent
-        me, datacenter = agent.me, self._settings.datacenter
-        return answer_json(
+    # This node.
+
+    @property
+    def _leader(self) -> str:
+        """An address, which clients take as a sign that the cluster works."""
+        return f"{self._agent.me.address.rpartition(':')[0]}:{SERVER_PORT}"
+
+    def _me(self, call: Call) -> HttpAnswer:
+        me, version = self._agent.me, self._agent.version
+        config = {"Datacenter": self._dc, "NodeName": me.name, "Server": False, "Version": version}
+        member, meta = values.gossip_member(me), values.node_meta(me)
+        return answer_json({"Config": config, "Member": member, "Meta": meta})
+
+    def _own_services(self, call: Call) -> HttpAnswer:
+        matches = _filter(call, values.instance(self._agent.me, _EXAMPLE))
+        return answer_json(self._by_id(self._agent.me, matches))
+
+    def _own_service(self, call: Call) -> HttpAnswer:
+        found = self._by_id(self._agent.me).get(call.values[0])
+        if found is None:
+            raise Refused(404, f"this node has no service with the id {call.values[0]!r}")
+        return answer_json(found)
+
+    def _own_health(self, call: Call) -> HttpAnswer:
+        me, is_id = self._agent.me, "/service/id/" in call.request.path
+        found: list[Json] = [
             {
-                "Config": {
-                    "Datacenter": datacenter,
-                    "NodeName": me.name,
-                    "Server": False,
-                    "Version": agent.version,
-                },
-                "Member": {
-                    "Name": me.name,
-                    "Addr": me.ip,
-                    "Port": me.port,
-                    "Tags": dict(me.tags),
-                    "Status": int(me.status),
-                },
-                "Meta": dict(me.tags),
+                "AggregatedStatus": Instance(me, each).health.replace("maint", "maintenance"),
+                "Service": values.instance(me, each),
+                "Checks": values.node_checks(me)[1:] + values.service_checks(me, each),
             }
+            for each in self._agent.catalog.services_of(me)
+            if call.values[0] == (each.id if is_id else each.name)
+        ]
+        if not found:
+            raise Refused(404, f"this node has no service {call.values[0]!r}")
+        codes = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
+        worst = max((each["AggregatedStatus"] for each in found), key=codes.__getitem__)
+        if call.option("format") == "text":
+            return HttpAnswer(codes[worst], "text/plain", worst.encode(), CURRENT)
+        return answer_json(found[0] if is_id else found, codes[worst])
+
+    # The cluster.
+
+    def _members(self, call: Call) -> Listing:
+        return Listing(lambda member: json_of(values.gossip_member(member)), needs_trust=False)
+
+    def _nodes(self, call: Call) -> Listing:
+        matches = _filter(call, values.node(self._agent.me, self._dc))
+        return Listing(_encoder(call, lambda it: filter(matches, [values.node(it, self._dc)])))
+
+    def _node(self, call: Call) -> Listing:
+        matches = _filter(call, values.instance(self._agent.me, _EXAMPLE))
+        is_list = "/node-services/" in call.request.path
+        missing = b'{"Node":null,"Services":null}' if is_list else b"null"
+
+        def entries(member: Member) -> list[Json]:
+            by_id = self._by_id(member, matches)
+            services = list(by_id.values()) if is_list else by_id
+            return [{"Node": values.node(member, self._dc), "Services": services}]
+
+        return Listing(
+            _encoder(call, entries),
+            lambda parts: parts[0] if parts else missing,
+            node=call.values[0],
         )
 
-    def leader(self, call: Call) -> HttpAnswer:
-        """Return an address, which clients take as a sign that the cluster works."""
-        ip = self._agent.me.ip
-        return answer_json(f"[{ip}]:{SERVER_PORT}" if ":" in ip else f"{ip}:{SERVER_PORT}")
+    def _services(self, call: Call) -> Listing:
+        entries = self._instances(call, partial(values.catalog_entry, datacenter=self._dc))
 
-    def nodes(self, call: Call) -> Response:
-        """Return all nodes."""
-        return self._list(call, lambda member: [self._node(member)])
-
-    def services(self, call: Call) -> Response:
-        """Return the names of all services."""
+        def tags(member: Member) -> list[tuple[str, Sequence[str]]]:
+            return [(each["ServiceName"], each["ServiceTags"]) for each in entries(member)]
 
         def assemble(parts: Sequence[bytes]) -> bytes:
             found: dict[str, set[str]] = {}
             for name, tags in msgspec.json.decode(json_list(list(set(parts)))):
                 found.setdefault(name, set()).update(tags)
-            return json_of({name: sorted(found[name]) for name in sorted(found) if name})
+            return json_of({name: sorted(found[name]) for name in sorted(found)})
 
-        tag = self._settings.service_tag
-        return self._list(call, lambda it: [(it.tags.get(tag, ""), self._tags(it))], assemble)
+        return Listing(_encoder(call, tags), assemble)
 
-    def service(self, call: Call) -> Response:
-        """Return the members that have a service."""
-        (name,) = call.values
-        return self._list(call, lambda it: [self._entry(name, it)] if self._has(call, it) else [])
+    def _service(self, call: Call) -> Listing:
+        entries = self._instances(call, partial(values.catalog_entry, datacenter=self._dc))
+        return Listing(_encoder(call, entries), service=call.values[0])
 
-    def service_health(self, call: Call) -> Response:
-        """Return the members that have a service, with their checks."""
-        only_passing = call.option("passing", "false").lower() not in ("false", "0")
+    def _health(self, call: Call) -> Listing:
+        def entry(member: Member, service: Service) -> Json:
+            return {
+                "Node": values.node(member, self._dc),
+                "Service": values.instance(member, service),
+                "Checks": values.node_checks(member) + values.service_checks(member, service),
+            }
 
-        def entries(member: Member) -> list[Any]:
-            checks = self._checks(member) if self._has(call, member) else []
-            if not checks or (only_passing and any(it["Status"] != "passing" for it in checks)):
-                return []
-            service = self._instance(call.values[0], member)
-            return [{"Node": self._node(member), "Service": service, "Checks": checks}]
+        return Listing(_encoder(call, self._instances(call, entry)), service=call.values[0])
 
-        return self._list(call, entries)
-
-    def checks(self, call: Call) -> Response:
-        """Return the checks of all nodes that have a status."""
-        (state,) = call.values
-        return self._list(
-            call,
-            lambda member: [it for it in self._checks(member) if state in ("any", it["Status"])],
+    def _of_service(self, call: Call) -> Listing:
+        name = call.values[0].lower()
+        return Listing(
+            self._checks(call, lambda it: it["ServiceName"].lower() == name), service=name
         )
 
-    def _has(self, call: Call, member: Member) -> bool:
-        is_named = member.tags.get(self._settings.service_tag) == call.values[0]
-        return is_named and set(call.options.get("tag", ())) <= set(self._tags(member))
+    def _of_node(self, call: Call) -> Listing:
+        return Listing(self._checks(call, bool), node=call.values[0])
 
-    def _list(
-        self,
-        call: Call,
-        entries: Callable[[Member], list[Any]],
-        assemble: Callable[[Sequence[bytes]], bytes] = json_list,
-    ) -> Response:
+    def _of_state(self, call: Call) -> Listing:
+        return Listing(self._checks(call, lambda check: call.values[0] in ("any", check["Status"])))
+
+    # What the lists share.
+
+    def _by_id(self, member: Member, matches: Test = bool) -> Json:
+        found = (values.instance(member, each) for each in self._agent.catalog.services_of(member))
+        return {each["ID"]: each for each in filter(matches, found)}
+
+    def _instances(
+        self, call: Call, entry: Callable[[Member, Service], Json]
+    ) -> Callable[[Member], Iterable[Json]]:
+        """Return a function that yields an entry for each wanted instance on a member."""
+        matches, name = _filter(call, entry(self._agent.me, _EXAMPLE)), "".join(call.values)
+        tags = _folded(call.options.get("tag", ())) - {""}
+        only_passing = _BOOLEANS.get(call.option("passing", "false").lower())
+        if only_passing is None:
+            raise Refused(400, f"passing is {call.option('passing')!r}, expected true or false")
+
+        def entries(member: Member) -> Iterable[Json]:
+            for service in self._agent.catalog.services_of(member, name):
+                if only_passing and Instance(member, service).health != "passing":
+                    continue
+                if tags <= _folded(service.tags) and matches(found := entry(member, service)):
+                    yield found
+
+        return entries
+
+    def _checks(self, call: Call, is_wanted: Test) -> Callable[[Member], bytes]:
+        matches = _filter(call, values.node_checks(self._agent.me)[0])
+
+        def entries(member: Member) -> list[Json]:
+            checks = values.node_checks(member)
+            for service in member.services:
+                checks += values.service_checks(member, service)
+            return [check for check in checks if is_wanted(check) and matches(check)]
+
+        return _encoder(call, entries)
+
+    def _list(self, make: Callable[[Call], Listing], call: Call) -> Response:
         """Answer immediately, or when the answer differs from the one that the client has."""
-        index, near = call.option("index"), call.option("near")
-        near = self._agent.name if near == "_agent" else near
-        if near and self._agent.member(near) is None:
-            raise Refused(404, f"there is no member {near!r}")
-
-        def encode(member: Member) -> bytes:
-            return json_of(entries(member))[1:-1] if member.status in _LISTED else b""
+        index, seconds, near, options = "", 0.0, "", ""
+        if call.options:
+            index, near = call.option("index"), self._near(call)
+            options = repr([each for each in call.options.items() if each[0] not in _COMMON])
+            if call.option("dc").lower() not in ("", self._dc.lower()):
+                raise Refused(500, "No path to datacenter", hint=f"this is {self._dc!r}")
+        if index:
+            if not (index.isascii() and index.isdigit()):
+                raise Refused(400, f"index is {index!r}, expected a number")
+            seconds = seconds_of(call.option("wait") or "0s", WAIT_TIME_MAX) or WAIT
 
         def respond(listing: Listing) -> HttpAnswer:
-            body, parts = listing.body, listing.parts
+            body = listing.body
             if near:
-                body = assemble([parts[it] for it in self._directory.nearest(sorted(parts), near)])
-            headers = {
-                "X-Consul-Index": str(listing.index),
-                "X-Consul-KnownLeader": "true",
-                "X-Consul-LastContact": "0",
-            }
-            return HttpAnswer(200, JSON, body, {**CURRENT, **headers})
+                names = self._directory.nearest(sorted(listing.parts), near)
+                body = listing.assemble([listing.parts[name] for name in names])
+            return HttpAnswer(200, JSON, body, {**_HEADERS, "X-Consul-Index": str(listing.index)})
 
-        options = [each for each in call.options.items() if each[0] not in _WAITING]
         return self._directory.listings.answer(
-            (call.request.path, repr(options)), lambda: Listing(encode, assemble), respond,
-            lambda listing: str(listing.index) == index,
-            seconds_of(call.option("wait", WAIT), WAIT_TIME_MAX),
+            (call.request.path, options.strip("[]")), partial(make, call), respond,
+            lambda listing: str(listing.index) == index, seconds,
         )  # fmt: skip
 
-    def _tags(self, member: Member) -> list[str]:
-        """Return the tags of a member's service as Consul has them: strings."""
-        own = (self._settings.service_tag, self._settings.port_tag, _HEALTH)
-        return [f"{tag}={value}" for tag, value in member.tags.items() if tag not in own]
+    def _near(self, call: Call) -> str:
+        near = call.option("near")
+        if near == "_ip":
+            by_ip = self._directory.listings.watch.grouped(_ip)
+            return min(by_ip.get(call.request.peer.host, ()), default=self._agent.name)
+        return self._agent.name if near == "_agent" else near
 
-    def _node(self, member: Member) -> Mapping[str, Any]:
-        return {
-            "ID": "",
-            "Node": member.name,
-            "Address": member.ip,
-            "Datacenter": self._settings.datacenter,
-            "TaggedAddresses": {"lan": member.ip, "wan": member.ip},
-            "Meta": dict(member.tags),
-        }
 
-    def _instance(self, name: str, member: Member) -> Mapping[str, Any]:
-        port = member.tags.get(self._settings.port_tag, "")
-        return {
-            "ID": name,
-            "Service": name,
-            "Tags": self._tags(member),
-            "Address": member.ip,
-            "Port": int(port) if _PORT.fullmatch(port) and int(port) < 65_536 else 0,
-            "Meta": {},
-            "Weights": {"Passing": 1, "Warning": 1},
-        }
+def _encoder(call: Call, entries: Callable[[Member], Iterable[Any]]) -> Callable[[Member], bytes]:
+    """Return a function that encodes the entries of a member, if the client wants that member."""
+    if "" in call.values:
+        raise Refused(400, "the name at the end of the path is missing")
+    meta = dict(each.partition(":")[::2] for each in call.options.get("node-meta", ())).items()
 
-    def _entry(self, name: str, member: Member) -> Mapping[str, Any]:
-        """Return a member of a service as the catalog has it: the node and the service in one."""
-        node, instance = dict(self._node(member)), dict(self._instance(name, member))
-        node["NodeMeta"] = node.pop("Meta")
-        node["ServiceName"] = instance.pop("Service")
-        return {**node, **{f"Service{key}": value for key, value in instance.items()}}
+    def encode(member: Member) -> bytes:
+        is_wanted = member.status in _LISTED and meta <= member.tags.items()
+        return json_of(list(entries(member)))[1:-1] if is_wanted else b""
 
-    def _checks(self, member: Member) -> list[dict[str, Any]]:
-        """Return whether gossip reaches a member, and the result of its own health checks."""
-        is_alive = member.status is Status.ALIVE
-        found = [("serfHealth", "Serf Health Status", "passing" if is_alive else "critical")]
-        health = member.tags.get(_HEALTH)
-        if health is not None:
-            check = "_node_maintenance" if health == "maint" else _HEALTH
-            found.append((check, "Health checks of this node", _CHECKS.get(health, "critical")))
-        return [
-            {
-                "Node": member.name,
-                "CheckID": check,
-                "Name": title,
-                "Status": status,
-                "Notes": "",
-                "Output": "",
-                "ServiceID": "",
-                "ServiceName": "",
-                "ServiceTags": [],
-            }
-            for check, title, status in found
-        ]
+    return encode
+
+
+def _filter(call: Call, example: Json) -> Test:
+    try:
+        return Filter(call.option("filter"), example).matches
+    except ValueError as error:
+        raise Refused(400, f"filter: {error}") from None
+
+
+def _folded(tags: Iterable[str]) -> set[str]:
+    """Case is ignored, and a member's empty tag is both `primary` and `primary=`."""
+    return {tag.lower().removesuffix("=") for tag in tags}
+
+
+def _ip(member: Member) -> list[str]:
+    return [member.ip]

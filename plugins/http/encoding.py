@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from serfd.hooks import HttpAnswer, Member, readable
+from serfd.hooks import HttpAnswer, Instance, Member, readable
 
 from .access import Caller
-from .models import MemberJson, Session
+from .models import InstanceJson, MemberJson, Session
 
 JSON = "application/json"
 
@@ -44,6 +44,15 @@ def member_json(member: Member) -> MemberJson:
         member.versions[5],
         UNSET if member.since is None else time_json(member.since),
     )
+
+
+def instance_json(instance: Instance) -> InstanceJson:
+    """Return an instance of a service."""
+    service = instance.service
+    return InstanceJson(
+        service.name, service.id, instance.member.name, instance.host, service.port,
+        service.tags, dict(service.meta), service.weight, instance.health,
+    )  # fmt: skip
 
 
 def session_json(caller: Caller) -> Session:

@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred
 
-from serfd.hooks import Agent, HttpAnswer, Member, Selection
+from serfd.hooks import Agent, Catalog, HttpAnswer, Member, Selection
 
 from .router import Refused
 
@@ -41,9 +41,15 @@ class Listing:
         encode: Callable[[Member], bytes],
         assemble: Callable[[Sequence[bytes]], bytes] = json_list,
         *,
+        service: str = "",
+        node: str = "",
         needs_trust: bool = True,
     ) -> None:
-        """`encode` returns a member's part, or nothing; `assemble` gets them sorted by name."""
+        """`encode` returns a member's part, or nothing; `assemble` gets them sorted by name.
+
+        With `service` or `node`, only members with that service or name can have a part.
+        """
+        self.service, self.node = service.lower(), node.lower()
         self.encode = encode
         self.assemble = assemble
         self.needs_trust = needs_trust
@@ -57,6 +63,10 @@ class Listing:
         self.waits: dict[Deferred[Listing], Callable[[Listing], bool] | None] = {}
         """With each request, whether its client has this answer; None if any answer will do."""
 
+    def may_have(self, name: str) -> bool:
+        """Whether a member of this name can have a part."""
+        return not self.node or name.lower() == self.node
+
 
 class Listings:
     """The lists that clients have asked for."""
@@ -64,10 +74,11 @@ class Listings:
     def __init__(self, agent: Agent, *, fails_if_isolated: bool) -> None:
         self._agent = agent
         self._fails_if_isolated = fails_if_isolated
-        self._watch = agent.watch(Selection(), self._follow, trusted=False)
+        self.watch = agent.watch(Selection(), self._follow, trusted=False)
         agent.on_trust_change(lambda _: list(map(self._plan, self._kept.values())))
         self._kept: dict[Hashable, Listing] = {}
         """The most recently used comes last."""
+        self._catalog: Catalog | None = None
         self._due: dict[Listing, None] = {}
         self._size = self._waiting = self._index = 0
 
@@ -84,7 +95,7 @@ class Listings:
         listing = self._kept.pop(question, None)
         if listing is None:
             listing = make()
-            listing.outdated.update(self._watch.by_name)
+            listing.outdated.update(self._candidates(listing))
         self._kept[question] = listing
         is_known = is_known if seconds > 0 else None
         if self._advance(listing) and not (is_known and is_known(listing)):
@@ -110,10 +121,28 @@ class Listings:
         self._plan(listing)
         return wait.addBoth(forget).addCallback(respond)
 
+    def _candidates(self, listing: Listing) -> Iterable[str]:
+        if listing.service:
+            return self.watch.grouped(self._agent.catalog.names_of).get(listing.service, ())
+        return filter(listing.may_have, self.watch.by_name) if listing.node else self.watch.by_name
+
     def _follow(self, _: object = None) -> None:
-        changes = self._watch.changes()
-        for question, listing in tuple(self._kept.items()) if changes else ():
-            self._outdate(question, listing, changes)
+        """Outdate the parts of the members that have changed."""
+        changes, catalog = self.watch.changes(), self._agent.catalog
+        if catalog is not self._catalog:
+            self._catalog = catalog
+            self.watch.grouped(catalog.names_of)  # so that it grows with the cluster
+            for question, listing in tuple(self._kept.items()):
+                self._outdate(question, listing, [*listing.parts, *self._candidates(listing)])
+        if not (changes and self._kept):
+            return
+        by_service = {"": list(changes)}
+        for name, both in changes.items():
+            for service in {it for each in both if each for it in catalog.names_of(each)}:
+                by_service.setdefault(service, []).append(name)
+        for question, listing in tuple(self._kept.items()):
+            if names := list(filter(listing.may_have, by_service.get(listing.service, ()))):
+                self._outdate(question, listing, names)
 
     def _outdate(self, question: Hashable, listing: Listing, names: Iterable[str]) -> None:
         listing.outdated.update(names)
@@ -150,7 +179,7 @@ class Listings:
         if listing.needs_trust and self._fails_if_isolated and not (trust := self._agent.trust):
             # After an error, clients keep the list that they have.
             raise Refused(503, f"the list may be incomplete: {trust.reason}")
-        parts, members = listing.parts, self._watch.by_name if listing.outdated else {}
+        parts, members = listing.parts, self.watch.by_name if listing.outdated else {}
         for _ in range(min(SLICE, len(listing.outdated))):
             name = listing.outdated.pop()
             old, new = (

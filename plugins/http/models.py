@@ -158,3 +158,24 @@ class Problem(Struct):
     detail: str
     hint: str = ""
     """What the client or the operator can do about it."""
+
+
+class InstanceJson(Struct):
+    """A service on a member."""
+
+    name: str
+    id: str
+    node: str
+    address: str
+    port: int
+    tags: Sequence[str]
+    meta: Mapping[str, str]
+    weight: int
+    health: str
+
+
+class InstanceList(Struct):
+    """Instances of services, sorted by member."""
+
+    index: str
+    instances: Sequence[InstanceJson]

@@ -13,14 +13,15 @@ from serfd.hooks import (
     Status,
     is_port,
     prometheus_group,
+    prometheus_instances,
     why_not_ready,
 )
 
 from .access import Right
 from .directory import Directory, selection
-from .encoding import CURRENT, JSON, answer_json, json_of, session_json
+from .encoding import CURRENT, JSON, answer_json, instance_json, json_of, session_json
 from .events import EventLog, Streams, format_for, types
-from .listings import Listing, Response
+from .listings import WAIT_TIME_MAX, Listing, Response
 from .models import (
     Health,
     MetricsJson,
@@ -32,7 +33,7 @@ from .models import (
     Sample,
 )
 from .openapi import describe
-from .router import Call, Refused, Route
+from .router import Call, Refused, Route, seconds_of
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
 
@@ -127,23 +128,49 @@ class Reads:
             raise Refused(404, "the round trip is not known yet", hint="try again in a minute")
         return answer_json(RoundTrip(source, to, rtt))
 
+    def services(self, call: Call) -> Response:
+        """Return instances, immediately or when they differ from the client's list."""
+        name, index = "".join(call.values), call.option("index")
+        wants_all = call.option("healthy", "0") in ("0", "false")
+
+        def encode(member: Member) -> bytes:
+            is_listed = member.status in (Status.ALIVE, Status.FAILED)
+            found = self._agent.catalog.instances([member] * is_listed, name)
+            return json_of([instance_json(it) for it in found if wants_all or it.is_healthy])[1:-1]
+
+        def respond(listing: Listing) -> HttpAnswer:
+            body = b'{"index":"%d","instances":%s}\n' % (listing.index, listing.body)
+            return HttpAnswer(200, JSON, body, CURRENT)
+
+        return self._directory.listings.answer(
+            (name, wants_all), lambda: Listing(encode, service=name), respond,
+            lambda listing: str(listing.index) == index,
+            seconds_of(call.option("wait", "0s"), WAIT_TIME_MAX),
+        )  # fmt: skip
+
     def targets(self, call: Call) -> Response:
         """Return the healthy members as Prometheus's `http_sd_configs` expects them."""
         port, port_tag = call.option("port"), call.option("port_tag")
-        if not (port or port_tag):
-            raise Refused(400, "port or port_tag is missing")
+        service, has_service = call.option("service"), "service" in call.options
+        if not (port or port_tag or has_service):
+            raise Refused(400, "port or port_tag is missing", hint="or ask for a `service`")
+        if (port or port_tag) and has_service:
+            raise Refused(400, "service excludes port and port_tag")
         if port and not is_port(port):
             raise Refused(400, f"port is {port!r}, expected a number from 1 to 65535")
         wanted, number = selection(call, status="alive", exclude=NOT_WELL), int(port or 0) or None
 
         def encode(member: Member) -> bytes:
+            if has_service and wanted(member):
+                found = self._agent.catalog.instances([member], service)
+                return json_of(prometheus_instances(found))[1:-1]
             with suppress(ValueError):  # without a port it is not a target
                 if wanted(member):
                     return json_of(prometheus_group(member, port=number, port_tag=port_tag))
             return b""
 
         return self._directory.listings.answer(
-            (wanted, port, port_tag), lambda: Listing(encode),
+            (wanted, port, port_tag, service), lambda: Listing(encode, service=service),
             lambda listing: HttpAnswer(200, JSON, listing.body, CURRENT),
         )  # fmt: skip
 

@@ -29,7 +29,13 @@ _EVENTS = {
     "history": "the number of past events to start with",
     "snapshot": "1: start with a list of all members, after the past events",
 }
+_SERVICES = {
+    "healthy": "1: list only the instances that clients should use",
+    "index": LISTING["index"],
+    "wait": LISTING["wait"],
+}
 _TARGETS = {
+    "service": "the instances of this service, or of all if it is empty, instead of ports",
     "port": "the port of each member's target",
     "port_tag": "a tag with the member's own port, or several separated by commas",
     "name": SELECTING["name"],
@@ -60,6 +66,16 @@ def all_routes(reads: Reads, writes: Writes) -> list[Route]:
             "POST", "/v1/members/{name}/force-leave", _ADMIN, writes.force_leave,
             "Declare that a failed member has left",
             body=ForceLeaveBody, returns=models.Done,
+        ),
+        Route(
+            "GET", "/v1/services", _READ, reads.services,
+            "The instances of all services",
+            options=_SERVICES, returns=models.InstanceList,
+        ),
+        Route(
+            "GET", "/v1/services/{name}", _READ, reads.services,
+            "The instances of one service",
+            options=_SERVICES, returns=models.InstanceList,
         ),
         Route(
             "GET", "/v1/events", _READ, reads.events,

@@ -1,6 +1,6 @@
 """Answers requests: checks the client's right, and finds the route."""
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Container, Mapping
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -22,9 +22,15 @@ class Service:
     """Everything behind the port."""
 
     def __init__(
-        self, agent: Agent, access: Access, router: Router, files: Mapping[str, HttpAnswer]
+        self,
+        agent: Agent,
+        access: Access,
+        router: Router,
+        files: Mapping[str, HttpAnswer],
+        of_consul: Container[str] = (),
     ) -> None:
-        """`files` are those of the dashboard, by path."""
+        """`files` are those of the dashboard, by path; `of_consul` are names after `/v1/`."""
+        self._of_consul = of_consul
         self._agent = agent
         self._access = access
         self._router = router
@@ -57,6 +63,9 @@ class Service:
             if request.method == "OPTIONS":
                 return HttpAnswer(204, "", b"", allowed)
             return problem(405, f"only {allowed['Allow']} can be used here", headers=allowed)
+        if "token" in route.options and "token=" in request.query:
+            for token in filter(None, options_of(request, route.options).get("token", ())):
+                request = request._replace(headers={**request.headers, "x-consul-token": token})
         caller = self._check(request, route.right)
         asked = request._replace(user=caller.user)
         return route.answer(Call(asked, caller, found.values, options_of(request, route.options)))
@@ -66,6 +75,10 @@ class Service:
         top, version, name, *_ = (*request.path.split("/"), "", "")
         if (top, version) != ("", "v1") or not name:
             return _NOTHING
+        if name in self._of_consul and all(each.name != name for each in self._agent.plugins()):
+            raise Refused(
+                501, "serfd lacks this part of Consul", hint="/openapi.json lists all paths"
+            )
         if request.method == "OPTIONS":
             # A browser asks this before it lets a page of `origins` send its request.
             return HttpAnswer(204, "", b"")

@@ -10,7 +10,7 @@ import pytest
 
 import serfd
 from plugins import http
-from plugins.http import assets, directory, events, routes
+from plugins.http import assets, consul_filter, events, listings, routes
 from plugins.http.reads import Reads
 from plugins.http.writes import Writes
 from serfd.hooks import HttpAnswer, HttpRequest, hookimpl, problem
@@ -383,15 +383,12 @@ def test_it_can_be_switched_off(cluster):
 
 def test_the_limits_in_the_docs_are_the_real_ones():
     page = (Path(__file__).parents[2] / "docs/plugins/http.md").read_text()
-    clients, streams, waits = http.LIMITS.connections, events.STREAMS_MAX, directory.WAITS_MAX
-    assert (
-        f"{clients} clients may be connected, {streams} of them with a stream and {waits} waiting"
-    ) in page
-    assert f"{REQUEST_TIME_MAX} s, with headers of at most {HEAD_MAX // 1024} KB" in page
-    assert (
-        f"a body of at most {http.LIMITS.body // 1024} KB. The last {events.HISTORY_MAX:,} events"
-        in page
-    )
-    assert f"at most {events.HISTORY_SIZE_MAX >> 20} MB together" in page
+    values = re.findall(r"^\| .* \| ([\d,]+)", page.partition("\n## Limits\n")[2], re.MULTILINE)
+    assert [int(each.replace(",", "")) for each in values] == [
+        http.LIMITS.connections, events.STREAMS_MAX, listings.WAITS_MAX, REQUEST_TIME_MAX,
+        HEAD_MAX >> 10, http.LIMITS.body >> 10, consul_filter.TOKENS_MAX,
+        consul_filter.PATTERNS_MAX, events.HISTORY_MAX, events.HISTORY_SIZE_MAX >> 20,
+        listings.KEPT_MAX, listings.KEPT_SIZE_MAX >> 20,
+    ]  # fmt: skip
     for route in ROUTES:
         assert route.path.replace("{name}", "NAME") in page, route.path

@@ -150,7 +150,7 @@ def test_consuls_header_for_tokens_is_accepted(cluster):
 def test_an_unknown_service_has_no_members_and_an_unknown_option_is_refused(cluster):
     assert get(cluster, "/v1/health/service/nothing") == []
     assert ask(cluster, "GET", f"{WEB}?filter=x").status == 400
-    assert ask(cluster, "GET", f"{WEB}?near=nobody").status == 404
+    assert ask(cluster, "GET", f"{WEB}?peer=other").status == 400
 
 
 def test_without_its_table_the_paths_do_not_exist(cluster):

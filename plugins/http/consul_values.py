@@ -1,0 +1,79 @@
+"""Members, services and checks in the form of Consul's HTTP API 1.x."""
+
+from typing import Any, TypeAlias
+
+from serfd.hooks import SERVICES_TAG, Member, Service, Status
+
+Json: TypeAlias = dict[str, Any]
+
+_VERSIONS = [kind + bound for kind in ("Protocol", "Delegate") for bound in ("Min", "Max", "Cur")]
+
+
+def gossip_member(member: Member) -> Json:
+    """Return a member as `/v1/agent/members` lists it."""
+    return {
+        "Name": member.name, "Addr": member.ip, "Port": member.port, "Tags": dict(member.tags),
+        "Status": int(member.status), **dict(zip(_VERSIONS, member.versions, strict=False)),
+    }  # fmt: skip
+
+
+def node_meta(member: Member) -> Json:
+    """Return a member's tags, without the one that changes with each of its services."""
+    return {tag: value for tag, value in member.tags.items() if tag != SERVICES_TAG}
+
+
+def node(member: Member, datacenter: str) -> Json:
+    """Return a member as a node."""
+    ip = member.ip
+    return {
+        "ID": "", "Node": member.name, "Address": ip, "Datacenter": datacenter,
+        "TaggedAddresses": {"lan": ip, "wan": ip}, "Meta": node_meta(member),
+    }  # fmt: skip
+
+
+def instance(member: Member, service: Service) -> Json:
+    """Return one of a member's services."""
+    return {
+        "Kind": "", "ID": service.id, "Service": service.name, "Tags": tuple(service.tags),
+        "Address": service.address if service in member.services else member.ip,
+        "Port": service.port, "Meta": dict(service.meta),
+        "Weights": {"Passing": service.weight, "Warning": 1}, "EnableTagOverride": False,
+    }  # fmt: skip
+
+
+def catalog_entry(member: Member, service: Service, datacenter: str) -> Json:
+    """Return a node and its service in one."""
+    entry, own = node(member, datacenter), instance(member, service)
+    entry["NodeMeta"], entry["ServiceName"] = entry.pop("Meta"), own.pop("Service")
+    return entry | {f"Service{key}": value for key, value in own.items()}
+
+
+def node_checks(member: Member) -> list[Json]:
+    """Return whether gossip reaches a member, and the result of its own checks."""
+    reached = "passing" if member.status is Status.ALIVE else "critical"
+    found = [_check(member, "serfHealth", "Serf Health Status", reached)]
+    if (health := member.tags.get("health")) is not None:
+        check = "_node_maintenance" if health == "maint" else "health"
+        found.append(_check(member, check, "Health checks of this node", health))
+    return found
+
+
+def service_checks(member: Member, service: Service) -> list[Json]:
+    """Return an instance's checks as one, because other nodes know only the worst result."""
+    check, title = f"service:{service.id}", f"Service '{service.name}' check"
+    if service.health == "maint":
+        check, title = f"_service_maintenance:{service.id}", "Service Maintenance Mode"
+    elif len(service.checks) == 1:
+        (check,) = service.checks
+    elif not service.checks and service.health == "passing":
+        return []
+    own = {"ServiceID": service.id, "ServiceName": service.name, "ServiceTags": tuple(service.tags)}
+    return [_check(member, check, title, service.health) | own]
+
+
+def _check(member: Member, check: str, title: str, health: str) -> Json:
+    return {
+        "Node": member.name, "CheckID": check, "Name": title,
+        "Status": health if health in ("passing", "warning") else "critical",
+        "Notes": "", "Output": "", "ServiceID": "", "ServiceName": "", "ServiceTags": (),
+    }  # fmt: skip
