@@ -7,17 +7,27 @@
 
 Prometheus notices a changed file by itself. Each member is a group with its targets and, for
 relabelling, the labels `__meta_serf_name`, `__meta_serf_ip`, `__meta_serf_status` and
-`__meta_serf_tag_TAG`.
+`__meta_serf_tag_TAG`. Without `port` and `port_tag`, the targets are the instances of services.
 Except `port` and `port_tag`, the settings are those of all plugins that write files,
 `serfd.hooks.FileSettings`.
 """
 
-import json
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated
 
-from serfd.hooks import FilePlugin, FileSettings, Member, Meta, RenderError, prometheus_group
+import msgspec
+
+from serfd.hooks import (
+    Catalog,
+    FilePlugin,
+    FileSettings,
+    Member,
+    Meta,
+    RenderError,
+    prometheus_group,
+    prometheus_instances,
+)
 
 
 class Plugin(FilePlugin):
@@ -32,28 +42,31 @@ class Plugin(FilePlugin):
         port_tag: str = ""
         """A tag with the member's own port, or several separated by commas."""
 
-        def __post_init__(self) -> None:
-            """Check the values that types cannot describe."""
-            super().__post_init__()
-            if self.port is None and not self.port_tag:
-                raise ValueError("port or port_tag is missing")
-
     def renderer(self, settings: Settings) -> "Targets":
-        return Targets(settings, self.agent.logger)
+        return Targets(settings, self.agent.logger, lambda: self.agent.catalog)
 
 
 class Targets:
     """The content of the file."""
 
-    def __init__(self, settings: Plugin.Settings, log: logging.Logger) -> None:
+    def __init__(
+        self,
+        settings: Plugin.Settings,
+        log: logging.Logger,
+        catalog: Callable[[], Catalog] = Catalog,
+    ) -> None:
+        self._catalog = catalog
         self._settings = settings
         self._log = log
         self._logged: set[str] = set()
 
     def __call__(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
-        """Return a group for each member, as JSON. Raises RenderError."""
+        """Return a group for each member or instance, as JSON. Raises RenderError."""
         groups: list[Mapping[str, object]] = []
         left_out: dict[str, str] = {}
+        if self._settings.port is None and not self._settings.port_tag:
+            instances = self._catalog().instances(members, self._settings.service)
+            groups, members = [*prometheus_instances(instances)], ()
         for member in members:
             try:
                 groups.append(
@@ -69,4 +82,4 @@ class Targets:
         self._logged = set(left_out)
         if not (groups or self._settings.allow_empty):
             raise RenderError("no member has a port")
-        return json.dumps(groups, indent=2).encode() + b"\n"
+        return msgspec.json.format(msgspec.json.encode(groups)) + b"\n"

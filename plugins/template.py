@@ -18,12 +18,15 @@ import os
 import re
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import NamedTuple
 
 from serfd.hooks import (
+    Catalog,
     FilePlugin,
     FileSettings,
+    Instance,
     Member,
     RenderError,
     hookimpl,
@@ -65,6 +68,43 @@ class Shown(NamedTuple):
     """`alive`, `failed` …"""
 
 
+class Services(Mapping[str, list[dict[str, object]]]):
+    """The healthy instances of each service, as a template sees them; none for an unknown name."""
+
+    def __init__(self, catalog: Catalog, members: Sequence[Member]) -> None:
+        self._catalog = catalog
+        self._members = members
+
+    @cached_property
+    def _by_name(self) -> dict[str, list[Instance]]:
+        found: dict[str, list[Instance]] = {}
+        for each in self._catalog.instances(self._members):
+            found.setdefault(printable(each.service.name.lower()), []).append(each)
+        return found
+
+    def __getitem__(self, name: str) -> list[dict[str, object]]:
+        return [
+            {
+                "id": printable(service.id), "name": printable(service.name),
+                "member": shown(each.member), "host": printable(each.host), "port": service.port,
+                "address": printable(each.address), "tags": list(map(printable, service.tags)),
+                "meta": {printable(key): printable(value) for key, value in service.meta.items()},
+                "weight": service.weight, "health": each.health,
+            }
+            for each in self._by_name.get(name.lower(), ())
+            if (service := each.service).is_healthy
+        ]  # fmt: skip
+
+    def __contains__(self, name: object) -> bool:
+        return str(name).lower() in self._by_name
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(sorted(self._by_name))
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+
 class Plugin(FilePlugin):
     """Renders the template; `FilePlugin` does the rest."""
 
@@ -82,7 +122,7 @@ class Plugin(FilePlugin):
 
     def renderer(self, settings: Settings) -> Callable[..., bytes]:
         self._path, self._seen = settings.template, version(settings.template)
-        return Template(settings.template, self.agent.logger).render
+        return Template(settings.template, self.agent.logger, lambda: self.agent.catalog).render
 
     @hookimpl
     def start(self) -> None:
@@ -99,7 +139,10 @@ class Plugin(FilePlugin):
 class Template:
     """A template, which is read when it is rendered, and again after it has changed."""
 
-    def __init__(self, path: str, log: logging.Logger = log) -> None:
+    def __init__(
+        self, path: str, log: logging.Logger = log, catalog: Callable[[], Catalog] = Catalog
+    ) -> None:
+        self._catalog = catalog
         self._path = path
         self._log = log
         self._words = Words()
@@ -123,6 +166,7 @@ class Template:
         own = shown(me)
         variables = {
             "members": [shown(member) for member in members],
+            "services": Services(self._catalog(), members),
             "me": own, "name": own.name, "tags": own.tags,
         }  # fmt: skip
         self._words, self._no_ports = Words(), set()

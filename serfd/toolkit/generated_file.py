@@ -32,6 +32,8 @@ RENDER_TIME_MAX = Seconds(20.0)
 """Rendering is given up after this long."""
 RETRY = Seconds(60.0)
 """A file that could not be rendered, or that its check refused, is tried again after this long."""
+VERIFY_INTERVAL = Seconds(30.0)
+"""How often the file is compared with what was rendered."""
 RELOAD_RETRY_MIN = Seconds(1.0)
 """The pause after a failed reload; it doubles with each further failure."""
 RELOAD_RETRY_MAX = Seconds(60.0)
@@ -55,6 +57,9 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
 
     tags: dict[str, str] = {}
     """Only members with these tags: a regular expression for each whole value."""
+
+    service: str = ""
+    """Only members with a healthy instance of this service."""
 
     exclude: tuple[str, ...] = NOT_WELL
     """Leave out members with one of these tags."""
@@ -162,7 +167,15 @@ class GeneratedFile:
         self._has_ended: Deferred[None] | None = None
         self._watch = self._new_watch()
         self._me = agent.watch(lambda each: each.name == agent.name, self._follow, trusted=False)
-        self._ends = [self._me.close, agent.on_trust_change(self._follow)]
+        self._ends = [
+            self._me.close,
+            agent.on_trust_change(self._verify),  # which a reload of the daemon calls too
+            agent.every(VERIFY_INTERVAL, self._verify),
+        ]
+        self._kept: Sequence[Member] = ()
+        """The last trusted members in the file, which restore it while none is selected."""
+        self._expected: int | None = None
+        """The hash of the file's content as it was last rendered."""
         self._used: object = None
         """The `_inputs` of the last rendering; None before the first."""
 
@@ -182,9 +195,9 @@ class GeneratedFile:
         """Use new settings immediately."""
         old, new = self._settings, _common(settings)
         self._settings, self._used = new, None
-        if (_selection(old), old.allow_empty) != (_selection(new), new.allow_empty):
+        if len({(_selection(it), it.service, it.allow_empty) for it in (old, new)}) > 1:
             self._watch.close()
-            self._watch = self._new_watch()
+            self._watch, self._kept = self._new_watch(), ()
         self._render = render
         self._schedule(0)
 
@@ -207,15 +220,34 @@ class GeneratedFile:
     # Scheduling.
 
     def _new_watch(self) -> Watch:
-        is_kept = not self._settings.allow_empty
-        return self._agent.watch(_selection(self._settings), self._follow, trusted=is_kept)
+        settings = self._settings
+        return self._agent.watch(
+            _selection(settings),
+            self._follow,
+            service=settings.service,
+            trusted=not settings.allow_empty,
+        )
 
     def _inputs(self) -> object:
-        return self._watch.version, self._me.version, self._agent.trust
+        return self._watch.version, self._me.version, self._agent.trust, self._agent.catalog
 
     def _follow(self, _: object = None) -> None:
         if self._used not in (None, self._inputs()):
             self.changed()
+
+    async def _verify(self, _: object = None) -> None:
+        """Bring the file back if another program has deleted or changed it."""
+        self._follow()
+        if self._expected is not None and self._work is _Work.NONE and self._stop_timer is None:
+            is_damaged = await self._is_damaged()
+            if is_damaged and self._used is not None:
+                self.changed()
+
+    async def _is_damaged(self) -> bool:
+        with suppress(OSError):
+            content = await self._agent.in_thread(_content, self._settings.target)
+            return hash(content) != self._expected
+        return True
 
     def _schedule(self, delay: float) -> None:
         self._cancel_timer()
@@ -275,9 +307,13 @@ class GeneratedFile:
         trust, is_complete = agent.trust, self._watch.is_complete
         path, has_content = await agent.in_thread(_found, settings.target)
         if self._refuses(members, trust, would_lose=has_content and not is_complete):
-            return None
+            if not (self._kept and await self._is_damaged()):
+                return None
+            members = self._kept
+        self._kept = members if is_complete else ()
         marker = _beside(path, agent.plugin, "reload-due") if settings.reload else ""
         old, new = await self._rendered(path, marker, members)
+        self._expected = hash(new)
         if new == old:
             return None
         beside = _beside(path, agent.plugin, "tmp")

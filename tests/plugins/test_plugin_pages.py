@@ -35,6 +35,8 @@ _each = pytest.mark.parametrize("name", sorted(PAGES.keys() & PLUGINS))
 def rows(name: str, heading: str) -> dict[str, tuple[str, str]]:
     """Return the default and the description of each setting from the page."""
     section = PAGES[name].partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    if "](../generated-files.md)" in section:
+        section = (ROOT / "docs/generated-files.md").read_text() + section
     return {key: (default, text) for key, default, text in _ROW.findall(section)}
 
 

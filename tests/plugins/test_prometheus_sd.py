@@ -130,7 +130,6 @@ def test_the_file_follows_the_members_and_prometheus_accepts_it(tmp_path):
 @pytest.mark.parametrize(
     ("table", "error"),
     [
-        ({"target": "/x"}, "port or port_tag is missing"),
         ({"target": "/x", "port": 65536}, "key 'port' in [plugins.prometheus_sd]"),
         ({"port": 1}, "missing key 'target'"),
     ],
