@@ -30,14 +30,22 @@ from serfd.hooks import (
     Member,
     RenderError,
     hookimpl,
+    install_command,
     is_port,
+    read_text,
 )
 
 try:
-    from jinja2 import FileSystemLoader, StrictUndefined, TemplateSyntaxError, pass_context
+    from jinja2 import (
+        Environment,
+        FileSystemLoader,
+        StrictUndefined,
+        TemplateSyntaxError,
+        pass_context,
+    )
     from jinja2.sandbox import SandboxedEnvironment
 except ImportError as error:
-    raise ImportError(f"{error}; pip install 'serfd[template]'") from error
+    raise ImportError(f"{error}; {install_command('jinja2')}") from error
 
 RENDERED_MAX = 16 << 20
 """Characters that a template may render."""
@@ -136,6 +144,23 @@ class Plugin(FilePlugin):
             self.file.changed()
 
 
+class Loader(FileSystemLoader):
+    """Finds templates as Jinja2 does, and decodes them as serfd decodes all files."""
+
+    def __init__(self, folder: str) -> None:
+        super().__init__(folder, encoding="latin-1")  # accepts every byte
+
+    def get_source(
+        self, environment: Environment, template: str
+    ) -> tuple[str, str, Callable[[], bool]]:
+        """Return a template's text, its path, and a function that says whether it is unchanged."""
+        _, path, is_unchanged = super().get_source(environment, template)
+        try:
+            return read_text(path, size_max=RENDERED_MAX), path, is_unchanged
+        except ValueError as error:
+            raise RenderError(f"{path}: {error}") from None
+
+
 class Template:
     """A template, which is read when it is rendered, and again after it has changed."""
 
@@ -152,7 +177,7 @@ class Template:
         folder, self._name = os.path.split(path)
         # In a sandbox: the names and tags of members must not reach Python's internals.
         self._environment = SandboxedEnvironment(
-            loader=FileSystemLoader(folder),
+            loader=Loader(folder),
             undefined=StrictUndefined,
             trim_blocks=True,
             lstrip_blocks=True,

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Annotated
 from zoneinfo import ZoneInfo
 
-from serfd.hooks import Meta, Seconds, Struct, matcher, quorum_size
+from serfd.hooks import Meta, Seconds, Struct, install_command, matcher, quorum_size
 
 from .messages import Refused
 
@@ -128,7 +128,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         try:
             from cronsim import CronSim, CronSimError
         except ImportError as error:
-            raise ValueError(f"cron: {error}; pip install 'serfd[cron]'") from None
+            raise ValueError(f"cron: {error}; {install_command('cronsim')}") from None
         try:
             # UTC works without the package tzdata, which small images lack.
             zone = UTC if self.timezone == "UTC" else ZoneInfo(self.timezone)

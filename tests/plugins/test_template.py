@@ -71,6 +71,14 @@ def test_a_template_can_use_the_members_and_this_node(render):
     )
 
 
+def test_the_encoding_of_a_template_changes_nothing_or_is_named(render, tmp_path):
+    (tmp_path / "more").write_text("ü\r\n", "utf-16")
+    assert render("\ufeffä{% include 'more' %}") == "äü\n"
+    (tmp_path / "more").write_text("ü", "cp1252")
+    with pytest.raises(RenderError, match="more: not UTF-8 text: line 1"):
+        render("{% include 'more' %}")
+
+
 def test_a_template_can_include_others_from_its_directory(render):
     assert render("{% include 'more' %}!", more="and more") == "and more!"
     with pytest.raises(RenderError, match="TemplateNotFound"):
@@ -238,7 +246,7 @@ def test_without_jinja2_the_error_says_what_to_install(tmp_path, monkeypatch):
     shutil.copy(Path(bundled_plugins()) / "template.py", tmp_path)
     monkeypatch.setitem(sys.modules, "jinja2", None)
     table = {"template": {"target": "/x", "template": "/t"}}
-    with pytest.raises(ConfigError, match=r"pip install 'serfd\[template\]'"):
+    with pytest.raises(ConfigError, match=r"install .*jinja2"):
         load(Config(plugins=table), Node(), bundled=tmp_path)
 
 
