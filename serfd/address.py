@@ -43,6 +43,13 @@ def split_service(text: str, *, key: str) -> tuple[str, str]:
         host, _, port = text.partition(":")
     if _is_number(port) and int(port) > 65535:
         raise _not_a_port(text, port, key)
+    # The resolver would accept these, and return another address than the one that was meant.
+    if "%" in host:
+        raise ValueError(f"{key} {text!r} has a zone, expected an address that is not link-local")
+    if _is_number(host) and host != "0":
+        raise ValueError(f"{key} {text!r} is a number, expected HOST or HOST:PORT")
+    if "\0" in host:
+        raise ValueError(f"{key} {text!r} contains a NUL character")
     return host, port
 
 

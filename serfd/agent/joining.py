@@ -11,14 +11,17 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from serfd.agent.agent import Agent
+from serfd.agent.own_address import bind_address
+from serfd.agent.seed_command import printed_addresses
 from serfd.config.settings import Config
 from serfd.effects import Address
-from serfd.errors import CommandError, UnavailableError
-from serfd.events import Member, Status
-from serfd.net.interfaces import check_interface
+from serfd.errors import CommandError, ConfigError, JoinFailed, UnavailableError
+from serfd.events import Event, Member, MemberEvent, Status
+from serfd.net.interfaces import check_interface, multicast_interface
 
 if TYPE_CHECKING:
     from serfd.discovery.mdns import Mdns
+    from serfd.discovery.messages import Service
 
 SHORTEST_WAIT = 1.0
 """Seconds. A shorter retry_interval is raised to this, as in Serf."""
@@ -31,6 +34,12 @@ ones. They may be second addresses of the seeds, which thousands of joins would 
 MDNS_WAIT = 2.0
 """Seconds that a node with `bootstrap` waits for answers to its first mDNS question."""
 
+_EXEC, _PROVIDER = "exec=", "provider="
+_NO_PROVIDERS = (
+    "Consul's provider=... is not supported: let the cloud's command-line tool print the "
+    'addresses, with retry_join = ["exec=COMMAND"]'
+)
+
 _log = logging.getLogger("serfd.agent")
 _mdns_log = logging.getLogger("serfd.agent.mdns")
 
@@ -39,7 +48,7 @@ class ClusterJoin:
     """Joins the addresses in the configuration, and the nodes that mDNS finds."""
 
     def __init__(self, agent: Agent, config: Config, reactor: Any, *, rng: Random) -> None:
-        """Raises UnavailableError if the network interface for mDNS does not exist."""
+        """Raises ConfigError if the interface for mDNS is missing, or no address can ever work."""
         self._agent = agent
         self._config = config
         self._reactor = reactor
@@ -57,6 +66,14 @@ class ClusterJoin:
         self._mdns_interface = config.mdns.interface or config.interface
         if config.discover and self._mdns_interface:
             check_interface(self._mdns_interface)
+        elif config.discover and (bound := bind_address(config)).is_watched:
+            self._mdns_interface = multicast_interface(bound.host)
+        targets = config.start_join + config.retry_join
+        if targets and all(map(_is_provider, targets)):
+            raise ConfigError(_NO_PROVIDERS)
+        self._printed: dict[str, list[str]] = {}
+        """What each command of the join lists printed the last time."""
+        self._commands: set[Deferred[list[str]]] = set()
 
     def listen(self) -> None:
         """With `discover`, answer mDNS questions of other nodes. Raises UnavailableError."""
@@ -64,18 +81,14 @@ class ClusterJoin:
         if not config.discover:
             return
         from serfd.discovery.mdns import Mdns
-        from serfd.discovery.messages import Service
 
-        me = self._me()
         families = {
             socket.AF_INET: config.mdns.disable_ipv4,
             socket.AF_INET6: config.mdns.disable_ipv6,
         }
         self._mdns = Mdns(
             self._reactor,
-            Service(
-                config.discover, node=me.name, host=socket.gethostname(), addr=me.addr, port=me.port
-            ),
+            self._service(),
             families=[family for family, is_disabled in families.items() if not is_disabled],
             interface=self._mdns_interface,
             known=lambda: self._others() | {_address(self._me())},
@@ -83,6 +96,7 @@ class ClusterJoin:
             rng=self._rng,
         )
         self._mdns.listen()
+        self._agent.subscribe(self._follow_address)
 
     async def at_start(self) -> None:
         """Join start_join, then ask by mDNS. Raises JoinFailed if no start_join address answers."""
@@ -121,6 +135,8 @@ class ClusterJoin:
     def stop(self) -> None:
         """Stop looking for members, because this node leaves or stops."""
         self._is_stopped = True
+        for command in list(self._commands):
+            command.cancel()
         if self._looking is not None:
             self._looking.cancel()
         if self._mdns is not None:
@@ -129,10 +145,66 @@ class ClusterJoin:
 
     # Steps.
 
+    def _service(self) -> "Service":
+        from serfd.discovery.messages import Service
+
+        me = self._me()
+        return Service(
+            self._config.discover,
+            node=me.name,
+            host=socket.gethostname(),
+            addr=me.addr,
+            port=me.port,
+        )
+
+    def _follow_address(self, event: Event) -> None:
+        members = event.members if isinstance(event, MemberEvent) else ()
+        if self._mdns is not None and any(each.name == self._agent.name for each in members):
+            self._mdns.service = self._service()
+
+    async def _expanded(self, target: str) -> list[str]:
+        """Return the addresses that an entry of a join list stands for. Raises ValueError.
+
+        Commands run only here, and not in `Agent.join`, which RPC and HTTP clients can call.
+        """
+        if _is_provider(target):
+            raise ValueError(_NO_PROVIDERS)
+        if not target.startswith(_EXEC):
+            return [target]
+        command = Deferred.fromCoroutine(printed_addresses(self._reactor, target[len(_EXEC) :]))
+        self._commands.add(command)
+        try:
+            self._printed[target] = await command
+        except CancelledError:
+            raise ValueError("the agent is shutting down") from None
+        finally:
+            self._commands.remove(command)
+        return self._printed[target]
+
+    async def _resolved(self, texts: Sequence[str]) -> list[Address]:
+        """Return the addresses of those that resolve."""
+        addresses: list[Address] = []
+        for text in texts:
+            try:
+                addresses += await self._agent.resolve(text)
+            except ValueError as error:
+                _log.debug("looking for %s again: %s", text, error)
+        return addresses
+
     async def _join(self, targets: Sequence[str]) -> None:
         replay = self._config.replay_on_join
         _log.info("Joining cluster...(replay: %s)", str(replay).lower())
-        answered = await self._agent.join(targets, replay=replay)
+        texts, failures = [], []
+        for target in targets:
+            try:
+                texts += await self._expanded(target)
+            except ValueError as error:
+                failures.append(f"{_shown(target)}: {error}")
+        if not texts:
+            raise JoinFailed("; ".join(failures))
+        for failure in failures:
+            _log.warning("%s", failure)
+        answered = await self._agent.join(texts, replay=replay)
         _log.info("Join completed. Synced with %d initial agents", answered)
         self._targets += targets
         self._answered += answered
@@ -159,8 +231,10 @@ class ClusterJoin:
         config = self._config
         if config.discover or not self._answered:
             return False
+        targets = config.start_join + config.retry_join
+        texts = [text for target in targets for text in self._printed.get(target, [target])]
         try:
-            found = [await self._agent.resolve(t) for t in config.start_join + config.retry_join]
+            found = [await self._agent.resolve(text) for text in texts]
         except ValueError:
             return False
         return sum(map(len, found)) == self._answered
@@ -186,11 +260,15 @@ class ClusterJoin:
                     return
                 except Exception:  # noqa: BLE001 - logged; the search goes on
                     # A bug must not end the search.
-                    _log.exception("Looking for %s again failed", target)
+                    _log.exception("Looking for %s again failed", _shown(target))
 
-    async def _look_for(self, target: str) -> None:
+    async def _look_for(self, entry: str) -> None:
+        target = _shown(entry)
+        is_looker = self._rng.random() * len(self._others()) <= LOOKERS
+        if entry.startswith(_EXEC) and not is_looker:
+            return  # a cloud's API limits its rate
         try:
-            addresses = await self._agent.resolve(target)
+            addresses = await self._resolved(await self._expanded(entry))
         except ValueError as error:
             _log.debug("looking for %s again: %s", target, error)
             return
@@ -198,7 +276,7 @@ class ClusterJoin:
         wanted = [address for address in addresses if address != mine and address not in others]
         if not wanted or self._is_over():
             return
-        if not others.isdisjoint(addresses) and self._rng.random() * len(others) > LOOKERS:
+        if not others.isdisjoint(addresses) and not is_looker:
             return
         # Events that this node missed while it was apart from these members are not past ones.
         replay = self._config.replay_on_join or not self._agent.awaits_others
@@ -250,3 +328,13 @@ class ClusterJoin:
 
 def _address(member: Member) -> Address:
     return Address(member.ip, member.port)
+
+
+def _is_provider(target: str) -> bool:
+    return not target.startswith(_EXEC) and _PROVIDER in target
+
+
+def _shown(target: str) -> str:
+    """Return an entry of a join list without the credentials that it may contain."""
+    key, equals, _ = target.partition("=")
+    return f"{key}=..." if equals else target

@@ -89,6 +89,17 @@ def parse_networks(entries: Sequence[str], *, key: str) -> tuple[Network, ...]:
     return tuple(networks)
 
 
+def chosen_network(host: str, *, key: str) -> Network | None:
+    """Return the network that stands for a host in `bind` or `advertise`. Raises ValueError."""
+    address, slash, _ = host.partition("/")
+    if not slash:
+        return None
+    (network,) = parse_networks([host], key=key)
+    if network.network_address not in parse_networks([address], key=key)[0]:
+        raise ValueError(f"{key} {host!r}: expected the address {address} or the network {network}")
+    return network
+
+
 def decode_key(text: str, *, what: str) -> bytes:
     """Decode an encryption key from base64. Raises ValueError, which does not repeat the key.
 

@@ -66,7 +66,7 @@ class Mdns:
             rng: chooses the IDs of the questions.
         """
         self._reactor = reactor
-        self._service = service
+        self.service = service
         self._families = tuple(families)
         self._interface = interface
         self._known_now = known
@@ -161,7 +161,7 @@ class Mdns:
         self._askers.append(MulticastSocket(self._reactor, asker, index, self._received))
         if index:
             asker.setsockopt(*outgoing_interface(family, index))
-        packet = question(self._service.cluster, self._rng.getrandbits(16))
+        packet = question(self.service.cluster, self._rng.getrandbits(16))
         asker.sendto(packet, (GROUPS[family], PORT))
 
     def _close_askers(self) -> None:
@@ -170,7 +170,7 @@ class Mdns:
         self._askers.clear()
 
     def _received(self, at: MulticastSocket, data: bytes, source: Any) -> None:
-        if not self._service.may_concern(data):
+        if not self.service.may_concern(data):
             return
         if not self._packets.take(self._reactor.seconds()):
             self._ignore(source, f"more than {PACKETS_PER_SECOND_MAX} in a second")
@@ -183,9 +183,9 @@ class Mdns:
         if message.opCode or message.rCode:
             return
         if message.answer:
-            self._collect(entries(message, self._service.cluster))
+            self._collect(entries(message, self.service.cluster))
         elif at not in self._askers:
-            self._answer(at, self._service.answer(message), source)
+            self._answer(at, self.service.answer(message), source)
 
     def _answer(self, at: MulticastSocket, answer: bytes, source: Any) -> None:
         if not answer:

@@ -70,6 +70,7 @@ class MemberTable:
         `forget_after`: seconds after which members that died or left are forgotten.
         """
         self.local = local
+        self._moved_from: tuple[bytes, int] | None = None
         self._forget_after = forget_after
         self._members_max = members_max
         self._reclaim_time = reclaim_time
@@ -133,6 +134,11 @@ class MemberTable:
         self.local.incarnation = after(self.local.incarnation)
         return self._own_alive()
 
+    def move_self(self, addr: bytes) -> Alive:
+        """Set this node's address, at the next incarnation. Return the rumour to spread."""
+        self._moved_from, self.local.addr = (self.local.addr, self.local.port), addr
+        return self.update_self(self.local.meta)
+
     def refute(self, incarnation: int) -> Alive:
         """Answer a rumour about this node with a higher incarnation (SWIM section 4.2)."""
         self.version += 1
@@ -149,6 +155,8 @@ class MemberTable:
         is_self = rumour.node == self.local.name
         if is_self and self.leaving:
             return Ignored("this node is leaving")
+        if is_self and (rumour.addr, rumour.port) == self._moved_from:
+            return Ignored("this node has moved")
         peer = self._peers.get(rumour.node)
         if peer is not None and self._is_over(peer, now):
             # Other nodes may have forgotten it a few seconds earlier, and believe its new life.

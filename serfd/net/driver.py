@@ -147,6 +147,10 @@ class Driver:
         self._beat_due = self._reactor.seconds()
         self._set_alarm()
 
+    def send_from(self, udp: IUDPTransport) -> None:
+        """Replace the packet socket by another of the same family."""
+        self._udp = udp
+
     def stop(self, reason: str = "the agent is shutting down") -> None:
         """Carry out no more effects, abort all streams, and let commands fail with `reason`."""
         can_send = self._state in (_State.IDLE, _State.CARRYING_OUT)

@@ -4,7 +4,7 @@ import ipaddress
 import socket
 import struct
 from pathlib import Path
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from serfd.errors import UnavailableError
 from serfd.net.netlink import netlink_request
@@ -17,7 +17,7 @@ _ADDRESS = struct.Struct("=BBBBL")
 _GET_LINKS, _GET_ADDRESSES = 18, 22
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
 _DEPRECATED, _PERMANENT = 0x20, 0x80
-_IFF_UP = 1
+_IFF_UP, _IFF_LOOPBACK, _IFF_MULTICAST = 0x1, 0x8, 0x1000
 
 IPAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 IPInterface: TypeAlias = ipaddress.IPv4Interface | ipaddress.IPv6Interface
@@ -42,6 +42,64 @@ _PRIVATE = [
 ]
 _NOT_FORWARDED = [ipaddress.ip_network(block) for block in ("2001:db8::/32", "2001:10::/28")]
 """Parts of these blocks that routers do not forward."""
+
+
+class Candidate(NamedTuple):
+    """An address that this host could use for gossip."""
+
+    address: IPInterface
+    interface: str
+    has_default_route: bool
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the whole network is private, as real agents require."""
+        network = self.address.network
+        return _is_within(network, _PRIVATE) and not _is_within(network, _NOT_FORWARDED)
+
+
+def candidates() -> list[Candidate]:
+    """Return the addresses of interfaces that are up, best first. Raises UnavailableError.
+
+    The default route's interface is preferred, then IPv4, then the larger network.
+    """
+    up, default = _indexes_up(), _default_route_index()
+    names = dict(socket.if_nameindex())
+    found = [
+        Candidate(address, names.get(index, ""), has_default_route=index == default)
+        for index, address in _addresses()
+        if index in up and not address.is_link_local
+    ]
+    return sorted(
+        found,
+        key=lambda c: (not c.has_default_route, c.address.version, c.address.network.prefixlen),
+    )
+
+
+def address_in(network: IPNetwork, *, key: str, interface: str = "") -> str:
+    """Return the best address in a network. Raises UnavailableError, which names the setting."""
+    found = [each for each in candidates() if interface in ("", each.interface)]
+    for ip in (each.address.ip for each in found):
+        if ip in network and ip.is_loopback == network.is_loopback:
+            return str(ip)
+    held = ", ".join(f"{each.address.ip} ({each.interface})" for each in found) or "none"
+    raise UnavailableError(f"{key}: no address of this host is in {network}; it has {held}")
+
+
+def holder_of(address: str) -> int:
+    """Return the index of the interface that has an address, or 0. Raises UnavailableError."""
+    packed = ipaddress.ip_address(address).packed
+    for head, values in _list(_GET_ADDRESSES, _ADDRESS):
+        if packed == (values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]):
+            return int(_ADDRESS.unpack(head)[-1])
+    return 0
+
+
+def multicast_interface(address: str) -> str:
+    """Return the interface that has an address; empty unless it can multicast to other hosts."""
+    index = holder_of(address)
+    flags = _link_flags().get(index, 0) & (_IFF_MULTICAST | _IFF_LOOPBACK)
+    return socket.if_indextoname(index) if flags == _IFF_MULTICAST else ""
 
 
 def addresses_of(interface: str) -> list[IPAddress]:
@@ -72,24 +130,14 @@ def interface_address(interface: str) -> str:
 
 
 def private_address() -> str:
-    """Return the address to advertise: a private address of an interface that is up.
-
-    The default route's interface is preferred, then IPv4, then the larger network. Raises
-    UnavailableError.
-    """
-    up, first = _indexes_up(), _default_route_index()
-    found = [
-        (index != first, address.version, address.network.prefixlen, address.ip)
-        for index, address in _addresses()
-        if index in up and _is_private(address.network)
-    ]
-    if not found:
-        raise UnavailableError(
-            "no private IP address found to advertise: set `advertise` (--advertise) or bind to an "
-            "address of this host"
-        )
-    # Among equal candidates `min` returns the first, in the system's order.
-    return str(min(found, key=lambda candidate: candidate[:3])[3])
+    """Return the best private address, to advertise it. Raises UnavailableError."""
+    for each in candidates():
+        if each.is_private:
+            return str(each.address.ip)
+    raise UnavailableError(
+        "no private IP address found to advertise: set `advertise` (--advertise) or bind to an "
+        "address of this host"
+    )
 
 
 def reachability_warning(address: str) -> str:
@@ -108,17 +156,12 @@ def reachability_warning(address: str) -> str:
     ways = [ip for index, ip in usable if index == default]
     if chosen == default or not ways:
         return ""
-    candidates = ", ".join(f"{ip} ({names.get(index, index)})" for index, ip in usable)
+    choices = ", ".join(f"{ip} ({names.get(index, index)})" for index, ip in usable)
     return (
         f"advertising {address} of {names.get(chosen, chosen)}, the only private address, but the "
         f"default route uses {names.get(default, default)} ({ways[0]}): other nodes may be unable "
-        f"to reach this one. Set advertise (--advertise) to one of {candidates}"
+        f"to reach this one. Set advertise (--advertise) to one of {choices}"
     )
-
-
-def _is_private(network: IPNetwork) -> bool:
-    """Return whether the whole network is private, as real agents require."""
-    return _is_within(network, _PRIVATE) and not _is_within(network, _NOT_FORWARDED)
 
 
 def _is_within(network: IPNetwork, blocks: list[IPNetwork]) -> bool:
@@ -143,8 +186,12 @@ def _default_route_index() -> int:
 
 def _indexes_up() -> set[int]:
     """Return the indexes of all interfaces that are up."""
+    return {index for index, flags in _link_flags().items() if flags & _IFF_UP}
+
+
+def _link_flags() -> dict[int, int]:
     links = [_LINK.unpack(head) for head, _ in _list(_GET_LINKS, _LINK)]
-    return {index for _, _, index, flags, _ in links if flags & _IFF_UP}
+    return {index: flags for _, _, index, flags, _ in links}
 
 
 def _addresses() -> list[tuple[int, IPInterface]]:

@@ -1,6 +1,7 @@
 """Resolves names to addresses without blocking the reactor."""
 
 import logging
+import re
 import socket
 from collections.abc import Callable, Sequence
 from inspect import signature
@@ -48,9 +49,13 @@ async def resolve(
 
     Raises ValueError if `text` is invalid or the name does not resolve (spec/gossip 11.1).
     """
+    if text.startswith(("exec=", "provider=")):
+        raise ValueError('to ask a program, put retry_join = ["exec=COMMAND"] in the configuration')
     name, slash, rest = text.partition("/")
     if slash and not name:
         raise ValueError("empty node name provided")
+    if "/" in rest or re.fullmatch(r"\d+]?(:\d+)?", rest):
+        raise ValueError(f"address {text!r} is a network or a URL, expected HOST or HOST:PORT")
     where = rest if slash else text
     host, port = split_address(where, default_port=default_port, key="address")
     if not host:

@@ -1,0 +1,127 @@
+"""Which address this node binds and advertises, and which it moves to when the host loses it."""
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from ipaddress import ip_address
+
+from serfd.address import GOSSIP_PORT, map_ipv4, split_service, unmap_host
+from serfd.config.settings import Config
+from serfd.config.value_checks import chosen_network, parse_networks
+from serfd.effects import Address
+from serfd.errors import ConfigError, UnavailableError
+from serfd.net import interfaces
+from serfd.net.interfaces import Candidate
+from serfd.net.sockets import ANYWHERE, resolve_address
+
+CHECK_INTERVAL = 2.0
+"""Seconds between two checks that the host still has the addresses; less than a suspicion takes."""
+
+_WILDCARDS = (ANYWHERE, "::")
+
+_log = logging.getLogger("serfd.agent")
+
+
+class OwnAddress:
+    """The IP address and port of `bind` or `advertise`."""
+
+    def __init__(
+        self, host: str, port: int, suits: Callable[[Candidate], bool] | None = None
+    ) -> None:
+        """`suits`: whether an address may take this one's place; None if the user named it."""
+        self.host = host
+        self.port = port
+        self.suits = suits
+        self.is_watched = False
+        """Whether the host can lose it, unlike a wildcard, loopback, or a router's address."""
+        if not (host in _WILDCARDS or ip_address(host).is_loopback):
+            with suppress(UnavailableError):  # a sandbox may forbid netlink
+                self.is_watched = bool(interfaces.holder_of(host))
+
+    def current(self, config: Config) -> str:
+        """Return the address, or its successor if it is gone. Raises UnavailableError."""
+        if not self.is_watched or interfaces.holder_of(self.host):
+            return self.host
+        gone = f"this host no longer has the address {self.host}"
+        if self.suits is None:
+            raise UnavailableError(f"{gone}: restore it, or change bind or advertise and restart")
+        allowed = parse_networks(config.cidrs_allowed, key="cidrs_allowed")
+        for ip in (each.address.ip for each in filter(self.suits, interfaces.candidates())):
+            is_alike = ip.version == ip_address(self.host).version and not ip.is_loopback
+            if is_alike and (not allowed or any(ip in network for network in allowed)):
+                return str(ip)
+        raise UnavailableError(f"{gone}, nor one to take its place: check the network interface")
+
+
+def bind_address(config: Config) -> OwnAddress:
+    """Return the address to listen on for gossip. Raises ConfigError."""
+    name = config.interface
+    own = _configured("bind", config.bind, GOSSIP_PORT, name)
+    if name:
+        first = interfaces.interface_address(name)
+        if own.host == ANYWHERE:
+            return OwnAddress(first, own.port, lambda each: each.interface == name)
+        if own.host not in map(str, interfaces.addresses_of(name)):
+            raise UnavailableError(f"interface {name!r} has no address {own.host!r} (bind)")
+    return own
+
+
+def advertised_address(config: Config, bound: OwnAddress) -> OwnAddress:
+    """Return the address that other members are given. Raises ConfigError."""
+    own = _configured("advertise", config.advertise, 0)
+    if unmap_host(own.host) not in _WILDCARDS:
+        if own.suits is None and not split_service(config.advertise, key="advertise")[1]:
+            own.port = GOSSIP_PORT  # as in Serf
+            if bound.port != own.port:
+                _log.warning(
+                    "advertise has no port, so it is %s, but this node listens on port %d",
+                    Address(own.host, own.port),
+                    bound.port,
+                )
+    elif unmap_host(bound.host) not in _WILDCARDS:
+        own = OwnAddress(bound.host, own.port, bound.suits)
+    else:
+        own = _private(own.port)
+    own.port = own.port or bound.port
+    if ip_address(own.host).is_multicast or own.host == "255.255.255.255":
+        raise ConfigError(f"cannot advertise {own.host}: expected the address of a single host")
+    return own
+
+
+def as_gossiped(config: Config, bound: OwnAddress, advertised: str) -> bytes:
+    """Return the advertised address in the bytes of real agents (spec/gossip 13.1)."""
+    packed = ip_address(advertised).packed
+    is_mapped = bound.host == ANYWHERE and not config.advertise and len(packed) == 4
+    return map_ipv4(packed) if is_mapped else packed
+
+
+def _configured(key: str, text: str, default_port: int, interface: str = "") -> OwnAddress:
+    host, service = split_service(text, key=key)
+    try:
+        network = chosen_network(host, key=key)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
+    if network is None:
+        return OwnAddress(*resolve_address(key, text, default_port=default_port))
+    _, port = resolve_address(key, f":{service}", default_port=default_port)
+    return OwnAddress(
+        interfaces.address_in(network, key=key, interface=interface),
+        port,
+        lambda each: each.address.ip in network and interface in ("", each.interface),
+    )
+
+
+def _private(port: int) -> OwnAddress:
+    host = interfaces.private_address()
+    if why := interfaces.reachability_warning(host):
+        _log.warning("%s", why)
+    homes = [each for each in interfaces.candidates() if str(each.address.ip) == host]
+
+    def suits(each: Candidate) -> bool:
+        # Not just any private address: between two leases, a bridge of containers may be the best.
+        return each.is_private and any(
+            each.interface == home.interface or (each.has_default_route and home.has_default_route)
+            for home in homes
+        )
+
+    return OwnAddress(host, port, suits)

@@ -1,0 +1,46 @@
+"""`exec=COMMAND` in a join list: addresses that a program prints."""
+
+from typing import Any
+
+from twisted.internet.process import reapAllProcesses
+from twisted.internet.task import LoopingCall
+
+from serfd.config.durations import Seconds
+from serfd.net.resolve import ADDRESSES_MAX
+from serfd.subprocesses.process import inherited_environment, last_lines, run_process
+from serfd.text import cut
+from serfd.user_files import SIZE_MAX, decode
+
+TIMEOUT = Seconds(30.0)
+
+_REAP_INTERVAL = 0.1
+
+
+async def printed_addresses(reactor: Any, command: str) -> list[str]:
+    """Run a shell command, and return the words of its output.
+
+    Raises ValueError, which does not repeat the command, because it may contain credentials.
+    """
+    # In an application's asyncio loop, nothing tells Twisted that a child has ended.
+    reaping = LoopingCall(reapAllProcesses)
+    reaping.clock = reactor
+    _ = reaping.start(_REAP_INTERVAL, now=False)
+    try:
+        result = await run_process(
+            reactor,
+            ("/bin/sh", "-c", command),
+            env=inherited_environment(),
+            timeout=TIMEOUT,
+            output_max=SIZE_MAX + 1,
+        )
+    except OSError as error:
+        raise ValueError(f"cannot run it: {error.strerror}") from None
+    finally:
+        reaping.stop()
+    if result.timed_out:
+        raise ValueError(f"it took longer than {TIMEOUT:g} s")
+    words = decode(result.stdout).replace(",", " ").split()
+    if result.status or not words:
+        why = result.status_text if result.status else "it printed no address"
+        raise ValueError(": ".join([why, *map(cut, list(last_lines(result.stderr))[-1:])]))
+    return list(dict.fromkeys(words))[:ADDRESSES_MAX]
