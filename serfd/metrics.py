@@ -115,6 +115,9 @@ METRICS: Mapping[str, Description] = {
     ),
     "agent.ipc.accept": Description("counter", "", "RPC clients that connected."),
     "agent.ipc.command": Description("counter", "", "Requests of RPC clients."),
+    "services.checks": Description("counter", "", "Runs of the checks of services."),
+    "services.failed": Description("counter", "", "Runs of these checks that did not pass."),
+    "services.duration": Description("sample", "seconds", "Time that such a check took."),
     "plugin.calls.PLUGIN": Description("counter", "", "Calls of a plugin's hooks."),
     "plugin.errors.PLUGIN": Description("counter", "", "Failed calls of a plugin's hooks."),
     "plugin.lost.PLUGIN": Description(

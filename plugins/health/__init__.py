@@ -95,6 +95,8 @@ class Plugin:
         self._maintenance = Maintenance(agent)
         self._announcer = Announcer(agent)
         self._settings = settings
+        self._registered: list[Health] = []
+        """The status of the checks that programs have registered for the node, if any."""
         self._is_complete = False
         """Whether every check has had a result."""
 
@@ -113,6 +115,7 @@ class Plugin:
     def start(self) -> None:
         """Start the checks."""
         self._maintenance.follow_tag()
+        self._unfollow = self._agent.registry.follow_node_checks(self._registered_changed)
         self.reload(self._settings)
 
     @hookimpl
@@ -136,6 +139,7 @@ class Plugin:
     @hookimpl
     async def stop(self) -> None:
         """End the checks under way."""
+        self._unfollow()
         await self._rounds.stop()
 
     @hookimpl
@@ -147,6 +151,10 @@ class Plugin:
     def query(self, query: Query) -> str | None:
         """Do the same for the query `_health`."""
         return answer_query(query, self._rounds) if query.name == "_health" else None
+
+    def _registered_changed(self, status: str) -> None:
+        self._registered = [Health[status.upper()]] if status else []
+        self._changed()
 
     def _changed(self) -> None:
         """Announce the status of this node, if it is known."""
@@ -168,4 +176,4 @@ class Plugin:
         verdicts = self._rounds.verdicts.values()
         known = [each.health for each in verdicts if each.health is not None]
         self._is_complete |= len(known) == len(self._settings.checks)
-        return max(known, default=None) if self._is_complete else None
+        return max(known + self._registered, default=None) if self._is_complete else None

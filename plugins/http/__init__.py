@@ -31,11 +31,13 @@ from serfd.hooks import (
 from . import assets
 from .access import RIGHTS, Access, Caller, Right, Rules
 from .consul import FAMILIES, Consul, ConsulSettings
+from .consul_registration import ConsulRegistration
 from .directory import Directory
 from .encoding import member_json, payload_json
 from .events import EventLog, Streams
 from .listings import Listings
 from .reads import Reads
+from .registration import Registration
 from .router import Router
 from .routes import all_routes
 from .service import Service
@@ -77,9 +79,9 @@ class Plugin:
         listen: tuple[str, ...] = ("127.0.0.1:7380",)
         """Addresses with ports, and unix sockets: `unix:/run/serfd/http.sock`."""
 
-        anonymous: Literal["none", "read"] = "read"
+        anonymous: Literal["none", "read", "write"] = "read"
         """The right of clients that have no token and connect over loopback or a unix socket:
-        `"read"` or `"none"`. Over other addresses, clients need a token or a certificate."""
+        `"none"`, `"read"` or `"write"`. Other clients need a token or a certificate."""
 
         hosts: tuple[str, ...] = ()
         """Names by which browsers reach this server, besides `localhost` and the node's name."""
@@ -155,8 +157,10 @@ class Plugin:
         access = Access(agent.plugin, agent.name, self._rules)
         reads = Reads(agent, self._directory, self._log, self._streams)
         reads.routes = all_routes(reads, Writes(agent, access, self._streams))
+        reads.routes += Registration(agent).routes()
         if settings.consul is not None:
             reads.routes += Consul(agent, self._directory, settings.consul).routes()
+            reads.routes += ConsulRegistration(agent).routes()
         files = assets.load() if settings.ui else {}
         service = Service(
             agent, access, Router(reads.routes), files, FAMILIES if settings.consul else ()

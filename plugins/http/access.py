@@ -187,7 +187,7 @@ class Access:
         allowed = {"Access-Control-Allow-Origin": origin, "Vary": "Origin"}
         if request.method == "OPTIONS":
             allowed |= {
-                "Access-Control-Allow-Methods": "GET, POST, PATCH, DELETE",
+                "Access-Control-Allow-Methods": "GET, POST, PUT, PATCH, DELETE",
                 "Access-Control-Allow-Headers": "authorization, content-type, last-event-id",
                 "Access-Control-Max-Age": "600",
             }

@@ -30,7 +30,7 @@ def describe(routes: Iterable[Route], version: str) -> Mapping[str, Any]:
     routes = list(routes)
     types = [each for route in routes for each in (route.body, route.returns) if each is not None]
     schemas, components = msgspec.json.schema_components(
-        [*types, Problem], ref_template="#/components/schemas/{name}"
+        [*types, Problem], ref_template="#/components/schemas/{name}", schema_hook=_duration
     )
     by_type = dict(zip(map(repr, [*types, Problem]), schemas, strict=True))
     paths: dict[str, dict[str, Any]] = {}
@@ -51,6 +51,10 @@ def describe(routes: Iterable[Route], version: str) -> Mapping[str, Any]:
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     }
+
+
+def _duration(kind: type) -> dict[str, Any]:
+    return {"type": "string", "examples": ["10s"]}
 
 
 def _operation(route: Route, schemas: Mapping[str, Any]) -> Mapping[str, Any]:

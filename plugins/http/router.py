@@ -48,7 +48,7 @@ class Call(NamedTuple):
         """Return the body, JSON. Raises Refused."""
         try:
             return msgspec.json.decode(self.request.body or b"{}", type=kind)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise Refused(400, f"the body is not valid: {error}") from None
 
 
@@ -60,7 +60,7 @@ class Route(NamedTuple):
 
     method: str
     path: str
-    """`{name}` stands for one part of it."""
+    """`{name}` stands for one part of it, `{id}` for all the rest."""
     right: Right
     answer: Handler
     summary: str
@@ -90,7 +90,8 @@ class Router:
         self.routes = routes
         self._plain: dict[str, dict[str, Route]] = {}
         self._patterns: dict[tuple[str, ...], dict[str, Route]] = {}
-        for route in routes:
+        # Longer paths first, because `{id}` in a shorter one matches them too.
+        for route in sorted(routes, key=lambda route: -route.path.count("/")):
             if "{" in route.path:
                 parts = tuple(route.path.split("/"))
                 self._patterns.setdefault(parts, {})[route.method] = route
@@ -102,8 +103,9 @@ class Router:
         routes = self._plain.get(path)
         if routes is not None:
             return Found(routes)
-        parts = path.split("/")
+        every = path.split("/")
         for pattern, routes in self._patterns.items():
+            parts = path.split("/", len(pattern) - 1) if pattern[-1] == "{id}" else every
             if len(pattern) == len(parts) and all(
                 wanted == part or wanted.startswith("{")
                 for wanted, part in zip(pattern, parts, strict=True)

@@ -98,8 +98,13 @@ class Service:
             why = f"this needs a token with the right {needed.text!r}"
             raise Refused(401, why, headers=_ASK_TOKEN)
         media = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-        if request.method not in READING and (media or request.body) and media not in BODY_TYPES:
-            # A browser lets foreign pages send this type only after a preflight request.
+        if (
+            request.method not in (*READING, "PUT")
+            and (media or request.body)
+            and media not in BODY_TYPES
+        ):
+            # A browser lets foreign pages send this type only after a preflight request, as any
+            # PUT, for which Consul's clients name no type.
             raise Refused(415, "the header Content-Type must be application/json")
         return caller
 

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.threads import deferToThreadPool
 
 from serfd import __version__
+from serfd.agent.registry import Registry
 from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
@@ -23,6 +24,7 @@ from serfd.events import (
     Query,
     QueryAnswer,
     QueryDone,
+    Service,
     Status,
     Trust,
     UserEvent,
@@ -147,6 +149,7 @@ class Agent:
         self.reload: Callable[[], None] = lambda: None
         """Reads the configuration again, as SIGHUP does. Set by the daemon too."""
         self.watches = Watches(node, lambda: node.trust)
+        self.registry = Registry(self)
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None
@@ -255,6 +258,16 @@ class Agent:
         if the tags would be too long or the file cannot be written.
         """
         return Deferred.fromCoroutine(self._update_tags(tags, delete))
+
+    def publish_services(self, services: Sequence[Service]) -> None:
+        """Replace this node's services, which `check_services` has accepted."""
+        _ = self._driver.run(self._node.publish_services, services).addErrback(
+            lambda why: _log.warning("cannot publish the services: %s", why.getErrorMessage())
+        )
+
+    def check_services(self, services: Sequence[Service]) -> None:
+        """Raise CommandError if this node cannot have these services."""
+        self._node.check_services(services)
 
     def check_tags(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> None:
         """Raise CommandError if `update_tags` with these arguments would make the tags too long."""

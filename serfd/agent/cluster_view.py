@@ -10,6 +10,7 @@ from twisted.internet.task import deferLater
 from serfd.agent.agent import Agent
 from serfd.agent.answers import Answers, Wait, as_deferred
 from serfd.agent.catalog import LISTED, Catalog, ServiceRule
+from serfd.agent.registry import Registry
 from serfd.agent.selection import Selection
 from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds
@@ -196,6 +197,11 @@ class ClusterView:
 
 class ClusterAgent(ClusterView):
     """The methods by which a plugin reads and changes the cluster."""
+
+    @property
+    def registry(self) -> Registry:
+        """Registers this node's instances of services, and knows their checks."""
+        return self._agent.registry
 
     def join(self, addresses: str | Sequence[str], *, replay: bool = False) -> "Deferred[int]":
         """Join a cluster through any of `addresses`; return the number that answered."""

@@ -115,9 +115,11 @@ class EmbeddedNode:
         self.agent = self._node.agent
         _ = self.agent.subscribe(self._publish)
         try:
+            self.agent.registry.start(config.services, "")
             self._join = ClusterJoin(self.agent, config, reactor, rng=Random())
             self._join.listen()
         except ConfigError:
+            _ = self.agent.registry.stop()
             self._node.stop()
             raise
         self._node.start()
@@ -172,6 +174,7 @@ class EmbeddedNode:
 
     def _end(self, why: Exception) -> None:
         self._ended = why
+        _ = self.agent.registry.stop()
         for events in tuple(self._streams):
             events.end(why)
 

@@ -10,7 +10,7 @@ from twisted.internet.error import CannotListenError, ConnectError
 
 from serfd.checks import dns
 from serfd.checks.plan import parse_address, parse_statuses, request_of
-from serfd.checks.verdict import Finding, Health
+from serfd.checks.verdict import Finding, Health, one_line
 from serfd.config.checks import CheckSettings
 from serfd.http.exchange import tls_context
 from serfd.http.fetch import fetch
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
 OUTPUT_MAX = 4096
 """Bytes of a command's output to keep, counted from its end."""
-NOTE_MAX = 200
-"""Characters of a note; the rest is cut off."""
 
 TlsContexts: TypeAlias = "dict[tuple[str, bool], SSLContext]"
 """By `ca_file` and `verify`."""
@@ -145,9 +143,3 @@ def output_of(result: ProcessResult) -> str:
     """Return the first line that a program has written, or of the end of a long output."""
     lines = (result.stdout.strip() or result.stderr.strip()).splitlines()
     return lines[0].decode("utf-8", "replace") if lines else ""
-
-
-def one_line(text: str) -> str:
-    """Return the text without control characters, at most `NOTE_MAX` characters."""
-    text = "".join(c if c.isprintable() else " " for c in text[: NOTE_MAX + 1]).strip()
-    return text if len(text) <= NOTE_MAX else text[: NOTE_MAX - 1] + "…"

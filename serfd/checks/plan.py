@@ -38,6 +38,11 @@ class CheckPlan(NamedTuple):
     failures: int
     successes: int
 
+    @property
+    def kind(self) -> str:
+        """One of `KINDS`."""
+        return next(kind for kind in KINDS if getattr(self.check, kind))
+
     @classmethod
     def of(
         cls, check: CheckSettings, *, interval: float, timeout: float, failures: int, successes: int

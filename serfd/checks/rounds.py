@@ -3,14 +3,14 @@
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from msgspec import Struct
+from msgspec import Struct, convert
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
-from serfd.checks.check import Check, CheckOwner, TlsContexts, one_line
+from serfd.checks.check import Check, CheckOwner, TlsContexts
 from serfd.checks.pace import Pace
 from serfd.checks.plan import CheckPlan
-from serfd.checks.verdict import Finding, Health, Verdict
+from serfd.checks.verdict import Finding, Health, Verdict, one_line
 from serfd.storage.state_file import StateFile
 
 FIRST_RETRY = 10.0
@@ -52,10 +52,9 @@ class Rounds:
         self._running: dict[str, Deferred[Finding]] = {}
         self._retries: dict[str, float] = {}
         """The next pause of each check that has been critical from its start."""
-        self._file: StateFile[dict[str, _Report]] = StateFile(
-            file, lambda: self._reports, agent.in_thread
-        )
-        self._reports: dict[str, _Report] = self._file.load(dict[str, _Report]) or {}
+        self._file: StateFile = StateFile(file, lambda: self._reports, agent.in_thread)
+        stored = self._file.load(lambda value: convert(value, dict[str, _Report]))
+        self._reports: dict[str, _Report] = stored or {}
         self._cancel_save: Callable[[], None] | None = None
         self.verdicts: dict[str, Verdict] = {}
 

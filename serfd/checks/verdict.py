@@ -1,7 +1,12 @@
 """The status of one check, which changes only after several results that agree."""
 
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, Literal, NamedTuple
+
+_TEXTS: Final = ("passing", "warning", "critical")
+
+NOTE_MAX = 200
+"""Characters of a note; the rest is cut off."""
 
 
 class Health(IntEnum):
@@ -12,9 +17,9 @@ class Health(IntEnum):
     CRITICAL = 2
 
     @property
-    def text(self) -> str:
-        """The value of a tag: `passing`, `warning`, `critical`."""
-        return self.name.lower()
+    def text(self) -> Literal["passing", "warning", "critical"]:
+        """The value of a tag."""
+        return _TEXTS[self]
 
 
 class Finding(NamedTuple):
@@ -57,3 +62,9 @@ class Verdict:
         if self._streak >= failures or self._streak <= -successes:
             self.health = finding.health
             self._streak = 0
+
+
+def one_line(text: str) -> str:
+    """Return the text without control characters, at most `NOTE_MAX` characters."""
+    text = "".join(c if c.isprintable() else " " for c in text[: NOTE_MAX + 1]).strip()
+    return text if len(text) <= NOTE_MAX else text[: NOTE_MAX - 1] + "…"

@@ -213,6 +213,33 @@ def plugins() -> Request[list[dict[str, Any]], list[Plugin]]:
     return Request("plugins", None, lambda body: _list(body, "Plugins"), _plugins)
 
 
+def register(instance: str, **table: Any) -> Request[None, None]:
+    """Register an instance of a service on the agent's node, or replace it. Only serfd can.
+
+    The keywords are the keys of a table [services.ID]: `name`, `port`, `address`, `tags`, `meta`,
+    `weight`, and `check={"ttl": "30s"}` or `checks`.
+    """
+    import json
+
+    return Request("register", {"ID": instance, "Table": json.dumps(table)}, _nothing, _same)
+
+
+def deregister(instance: str) -> Request[None, None]:
+    """Remove a registered instance, if it exists."""
+    return Request("deregister", {"ID": instance}, _nothing, _same)
+
+
+def report(check: str, status: str = "passing", note: str = "") -> Request[None, None]:
+    """Report `passing`, `warning` or `critical` for a `ttl` check, or an instance's only check."""
+    return Request("report", {"ID": check, "Note": note, "Status": status}, _nothing, _same)
+
+
+def maintenance(instance: str = "", *, enable: bool, reason: str = "") -> Request[None, None]:
+    """Withdraw an instance or bring it back; without `instance`, the agent's whole node."""
+    body = {"Enable": enable, "ID": instance, "Reason": reason}
+    return Request("maintenance", body, _nothing, _same)
+
+
 # What replies mean.
 
 

@@ -3,7 +3,7 @@
 import os
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -11,6 +11,7 @@ from msgspec import Struct
 from serfd.config import files, msgspec_errors
 from serfd.config.durations import Seconds, SignedSeconds, parse_duration
 from serfd.config.files import Tables
+from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.config.settings import (
     ABOVE_TABLES,
     PROFILES,
@@ -23,8 +24,12 @@ from serfd.config.settings import (
 from serfd.errors import ConfigError
 from serfd.text import nearest
 
-_SECRETS = re.compile(r"(tags\.)?(encrypt_key|rpc_auth|plugins)\b")
-"""Places whose value an error never shows; a plugin's settings may contain a token."""
+T = TypeVar("T")
+
+_SECRETS = re.compile(
+    r"(.*\.)?checks?\b(?!.*(failures|successes|verify)$)|(tags\.)?(encrypt_key|rpc_auth|plugins)\b"
+)
+"""Places whose value an error never shows; a plugin's or a check's may contain a token."""
 _TABLES: Mapping[str, type[Struct]] = {
     "gossip": GossipConfig,
     "mdns": MdnsConfig,
@@ -53,6 +58,14 @@ def check(tables: Tables) -> Config:
         raise
 
 
+def convert(table: Mapping[str, Any], kind: type[T]) -> T:
+    """Convert a table that does not come from a file. Raises ValueError."""
+    try:
+        return msgspec.convert(table, kind, dec_hook=_duration)
+    except msgspec.ValidationError as error:
+        raise ValueError(_explain(error, table, kind)) from None
+
+
 def _convert(table: dict[str, Any], source: str) -> Config:
     profile = PROFILES.get(str(table.get("profile", "lan")))
     gossip = table.get("gossip", {})
@@ -76,14 +89,14 @@ def _duration(kind: type, value: Any) -> Any:
     return kind(parse_duration(value, signed=kind is SignedSeconds))
 
 
-def _explain(error: msgspec.ValidationError, table: Mapping[str, Any]) -> str:
+def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: type = Config) -> str:
     """Return the error with the value that was found, or the key nearest to an unknown one."""
-    invalid = msgspec_errors.parse(error, table, Config, _duration)
+    invalid = msgspec_errors.parse(error, table, kind, _duration)
     place = invalid.place
     if unknown := invalid.unknown_key:
-        near = nearest(unknown, _TABLES.get(place, Config).__struct_fields__)
+        near = nearest(unknown, _keys_at(place, kind))
         hint = f"; did you mean {near!r}?" if near else ""
-        if place and unknown in Config.__struct_fields__:
+        if place and kind is Config and unknown in Config.__struct_fields__:
             hint = f". {ABOVE_TABLES}"
         return f"unknown key {unknown!r}" + (f" in [{place}]" if place else "") + hint
     if not invalid.is_wrong_value:
@@ -92,3 +105,11 @@ def _explain(error: msgspec.ValidationError, table: Mapping[str, Any]) -> str:
     is_tag = place.startswith("tags.")
     hint = f". {ABOVE_TABLES}" if is_tag and is_misplaced(place.removeprefix("tags.")) else ""
     return f"{invalid.what}{shown} - at `{place}`{hint}"
+
+
+def _keys_at(place: str, top: Any) -> Sequence[str]:
+    """Return the keys that the table at this place may have."""
+    if re.search(r"(^|\.)checks?($|[.[])", place):
+        return ServiceCheck.__struct_fields__
+    kind = ServiceSettings if place.startswith("services.") else _TABLES.get(place, top)
+    return tuple(kind.__struct_fields__)

@@ -12,6 +12,7 @@ from msgspec import Meta, Struct, field
 
 from serfd.address import RPC_ADDR, RPC_SOCKET_MODE, split_address, split_service, unix_path
 from serfd.config.durations import Seconds, SignedSeconds
+from serfd.config.services import ServiceSettings
 from serfd.config.value_checks import (
     check_choice,
     check_discovery,
@@ -40,7 +41,7 @@ FAIL_AFTER_MAX = 60.0
 
 SECRET_SETTINGS = ("encrypt_key", "rpc_auth")
 """Settings that must never become tags, which every member of the cluster sees."""
-_LIKELY_TAGS = ("interface", "profile", "protocol", "role")
+_LIKELY_TAGS = ("interface", "profile", "protocol", "role", "services")
 """Settings whose names are also plausible names for tags."""
 
 ABOVE_TABLES = "Settings belong above the first [table] of the file"
@@ -367,6 +368,9 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     tags: dict[str, str] = field(default_factory=dict)
     """What this node announces about itself."""
+
+    services: dict[str, ServiceSettings] = field(default_factory=dict)
+    """The services on this node, each instance a table."""
 
     gossip: GossipConfig = field(default_factory=GossipConfig)
     """Single timings; those that are missing come from the profile."""

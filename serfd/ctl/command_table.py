@@ -210,6 +210,21 @@ COMMANDS = {
             error_prefix="Error leaving: ",
         ),
         Command(
+            "maint",
+            "agent.maint",
+            "Withdraws a service or the node for maintenance",
+            about="With state_dir, maintenance outlasts a restart.",
+            example="serfctl maint -enable -service web -reason upgrade",
+            options=(
+                Option("enable", help="begin maintenance", flag=True),
+                Option("disable", help="end maintenance", flag=True),
+                Option("service", "ID", "an instance on this node; default: the whole node"),
+                Option("reason", "TEXT", "why, for the log"),
+                _FORMAT,
+                *AGENT_OPTIONS,
+            ),
+        ),
+        Command(
             "members",
             "members.members",
             "Lists the members of the cluster",

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from msgspec import Struct
+from msgspec import Struct, json
 from msgspec.structs import asdict
 
 from serfd.config.durations import Seconds
@@ -18,6 +18,7 @@ HIDDEN = "<hidden>"
 Sources: TypeAlias = Sequence[tuple[str, Mapping[str, Any]]]
 """The name and the table of each file and option, in the order in which they were merged."""
 
+_FREE_FORM = ("plugins", "services")
 _SECRET_KEYS = ("headers", "env", "environment", "body", "sha256", "credentials")
 _SECRET_IN_TEXT = re.compile(
     rf"(?:{SECRET_NAME.pattern}|bearer)[\w-]{{,32}}[=: ]|\s(?:-u|--user)[ =]\S+:", re.IGNORECASE
@@ -26,10 +27,12 @@ _URL = re.compile(r"://([^\s/]*@)?([^\s/?]*)(\S*)")
 
 
 def render(config: Config, sources: Sources) -> str:
-    """Return every setting of serfd itself, and those that plugins are given."""
+    """Return every setting of serfd itself, and those that plugins and services are given."""
     roles = [(name, {"tags": {"role": each["role"]}}) for name, each in sources if each.get("role")]
     profile = (f"profile {config.profile}", {"gossip": asdict(config.gossip)})
-    return "".join(_lines((), asdict(config), [profile, *sources, *roles]))
+    services = json.decode(json.encode(config.services, enc_hook=lambda time: _shown((), time)))
+    table = asdict(config) | {"services": services}
+    return "".join(_lines((), table, [profile, *sources, *roles]))
 
 
 def _lines(path: tuple[str, ...], table: Mapping[str, Any], sources: Sources) -> Iterator[str]:
@@ -62,7 +65,7 @@ def _shown(path: tuple[str, ...], value: object) -> object:
             return value
         case dict():
             return {key: _shown((*path, key), each) for key, each in value.items()}
-        case [str(), *_] if path[0] == "plugins" and _SECRET_IN_TEXT.search(
+        case [str(), *_] if path[0] in _FREE_FORM and _SECRET_IN_TEXT.search(
             " ".join(map(str, value))
         ):
             return [HIDDEN]  # a command, in which an option and its value are separate entries
@@ -77,7 +80,7 @@ def _shown(path: tuple[str, ...], value: object) -> object:
 
 
 def _is_secret(path: tuple[str, ...]) -> bool:
-    if path[0] != "plugins" or path[-1] == "rights":
+    if path[0] not in _FREE_FORM or path[-1] == "rights":
         return path[0] in SECRET_SETTINGS
     return any(key in _SECRET_KEYS or SECRET_NAME.search(key) for key in path[2:])
 

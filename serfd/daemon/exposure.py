@@ -52,6 +52,11 @@ def _secrets(config: Config) -> Iterator[tuple[str, str]]:
     """Yield the settings that are secrets, each with its value, which may be empty."""
     yield "encrypt_key", config.encrypt_key
     yield "rpc_auth", config.rpc_auth
+    for instance, service in config.services.items():
+        for _, check in service.checks_with_ids(instance):
+            for name, text in {"": check.http, **check.headers}.items():
+                if SECRET_NAME.search(name) or _URL_WITH_PASSWORD.match(text):
+                    yield f"a check of services.{instance}", text
     for plugin, settings in config.plugins.items():
         for key, value in settings.items():
             # A table, such as the headers of a web request, is searched entry by entry.

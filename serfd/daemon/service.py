@@ -55,7 +55,7 @@ statsite to read the last metrics."""
 
 _RELOADABLE = frozenset(
     {"log_level", "tags", "role", "leave_on_terminate", "skip_leave_on_interrupt", "plugins",
-     "plugin_dirs", "event_handlers", "rpc_tls"}
+     "plugin_dirs", "event_handlers", "rpc_tls", "services"}
 )  # fmt: skip
 
 _log = logging.getLogger("serfd.agent")
@@ -153,6 +153,7 @@ class Service:
             config, self._reactor, self._metrics, stop=lambda reason: None, only_check=True
         ).agent
         ClusterJoin(agent, config, self._reactor, rng=Random())
+        agent.registry.prepare(config.services)
         names = ", ".join(plugin.name for plugin in load_plugins(config, agent))
         return f"The configuration is good. Plugins: {names or 'none'}."
 
@@ -193,6 +194,7 @@ class Service:
         self._join.listen()
         # Before the driver starts: plugins receive every event, this node's own join included, and
         # no other node sees this one without the tags that plugins give it.
+        agent.registry.start(config.services, config.state_dir)
         self._host.attach(self._plugins)
 
         self._rpc = RpcFactory(agent, ring, auth=config.rpc_auth, clock=reactor)
@@ -313,6 +315,7 @@ class Service:
             await self._rpc.all_gone().addTimeout(FLUSH_TIME_MAX, self._reactor)
         except TimeoutError:
             _log.debug("Disconnecting RPC clients that do not read their replies")
+        await self._agent.registry.stop()
         if self._telemetry is not None:
             try:
                 await self._telemetry.stop().addTimeout(FLUSH_TIME_MAX, self._reactor)
@@ -360,6 +363,7 @@ class Service:
             removed = [k for k in old.tags if k not in config.tags]
             self._agent.check_tags(changed, delete=removed)
             tls = server_tls(config)
+            declare_services = self._agent.registry.prepare(config.services)
             # Last, because it builds the new plugins.
             plugins = load_plugins(config, self._agent, held=self._host.kept())
         except SerfdError as error:
@@ -368,6 +372,7 @@ class Service:
             return
         self._config = config
         logs.set_level(config.log_level)
+        declare_services()
         self._warn()
         for key in config.__struct_fields__:
             if key not in _RELOADABLE and getattr(config, key) != getattr(old, key):

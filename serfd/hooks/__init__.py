@@ -9,9 +9,11 @@ from serfd.address import is_port
 from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
 from serfd.agent.catalog import Catalog, ServiceRule
+from serfd.agent.registry import CheckStatus
 from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds, parse_duration
+from serfd.config.services import ServiceSettings
 from serfd.config.settings import TlsFiles
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError
@@ -131,6 +133,8 @@ __all__ = [
     "Holder",
     "HolderError",
     "run_command",
+    "ServiceSettings",
+    "CheckStatus",
     "CheckSettings",
     "CheckPlan",
     "Rounds",

@@ -6,6 +6,7 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import PluginStats
+from serfd.agent.registry import Registry
 from serfd.events import Event, Member, Query, QueryAnswer, QueryDone
 from serfd.metrics import Metrics
 from serfd.serf.coordinates import Coordinate
@@ -24,6 +25,9 @@ class AgentPort(Protocol):
 
     @property
     def plugins(self) -> Callable[[], Sequence[PluginStats]]: ...
+
+    @property
+    def registry(self) -> Registry: ...
 
     def members(self) -> list[Member]: ...
 

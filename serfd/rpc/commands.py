@@ -7,11 +7,13 @@ BadRequest to close the connection.
 """
 
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from enum import Enum
 from functools import lru_cache
 from typing import Any, Concatenate, Final, NamedTuple, Protocol, TypeAlias
 
+import msgspec
 from twisted.internet.defer import Deferred
 
 from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION
@@ -277,6 +279,37 @@ def plugins(session: Session) -> Body:
     }
 
 
+async def register(session: Session, instance: str, table: bytes) -> None:
+    """Register an instance; its table is JSON, because it nests deeper than a request may."""
+    with _registry_errors():
+        await session.agent.registry.register(instance, msgspec.json.decode(table, type=dict))
+
+
+async def deregister(session: Session, instance: str) -> None:
+    """Remove a registered instance."""
+    await session.agent.registry.deregister(instance)
+
+
+def report(session: Session, check: str, status: str, note: str) -> None:
+    """Report the status of a check with a `ttl`."""
+    with _registry_errors():
+        session.agent.registry.report(check, status, note)
+
+
+async def maintenance(session: Session, instance: str, enable: bool, reason: str) -> None:  # noqa: FBT001 -- a row's field
+    """Withdraw an instance or the whole node, or bring it back."""
+    with _registry_errors():
+        await session.agent.registry.set_maintenance(instance, enable=enable, reason=reason)
+
+
+@contextmanager
+def _registry_errors() -> Iterator[None]:
+    try:
+        yield
+    except (ValueError, LookupError, RecursionError, msgspec.DecodeError) as error:
+        raise CommandError(str(error)) from None
+
+
 def get_coordinate(session: Session, name: str) -> Body:
     """Return a member's coordinate."""
     return coordinate_body(session.agent.coordinate(name))
@@ -351,6 +384,12 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "stop": RpcCommand(stop, (("Stop", U64),)),
     "stats": RpcCommand(stats),
     "plugins": RpcCommand(plugins),
+    "register": RpcCommand(register, (("ID", string), ("Table", octets))),
+    "deregister": RpcCommand(deregister, (("ID", string),)),
+    "report": RpcCommand(report, (("ID", string), ("Status", string), ("Note", string))),
+    "maintenance": RpcCommand(
+        maintenance, (("ID", string), ("Enable", boolean), ("Reason", string))
+    ),
     "get-coordinate": RpcCommand(get_coordinate, (("Node", string),)),
     "install-key": RpcCommand(install_key, (("Key", string),)),
     "use-key": RpcCommand(use_key, (("Key", string),)),

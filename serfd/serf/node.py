@@ -12,7 +12,7 @@ from typing import Any
 from serfd.config.settings import Config
 from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify, StreamId
 from serfd.errors import CommandError
-from serfd.events import Member, Query, QueryDone, Status, Trust
+from serfd.events import Member, Query, QueryDone, Service, Status, Trust
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.votes import Ballot, Vote
 from serfd.metrics import Metrics
@@ -28,6 +28,9 @@ from serfd.serf.serf_layer import SerfLayer
 from serfd.timers import Time, Timers
 from serfd.wire.sealing import Keyring
 from serfd.wire.swim_messages import name_fault
+
+INSTANCES_MAX = 256
+"""Instances of services on one node."""
 
 
 class Node:
@@ -208,6 +211,19 @@ class Node:
         self.layer.finish_after_broadcast(command, error="timeout waiting for update broadcast")
         self._memberlist.update_meta(command)
         return command
+
+    def publish_services(self, now: float, services: Sequence[Service]) -> Command[None]:
+        """Replace this node's services, which `check_services` has accepted."""
+        self._time.now = now
+        command: Command[None] = Command("services")
+        self._members.set_services(self.name, tuple(services))
+        self._effects.append(Finish(command, None))
+        return command
+
+    def check_services(self, services: Sequence[Service]) -> None:
+        """Raise CommandError if this node cannot have these services."""
+        if len(services) > INSTANCES_MAX:
+            raise CommandError(f"a node can have at most {INSTANCES_MAX} instances of services")
 
     def user_event(
         self, now: float, name: str, payload: bytes, *, coalesce: bool = True

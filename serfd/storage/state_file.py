@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
@@ -23,11 +23,14 @@ class _Content(msgspec.Struct):
     state: Any = None
 
 
-class StateFile(Generic[T]):
+class StateFile:
     """Saves that are asked for during a write share the next one."""
 
     def __init__(
-        self, path: Path | None, current: Callable[[], T], in_thread: Callable[..., Deferred[str]]
+        self,
+        path: Path | None,
+        current: Callable[[], object],
+        in_thread: Callable[..., Deferred[str]],
     ) -> None:
         """`current` returns the value to write. Without a `path`, nothing is stored."""
         self._path = path
@@ -37,7 +40,7 @@ class StateFile(Generic[T]):
         self._is_writing = False
         self._error = ""
 
-    def load(self, kind: type[T]) -> T | None:
+    def load(self, parse: Callable[[Any], T]) -> T | None:
         """Return the stored value, if any. A file that cannot be read is logged and set aside."""
         if self._path is None:
             return None
@@ -45,7 +48,7 @@ class StateFile(Generic[T]):
             content = msgspec.json.decode(self._path.read_bytes(), type=_Content)
             if content.version != VERSION:
                 raise ValueError(f"its version is {content.version}, expected {VERSION}")
-            return msgspec.convert(content.state, kind)
+            return parse(content.state)
         except FileNotFoundError:
             return None
         except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:

@@ -71,6 +71,7 @@ class PluginNode:
         """Stop the daemon without leaving: waiting events are delivered, then `stop`."""
         try:
             self._wait.deferred(self.daemon.host.stop())
+            self._wait.deferred(self.daemon.agent.registry.stop())
         finally:
             self._simulation.stop(self.name)
             self.end()
@@ -204,6 +205,7 @@ class PluginNodes:
         return msgspec.structs.replace(
             self._config,
             plugins={},
+            services={},
             event_handlers=[],
             state_dir=str(Path(folder) / name) if folder else "",
         )

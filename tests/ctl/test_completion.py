@@ -57,7 +57,7 @@ def completed(tmp_path, beside):
     ("words", "offered"),
     [
         ([""], list(COMMANDS)),
-        (["m"], ["members", "monitor"]),
+        (["m"], ["maint", "members", "monitor"]),
         (["members", "-na"], ["-name"]),
         (["members", "--na"], ["--name"]),
         (["members", "-format", ""], ["text", "json"]),

@@ -12,6 +12,7 @@ import serfd
 from plugins import http
 from plugins.http import assets, consul_filter, events, listings, routes
 from plugins.http.reads import Reads
+from plugins.http.registration import Registration
 from plugins.http.writes import Writes
 from serfd.hooks import HttpAnswer, HttpRequest, hookimpl, problem
 from serfd.http.server import HEAD_MAX, REQUEST_TIME_MAX
@@ -90,7 +91,9 @@ def test_the_description_is_complete(cluster):
     described = get(cluster, "/openapi.json")
     assert described["info"]["version"] == serfd.__version__
     operations = {f"{m.upper()} {path}" for path, each in described["paths"].items() for m in each}
-    assert operations == {f"{route.method} {route.path}" for route in ROUTES}
+    assert operations == {
+        f"{route.method} {route.path}" for route in ROUTES + Registration(None).routes()
+    }
     schemas = described["components"]["schemas"]
     for name in re.findall(r"#/components/schemas/([^\"]+)", json.dumps(described)):
         assert name in schemas

@@ -1,0 +1,132 @@
+"""The paths of Consul's agent by which programs register services and checks."""
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any
+
+from serfd.hooks import Agent, CheckStatus, HttpAnswer
+
+from .access import Right
+from .consul_definitions import Fields, check_table, service_table
+from .encoding import answer_json
+from .registration import id_of, refusals
+from .router import Call, Refused, Route
+
+_SHARED = {"token": "the token, instead of a header"} | dict.fromkeys(
+    ("dc", "ns", "partition", "pretty", "stale", "consistent", "wait"),
+    "ignored: this concerns only the node that answers",
+)
+_REPLACE = {"replace-existing-checks": "remove the service's checks that the body lacks"}
+_NOTE = {"note": "the check's output"}
+_SWITCH = {"enable": "true or false", "reason": "for people"}
+_BOOLEANS = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+_NO_REASON = (
+    "Maintenance mode is enabled for this {}, but no reason was provided. "
+    "This is a default message."
+)
+
+Change = Callable[[Call], Awaitable[None] | None]
+
+
+class ConsulRegistration:
+    """Answers these paths."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._registry = agent.registry
+
+    def routes(self) -> list[Route]:
+        """Return the paths."""
+        registry, body = self._registry, Mapping[str, Any]
+        return [
+            _put("service/register", self._register, "add a service", _REPLACE, body),
+            _put(
+                "service/deregister/{id}", lambda call: registry.deregister(id_of(call)),
+                "remove a service",
+            ),
+            _put("service/maintenance/{id}", self._maintain, "withdraw a service", _SWITCH),
+            _put("maintenance", self._maintain, "withdraw this node", _SWITCH),
+            _put("check/register", self._register_check, "add a check", {}, body),
+            _put(
+                "check/deregister/{id}", lambda call: registry.deregister_check(id_of(call)),
+                "remove a check",
+            ),
+            _put("check/pass/{id}", partial(self._report, "passing"), "report passing", _NOTE),
+            _put("check/warn/{id}", partial(self._report, "warning"), "report a warning", _NOTE),
+            _put("check/fail/{id}", partial(self._report, "critical"), "report critical", _NOTE),
+            _put("check/update/{id}", self._update, "report a status", {}, body),
+            Route(
+                "GET", "/v1/agent/checks", Right.READ, self._checks,
+                "Consul: the checks of this node", options=_SHARED, returns=body,
+            ),
+        ]  # fmt: skip
+
+    def _register(self, call: Call) -> Awaitable[None]:
+        instance, table = service_table(_fields(call))
+        keep = call.option("replace-existing-checks", "false").lower() not in ("", "true")
+        return self._registry.register(instance, table, keep_checks=keep)
+
+    def _register_check(self, call: Call) -> Awaitable[None]:
+        fields = _fields(call)
+        instance, table = fields.take("ServiceID"), check_table(fields)
+        if not table["name"]:
+            raise Refused(400, "Missing check name")
+        return self._registry.register_check(instance, table | {"id": table["id"] or table["name"]})
+
+    def _maintain(self, call: Call) -> Awaitable[None]:
+        enable = _BOOLEANS.get(call.option("enable").lower())
+        if enable is None:
+            raise Refused(400, f"enable is {call.option('enable')!r}, expected true or false")
+        instance = id_of(call) if call.values else ""
+        return self._registry.set_maintenance(instance, enable=enable, reason=call.option("reason"))
+
+    def _report(self, status: str, call: Call) -> None:
+        self._registry.report(id_of(call), status, call.option("note"))
+
+    def _update(self, call: Call) -> None:
+        fields = _fields(call)
+        self._registry.report(id_of(call), fields.take("Status"), fields.take("Output"))
+
+    def _checks(self, call: Call) -> HttpAnswer:
+        services = {each.id: (each.name, each.tags) for each in self._agent.me.services}
+        withdrawn = [_maintenance(*each) for each in self._registry.maintenance().items()]
+        found = {}
+        for check in (*withdrawn, *self._registry.checks()):
+            service, tags = services.get(check.instance, ("", ()))
+            found[check.id] = {
+                "Node": self._agent.name, "CheckID": check.id,
+                "Name": check.name or f"Service '{service}' check", "Status": check.status,
+                "Notes": check.notes, "Output": check.output, "ServiceID": check.instance,
+                "ServiceName": service, "ServiceTags": tags, "Type": check.kind, "Definition": {},
+                "CreateIndex": 0, "ModifyIndex": 0,
+            }  # fmt: skip
+        return answer_json(found)
+
+
+def _put(
+    path: str, change: Change, summary: str, options: Mapping[str, str] = {}, body: Any = None
+) -> Route:
+    async def answer(call: Call) -> HttpAnswer:
+        with refusals():
+            if (stored := change(call)) is not None:
+                await stored
+        return HttpAnswer(200, "", b"")
+
+    return Route(
+        "PUT", f"/v1/agent/{path}", Right.WRITE, answer, f"Consul: {summary}",
+        options={**_SHARED, **options}, body=body, media=(),
+    )  # fmt: skip
+
+
+def _fields(call: Call) -> Fields:
+    return Fields(call.body(dict[str, Any]))
+
+
+def _maintenance(instance: str, reason: str) -> CheckStatus:
+    """Return maintenance as Consul shows it: as a critical check."""
+    kind = "service" if instance else "node"
+    return CheckStatus(
+        f"_service_maintenance:{instance}" if instance else "_node_maintenance", instance,
+        "maintenance", "critical", "", f"{kind.title()} Maintenance Mode",
+        reason or _NO_REASON.format(kind),
+    )  # fmt: skip

@@ -1,0 +1,110 @@
+"""The paths by which programs register instances of services on this node."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Literal
+
+from serfd.hooks import Agent, CheckStatus, HttpAnswer, ServiceSettings, Struct
+
+from .access import Right
+from .encoding import answer_json
+from .models import Done
+from .router import Call, Refused, Route
+
+
+class ReportBody(Struct, forbid_unknown_fields=True):
+    """The status of a check with a `ttl`."""
+
+    status: Literal["passing", "warning", "critical"] = "passing"
+    note: str = ""
+
+
+class MaintenanceBody(Struct, forbid_unknown_fields=True):
+    """Why an instance is withdrawn."""
+
+    reason: str = ""
+
+
+class Checks(Struct):
+    """The checks of this node's instances."""
+
+    checks: Sequence[CheckStatus]
+
+
+@contextmanager
+def refusals() -> Iterator[None]:
+    """Turn the registry's errors into those of HTTP."""
+    try:
+        yield
+    except ValueError as error:
+        raise Refused(400, str(error)) from None
+    except LookupError as error:
+        raise Refused(404, str(error)) from None
+
+
+def id_of(call: Call) -> str:
+    """Return the id at the end of the path. Raises Refused."""
+    if not call.values[0]:
+        raise Refused(400, "the id at the end of the path is missing")
+    return call.values[0]
+
+
+class Registration:
+    """Answers these paths."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+
+    def routes(self) -> list[Route]:
+        """Return the paths."""
+        return [
+            Route(
+                "PUT", "/v1/instances/{id}", Right.WRITE, self._register,
+                "Register an instance of a service on this node, or replace it",
+                body=ServiceSettings, returns=Done,
+            ),
+            Route(
+                "DELETE", "/v1/instances/{id}", Right.WRITE, self._deregister,
+                "Remove a registered instance", returns=Done,
+            ),
+            Route(
+                "PUT", "/v1/maintenance/{id}", Right.WRITE, self._maintain,
+                "Withdraw an instance of this node", body=MaintenanceBody, returns=Done,
+            ),
+            Route(
+                "DELETE", "/v1/maintenance/{id}", Right.WRITE, self._maintain,
+                "End the maintenance of an instance", returns=Done,
+            ),
+            Route(
+                "GET", "/v1/checks", Right.READ, self._checks,
+                "The checks of this node's instances, with their output", returns=Checks,
+            ),
+            Route(
+                "PUT", "/v1/checks/{id}", Right.WRITE, self._report,
+                "Report the status of a check with a ttl", body=ReportBody, returns=Done,
+            ),
+        ]  # fmt: skip
+
+    async def _register(self, call: Call) -> HttpAnswer:
+        with refusals():
+            await self._agent.registry.register(id_of(call), call.body(dict[str, Any]))
+        return answer_json(Done())
+
+    async def _deregister(self, call: Call) -> HttpAnswer:
+        await self._agent.registry.deregister(id_of(call))
+        return answer_json(Done())
+
+    async def _maintain(self, call: Call) -> HttpAnswer:
+        enable, reason = call.request.method == "PUT", call.body(MaintenanceBody).reason
+        with refusals():
+            await self._agent.registry.set_maintenance(id_of(call), enable=enable, reason=reason)
+        return answer_json(Done())
+
+    def _checks(self, call: Call) -> HttpAnswer:
+        return answer_json(Checks(self._agent.registry.checks()))
+
+    def _report(self, call: Call) -> HttpAnswer:
+        report = call.body(ReportBody)
+        with refusals():
+            self._agent.registry.report(id_of(call), report.status, report.note)
+        return answer_json(Done())

@@ -1,0 +1,85 @@
+"""An instance of a service, as a table [services.ID] declares it or a program registers it."""
+
+import re
+from collections.abc import Mapping
+from ipaddress import ip_address
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from serfd.config.checks import CheckSettings
+from serfd.config.durations import Seconds
+
+
+class ServiceCheck(CheckSettings, frozen=True, kw_only=True, omit_defaults=True):
+    """A check of an instance."""
+
+    id: str = ""
+    """Unique on this node; empty: `service:ID`, and `service:ID:NAME` for one of several."""
+
+    name: str = ""
+    """A title, for people."""
+
+    notes: str = ""
+    """A description, for people."""
+
+    status: Literal["passing", "warning", "critical"] = "critical"
+    """The status until the first result."""
+
+    deregister_after: Seconds | None = None
+    """Remove the registered instance when this check has been critical for so long."""
+
+
+class ServiceSettings(
+    Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
+):
+    """An instance of a service."""
+
+    name: str = ""
+    """The service; empty: the instance's id."""
+
+    port: Annotated[int, Meta(ge=0, le=65_535)] = 0
+    """0: none."""
+
+    address: str = ""
+    """An IP address or a host name; empty: the node's address."""
+
+    tags: tuple[str, ...] = ()
+    meta: Mapping[str, str] = {}
+
+    weight: Annotated[int, Meta(ge=1, le=65_535)] = 1
+    """Its share of the traffic."""
+
+    check: ServiceCheck | None = None
+
+    checks: Mapping[str, ServiceCheck] | tuple[ServiceCheck, ...] = ()
+    """Several checks, by name or as a list."""
+
+    def __post_init__(self) -> None:
+        """Check the strings, which other members write into files and DNS answers."""
+        for key, texts in (("tags", self.tags), ("meta", (*self.meta, *self.meta.values()))):
+            for text in texts:
+                if not text.isprintable():
+                    raise ValueError(f"{key} contains {text[:40]!r}, expected printable text")
+        if self.address and not _is_address(self.address):
+            raise ValueError(
+                f"address is {self.address[:80]!r}, expected an IP address or a host name that "
+                "others can connect to, without a port"
+            )
+
+    def checks_with_ids(self, instance: str) -> list[tuple[str, ServiceCheck]]:
+        """Return all checks; those without a name are numbered as in Consul."""
+        named = self.checks if isinstance(self.checks, Mapping) else {}
+        listed = [] if self.check is None else [self.check]
+        listed += self.checks if isinstance(self.checks, tuple) else ()
+        found = [(f":{n}" * (len(listed) > 1), check) for n, check in enumerate(listed, 1)]
+        found += [(f":{name}", check) for name, check in named.items()]
+        return [(check.id or f"service:{instance}{end}", check) for end, check in found]
+
+
+def _is_address(text: str) -> bool:
+    try:
+        return not ip_address(text).is_unspecified and "%" not in text
+    except ValueError:
+        name = r"(?![0-9.]+$)[\w-]{1,63}(\.[\w-]{1,63})*\.?"
+        return len(text) <= 253 and re.fullmatch(name, text, re.ASCII) is not None
