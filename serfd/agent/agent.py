@@ -206,6 +206,11 @@ class Agent:
         """Whether the list of members is fit to act on."""
         return self._node.trust
 
+    @property
+    def fail_after(self) -> float | None:
+        """This node's setting `fail_after`; None while ordinary detection applies."""
+        return self._node.fail_after
+
     def bootstrap(self) -> "Deferred[None]":
         """Wait no longer for a cluster to join: this node is the first of a new one."""
         return self._driver.run(self._node.bootstrap)

@@ -134,6 +134,11 @@ class ClusterView:
         """Whether `members` is fit to act on: true or false, with a `reason`."""
         return self._agent.trust
 
+    @property
+    def fail_after(self) -> float | None:
+        """This node's setting `fail_after`; None while ordinary detection applies."""
+        return self._agent.fail_after
+
     def on_trust_change(self, function: Callable[[Trust], object]) -> Callable[[], None]:
         """Call `function(trust)` at first and after each change; the result ends the calls."""
         return self.watch(lambda _: False, lambda _: function(self.trust)).close

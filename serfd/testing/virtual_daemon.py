@@ -347,7 +347,7 @@ class VirtualDaemon:
 
     def _shut_down(self) -> None:
         """Stop the plugins and then the node, for a plugin that asks for it."""
-        _ = self.host.stop().addCallback(lambda _: self._cluster.kill(self._process.key))
+        _ = self.host.stop().addCallback(lambda _: self._cluster.stop(self._process.key))
 
     def _journal(self, plugin: LoadedPlugin) -> SqliteJournal:
         journal = SqliteJournal(plugin.agent.state_dir / FILE, plugin.agent.reactor)
