@@ -1,6 +1,7 @@
 """`Selection`: which members are meant."""
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 
 from serfd.events import Member, Status
 from serfd.serf.patterns import matcher
@@ -8,6 +9,9 @@ from serfd.serf.patterns import matcher
 NOT_WELL = ("health=critical", "health=maint")
 """The tags of unhealthy members; the `health` plugin sets them."""
 
+Dialect = Callable[[str], Callable[[str], bool]]
+"""Compiles a pattern; Serf's RPC has its own."""
+_WHOLE = partial(matcher, whole=True)
 _STATUSES = {each.text: each for each in Status if each is not Status.NONE}
 
 
@@ -21,6 +25,7 @@ class Selection:
         statuses: Iterable[Status | str] = (),
         tags: Mapping[str, str] | Iterable[tuple[str, str]] = (),
         exclude: Iterable[str] = (),
+        dialect: Dialect = _WHOLE,
     ) -> None:
         """An empty condition is always met. Raises ValueError if one is invalid.
 
@@ -28,11 +33,13 @@ class Selection:
         `exclude` has tags that a member must not have, each `TAG=VALUE`.
         """
         pairs = frozenset(tags.items() if isinstance(tags, Mapping) else tags)
-        self._name = _matcher("name", name) if name else None
+        self._name = _matcher(dialect, "name", name) if name else None
         self._statuses = frozenset(map(_status, statuses))
-        self._tags = [(tag, _matcher(f"tags: the pattern of {tag!r}", each)) for tag, each in pairs]
+        self._tags = [
+            (tag, _matcher(dialect, f"tags: the pattern of {tag!r}", each)) for tag, each in pairs
+        ]
         self._exclude = frozenset(map(_excluded, exclude))
-        self._key = name, self._statuses, pairs, self._exclude
+        self._key = name, self._statuses, pairs, self._exclude, dialect
 
     def __call__(self, member: Member) -> bool:
         if self._statuses and member.status not in self._statuses:
@@ -58,9 +65,9 @@ def lacks_tags(tags: Iterable[str]) -> Selection:
     return Selection(exclude=tags)
 
 
-def _matcher(what: str, pattern: str) -> Callable[[str], bool]:
+def _matcher(dialect: Dialect, what: str, pattern: str) -> Callable[[str], bool]:
     try:
-        return matcher(pattern, whole=True)
+        return dialect(pattern)
     except ValueError as error:
         raise ValueError(f"{what}: {error}") from None
 

@@ -277,6 +277,9 @@ class PluginHost:
                     changes.append(runner.take_settings(plugin))
             after[plugin.name] = runner
         self._install(after)
+        self._agent.watches.reloaded(
+            tuple(it for each in loaded for it in each.agent.service_rules)
+        )
         leaving = [old for name, old in before.items() if after.get(name) is not old]
         await self._close(leaving)
         in_use = {id(runner.plugin.module) for runner in after.values()}

@@ -7,7 +7,7 @@ BadRequest to close the connection.
 """
 
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from enum import Enum
 from functools import lru_cache
@@ -16,9 +16,10 @@ from typing import Any, Concatenate, Final, NamedTuple, Protocol, TypeAlias
 import msgspec
 from twisted.internet.defer import Deferred
 
+from serfd.agent.selection import Selection
 from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION
 from serfd.errors import CommandError
-from serfd.events import Member, QueryAnswer, Status
+from serfd.events import QueryAnswer, Status
 from serfd.logs.formats import LEVELS
 from serfd.rpc.agent_port import AgentPort
 from serfd.rpc.messages import (
@@ -208,23 +209,17 @@ async def members_filtered(session: Session, tags: dict[str, str], status: str, 
     """List the members whose tags, status and name match regular expressions (spec/rpc 5)."""
     if len(tags) > TAG_FILTERS_MAX:
         raise CommandError(f"{len(tags)} tags to filter by: the limit is {TAG_FILTERS_MAX}")
-    filters: list[Callable[[Member], bool]] = []
-    if status:
-        filters.append(_by_status(status))
-    filters += [_by_tag(tag, pattern) for tag, pattern in tags.items()]
-    if name:
-        filters.append(_by_name(name))
+    statuses = [each for each in Status if not status or _matcher(status)(each.text)]
+    wanted = Selection(name=name, statuses=statuses, tags=tags, dialect=_matcher)
     all_members = session.all_members()
-    if not filters:
+    if not (tags or status or name):
         return all_members.body
-    members, found = all_members.members, list[int]()
+    members, found = all_members.members if statuses else (), list[int]()
     for start in range(0, len(members), MEMBERS_PER_TURN):
         if start:
             await session.next_turn()
-        some: Iterable[int] = range(start, min(start + MEMBERS_PER_TURN, len(members)))
-        for matches in filters:
-            some = [i for i in some if matches(members[i])]
-        found += some
+        some = range(start, min(start + MEMBERS_PER_TURN, len(members)))
+        found += [i for i in some if wanted(members[i])]
     return all_members.body_of(found)
 
 
@@ -399,26 +394,9 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
 """All commands, by their name in requests."""
 
 
-def _by_status(pattern: str) -> Callable[[Member], bool]:
-    matches = _matcher(pattern)
-    wanted = {status for status in Status if matches(status.text)}
-    return lambda member: member.status in wanted
-
-
-def _by_name(pattern: str) -> Callable[[Member], bool]:
-    matches = _matcher(pattern)
-    return lambda member: matches(member.name)
-
-
-def _by_tag(tag: str, pattern: str) -> Callable[[Member], bool]:
-    # Most members share a few values, so the result for each value is cached.
-    matches = lru_cache(VALUES_KEPT)(_matcher(pattern))
-    return lambda member: matches(member.tags.get(tag, ""))
-
-
 def _matcher(pattern: str) -> Callable[[str], bool]:
     try:
-        return rpc_matcher(pattern)
+        return lru_cache(VALUES_KEPT)(rpc_matcher(pattern))  # most members share a few values
     except PatternTooLong as error:
         raise CommandError(str(error)) from None
     except ValueError as error:

@@ -14,9 +14,9 @@ from twisted.internet.defer import Deferred
 from serfd.agent.selection import Selection
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
+from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
-from serfd.toolkit.generated_file import Command, argv_of
 from serfd.toolkit.lease import Lease
 from serfd.toolkit.owners import ALLOWANCE, TERM, Owners, check_lease, quorum_size
 
