@@ -58,6 +58,21 @@ def why_unreadable(error: Exception) -> str:
     return str(error.strerror)
 
 
+def syntax_hint(text: str, at: int) -> str:
+    """Name a common slip at the position of a JSON or TOML syntax error; empty if there is none."""
+    from unicodedata import name
+
+    before, rest = text[:at].rstrip(), text[at:]
+    if not rest[:1].isascii():
+        return f" (found {name(rest[0], ascii(rest[0]))})"
+    if rest.startswith(("//", "/*", "#")):
+        return " (found a comment)"
+    # Python 3.13 points at the comma, earlier versions behind it.
+    if "," in (before[-1:], rest[:1]) and rest.removeprefix(",").lstrip().startswith(("]", "}")):
+        return " (found a trailing comma)"
+    return ""
+
+
 def trimmed(value: str) -> str:
     """Return a value that was copied from a file without its byte order mark and final line end."""
     return value.removeprefix("\ufeff").rstrip("\r\n")

@@ -9,6 +9,7 @@ from serfd import user_files
 from serfd.config import toml
 from serfd.config.load import load
 from serfd.ctl.invocation import Failure, read_secret, variable
+from serfd.daemon.setup import warn_of_settings
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.finding import Places
 from serfd.storage.keyring_file import load_keyring
@@ -39,12 +40,24 @@ def test_marks_and_line_ends_change_nothing(tmp_path, name):
         *[(name, text.encode("utf-16-le"), "UTF-16") for name, (text, *_) in READERS.items()],
         *[(name, b"\n", "is empty") for name in ("a.json", "keyring", "secret")],
         ("a.toml", READERS["a.toml"][0].encode("cp1252"), "line 2 has another encoding"),
+        ("a.toml", "a =\xa01".encode(), "NO-BREAK SPACE"),
+        ("a.json", "{“role”: 1}".encode(), "QUOTATION MARK"),
+        ("tags", b"// a\n{}", "comment"),
+        ("keyring", b'["a",\n]', "trailing comma"),
     ],
 )
 def test_the_cause_is_named(tmp_path, name, content, cause):
     (tmp_path / name).write_bytes(content)
     with pytest.raises((ConfigError, Failure), match=f"{name}.*{cause}"):
         READERS[name][1](str(tmp_path / name))
+
+
+def test_another_encoding_in_serfs_files_is_tolerated_with_a_warning(tmp_path, caplog):
+    for name in ("a.json", "tags"):
+        (tmp_path / name).write_text(READERS[name][0], "cp1252")
+    warn_of_settings(config := load([tmp_path]))
+    assert config.tags == load_tags(str(tmp_path / "tags")) == {"dc": "Z\ufffdrich"}
+    assert caplog.text.count("not UTF-8") == 2
 
 
 def test_an_empty_tags_file_has_no_tags(tmp_path):

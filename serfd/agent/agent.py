@@ -150,6 +150,8 @@ class Agent:
         """Reads the configuration again, as SIGHUP does. Set by the daemon too."""
         self.watches = Watches(node, lambda: node.trust)
         self.registry = Registry(self)
+        self.address_problem = ""
+        """Cause and remedy while the host lacks the bound or advertised address."""
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None
@@ -451,13 +453,18 @@ class Agent:
                 addresses += await self.resolve(text)
             except ValueError as error:
                 failures.append(f"Failed to resolve {text}: {error}")
-        contacted = 0
+        contacted, unresolved = 0, list(failures)
         if addresses:
             joined = await self.join_addresses(addresses, replay=replay)
             contacted = joined.contacted
             failures += joined.failures
         if contacted:
             _log.info("joined: %d nodes", contacted)
+            for failure in unresolved:
+                _log.warning("%s", failure)
+            for name, slash, _ in (text.partition("/") for text in texts):
+                if slash and not failures and self.member(name) is None:
+                    _log.warning("joined, but no member has the name %r before the slash", name)
             return contacted
         count = f"{len(failures)} error{'s' if len(failures) > 1 else ''} occurred:"
         # A real agent's format, which users' scripts may parse; it ends in a blank line.

@@ -10,6 +10,7 @@ import math
 import re
 
 from serfd.text import nearest
+from serfd.user_files import syntax_hint
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -120,7 +121,8 @@ def _parse(text: str) -> dict[str, Any]:
         at = error.pos + len(text) - len(text.lstrip(" \t\r\n"))
         line = text.count("\n", 0, at) + 1
         column = at - text.rfind("\n", 0, at)
-        raise ValueError(f"not valid JSON: {error.msg}: line {line} column {column}") from None
+        place = f"line {line} column {column}{syntax_hint(text, at)}"
+        raise ValueError(f"not valid JSON: {error.msg}: {place}") from None
     except RecursionError:
         raise ValueError("not a configuration: its lists and objects are too deep") from None
     if not isinstance(found, dict):

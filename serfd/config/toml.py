@@ -7,6 +7,7 @@ import re
 import tomli
 
 from serfd.text import readable
+from serfd.user_files import syntax_hint
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ def read(text: str) -> dict[str, Any]:
     try:
         table = tomli.loads(text)
     except tomli.TOMLDecodeError as error:
-        raise ValueError(f"not valid TOML: {error}") from None
+        raise ValueError(f"not valid TOML: {error}{syntax_hint(error.doc, error.pos)}") from None
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
     except ValueError:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from io import TextIOWrapper
 
 from serfd import __version__, options, package_files, standard_files
 from serfd.address import RPC_ADDR, RPC_SOCKET_MODE
@@ -209,6 +210,8 @@ def _end_on_signals() -> None:
 
 
 def _print(text: str) -> int:
+    if isinstance(sys.stdout, TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")  # TOML, in any locale
     try:
         print(text, end="", flush=True)
     except OSError as error:

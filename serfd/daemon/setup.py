@@ -129,6 +129,9 @@ def warn_of_settings(config: Config) -> None:
         _log.warning("'RetryInterval' is too low. Setting to %gs", SHORTEST_WAIT)
     if config.broadcast_timeout < BROADCAST_TIMEOUT_MIN:
         _log.warning("'BroadcastTimeout' is too low. Setting to %gs", BROADCAST_TIMEOUT_MIN)
+    for key in config.__struct_fields__:
+        if "\ufffd" in str(getattr(config, key)):
+            _log.warning("%s has bytes that are not UTF-8, which were replaced", key)
     for tag in config.tags_like_settings:
         _log.warning(
             "The tag %r has the name of a setting. If it is meant to be that setting, it belongs "

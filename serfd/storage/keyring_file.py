@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IDelayedCall
 from serfd.config.value_checks import decode_key
 from serfd.errors import ConfigError
 from serfd.storage.atomic_file import write_atomically
-from serfd.user_files import read_text, why_unreadable
+from serfd.user_files import read_text, syntax_hint, why_unreadable
 
 ROTATED_KEYS = "rotated-keys.json"
 """The file in `state_dir`."""
@@ -47,7 +47,8 @@ def load_keyring(file: str) -> list[bytes]:
             raise ValueError("expected a JSON list of base64 keys, at least one")
         keys = [decode_key(str(text), what="one of its keys") for text in texts]
     except json.JSONDecodeError as error:
-        raise ConfigError(f'keyring_file {file}: {error}; the format is ["KEY", ...]') from None
+        why = f"{error}{syntax_hint(error.doc, error.pos)}"
+        raise ConfigError(f'keyring_file {file}: {why}; the format is ["KEY", ...]') from None
     except (OSError, ValueError, RecursionError) as error:
         raise ConfigError(f"keyring_file {file}: {why_unreadable(error)}") from None
     _log.info("Restored keyring with %d keys from %s", len(keys), file)

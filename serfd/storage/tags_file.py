@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from serfd.errors import CommandError, ConfigError
 from serfd.storage.atomic_file import write_atomically
-from serfd.user_files import read_text
+from serfd.user_files import read_text, syntax_hint
 
 _SHOWN_MAX = 60
 """Characters of a tag's name that an error shows."""
@@ -29,6 +29,8 @@ def load_tags(file: str) -> dict[str, str]:
         raise ConfigError(f"tags_file {file}: {error.strerror}") from None
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"tags_file {file}: Failed to decode tags file: {error}") from None
+    if "\ufffd" in str(tags):
+        _log.warning("tags_file %s has bytes that are not UTF-8, which were replaced", file)
     _log.info("Restored %d tag(s) from %s", len(tags), file)
     return tags
 
@@ -43,7 +45,10 @@ def save_tags(file: str, tags: Mapping[str, str]) -> None:
 
 
 def _decode(text: str) -> dict[str, str]:
-    found = json.loads(text) if text.strip() else None
+    try:
+        found = json.loads(text) if text.strip() else None
+    except json.JSONDecodeError as error:
+        raise ValueError(f"{error}{syntax_hint(text, error.pos)}") from None
     if found is None:
         return {}
     if not isinstance(found, dict):
