@@ -27,6 +27,8 @@ def test_the_output_is_the_same_configuration(printed, tmp_path):
         retry_interval = "1m40s"
         tags = { "a.b" = "\"\\\n\u007f😀 # c" }
         plugins.a = {}
+        services.a = {}
+        services.b = { tags = ["c"], check.ttl = "1m", checks = [{ tcp = "d:1", timeout = "1s" }] }
         plugins.b.c = { d = [{ e = 1e100 }], f = 2026-01-02T03:04:05Z, g = {} }
     """
     (tmp_path / "b.toml").write_text(printed(text))
@@ -62,3 +64,8 @@ def test_secrets_are_hidden(printed):
     """)
     assert "s3cr3t" not in output
     assert tomllib.loads(output)["plugins"]["a"]["url"] == "https://<hidden>@example.org/<hidden>"
+
+
+def test_the_secrets_of_checks_are_hidden(printed):
+    check = '{ http = "http://me:sesame@db/?sesame", headers.X = "sesame", body = "sesame" }'
+    assert "sesame" not in printed(f"services.a.check = {check}\nservices.b.checks = [{check}]")

@@ -1,0 +1,60 @@
+"""A real daemon's instances, through its configuration, the client, serfctl and py-consul."""
+
+import signal
+
+import consul
+import pytest
+
+from serfd import client
+from serfd.ctl.main import main as serfctl
+from tests.checks.test_check import site
+from tests.system.processes import LOCAL, free_port, until_is
+
+pytestmark = pytest.mark.daemon
+
+
+def test_instances_of_every_origin_survive_a_reload_and_a_crash(agents, tmp_path):
+    def expect(**health):
+        until_is("the checks", statuses, {"web": "passing", "busy": "warning", **health})
+
+    def statuses():
+        checks = api.agent.checks().items()
+        return {check.removeprefix("service:"): each["Status"] for check, each in checks}
+
+    port, tables = free_port(), tmp_path / "services.toml"
+    plugins = {"http": {"listen": [f"127.0.0.1:{port}"], "anonymous": "write", "consul": {}}}
+    config = {"plugins": plugins, "state_dir": str(tmp_path / "state")}
+    api = consul.Consul(host="127.0.0.1", port=port)
+    with site() as (url, _):
+        web = f'[services.web]\ncheck.http = "{url}/200"\n'
+        tables.write_text(web)
+        agent = agents.start("serfd", "a", LOCAL, f"-config-file={tables}", config=config)
+        agent.wait_for_log("serving at")
+        assert api.agent.service.register("busy", check=consul.Check.http(f"{url}/302?/429", "1s"))
+        with client.connect(agent.rpc_addr) as serf:
+            serf.register("app", port=1, check={"ttl": "1h"})
+            serf.report("app")
+            with pytest.raises(client.RpcError, match="only in serfd's configuration"):
+                serf.register("shell", check={"command": "true"})
+            serf.register("gone", check={"ttl": "1h"})
+            serf.deregister("gone")
+        expect(app="passing")
+
+        tables.write_text('[services.db]\ncheck.tcp = "no port"')
+        agent.signal(signal.SIGHUP)
+        agent.wait_for_log("nothing is changed: [services.db]")
+        expect(app="passing")
+        tables.write_text(web + '[services.db]\ncheck.command = "exit 1"')
+        agent.signal(signal.SIGHUP)
+        expect(app="passing", db="warning")
+
+        maint = ["maint", "-enable", f"-rpc-addr={agent.rpc_addr}"]
+        assert serfctl([*maint, "-service=nothing"]) == 1
+        assert serfctl([*maint, "-service=web"]) == 0
+        assert api.health.service("web", passing=True)[1] == []
+        assert serfctl(maint) == 0
+        agent.kill()
+        agent.restart()
+        withdrawn = dict.fromkeys(("_service_maintenance:web", "_node_maintenance"), "critical")
+        expect(app="passing", db="warning", **withdrawn)
+        assert agent.tags_of("a")["health"] == "maint"
