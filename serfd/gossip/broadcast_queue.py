@@ -19,6 +19,7 @@ _Place: TypeAlias = tuple[int, int]
 MULTIPLIER_MIN = 4
 """The lowest retransmit multiplier. Serf's local profile has 2; with that, a tenth of all messages
 miss a member."""
+LARGE_CLUSTER = 1000
 TRACKED_MAX = 64
 """Other members up to which the queue remembers the targets of each message."""
 
@@ -70,9 +71,10 @@ def retransmit_limit(multiplier: int, members: int) -> int:
 
     A real agent does not add the 1 (spec/gossip 8.1). Without it, in one of eight runs with nine
     members, one of them misses a leave; and when forty nodes join eighty, a few joins are missed.
-    With only one other member, the multiplier alone is enough.
+    With only one other member, the multiplier alone is enough. In a large cluster the 1 is not
+    needed: a member then misses one message in millions.
     """
-    rounds = 1 + math.ceil(math.log10(members + 1)) if members > 2 else 1
+    rounds = (members < LARGE_CLUSTER) + math.ceil(math.log10(members + 1)) if members > 2 else 1
     return max(MULTIPLIER_MIN, multiplier) * rounds
 
 

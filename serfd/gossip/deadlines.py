@@ -17,6 +17,8 @@ class Due(Enum):
     """Probe the next member."""
     GOSSIP = auto()
     """Send the messages that are waiting."""
+    FLOOD = auto()
+    """Send the next user events of a flood."""
     PUSH_PULL = auto()
     """Exchange full state with a member."""
     MERGE = auto()

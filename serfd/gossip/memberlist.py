@@ -275,6 +275,9 @@ class Memberlist:
                     self._prober.relay_overdue(seq)
                 case SuspicionExpired(name):
                     self._rumours.suspicion_due(name)
+                case Due.FLOOD:
+                    for parts, to in self.outbox.flood_round(self._prober.missed_at):
+                        self._sender.send(parts, to)
                 case Due.HEARTBEAT:
                     self.heartbeats.due()
                 case WatchDue(name):

@@ -6,7 +6,7 @@ often enough passes a ticket.
 """
 
 import math
-from collections.abc import Hashable, Sized
+from collections.abc import Hashable, Iterator, Sized
 from enum import Enum
 from typing import Protocol
 
@@ -14,6 +14,7 @@ from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.broadcast_queue import TRACKED_MAX, BroadcastQueue, Target, retransmit_limit
 from serfd.gossip.deadlines import BroadcastOverdue, Due, GossipTimers
+from serfd.gossip.flood import Flood
 from serfd.gossip.member_table import MemberTable
 from serfd.metrics import Metrics
 from serfd.timers import Time
@@ -106,6 +107,7 @@ class Outbox:
         self._turns = list(self.topics.values())
         """Serf's queues; the first of them is the last to get room in the next packet."""
         self._topics_first = False
+        self._flood = Flood(table, timers, time)
         self._interval: float = config.gossip_interval
         self._gossiped_at = -math.inf
         self._filled_beside: set[Address] = set()
@@ -145,8 +147,29 @@ class Outbox:
 
     def pass_on(self, topic: Topic, message: bytes, source: Address) -> None:
         """Gossip a message of the Serf layer that came from `source`."""
-        self.add(topic, message)
-        self.topics[topic].is_copy(message, source)
+        if topic is not Topic.EVENT or not self._floods(message, is_own=False):
+            self.add(topic, message)
+            self.topics[topic].is_copy(message, source)
+
+    def add_event(self, message: bytes) -> None:
+        """Send a user event of this node."""
+        if not self._floods(message, is_own=True):
+            self.add(Topic.EVENT, message)
+
+    @property
+    def events_waiting(self) -> int:
+        """The number of user events that are still to be sent."""
+        return len(self.topics[Topic.EVENT]) + len(self._flood)
+
+    def flood_round(self, lost_at: float) -> Iterator[tuple[tuple[bytes, ...], Address]]:
+        """Take the packets of one round of a flood; see `Flood.take_round`."""
+        for messages, addresses in self._flood.take_round(lost_at):
+            for parts in self._packed(messages):
+                for to in addresses:
+                    for part in parts:
+                        self._metrics.sample("serf.msgs.sent", len(part) - len(USER_HEAD))
+                    yield tuple(parts), to
+        self._owner.messages_taken()
 
     def is_copy(self, message: bytes, source: Address) -> bool:
         """Return whether this message, which came from `source`, is already being gossiped.
@@ -155,7 +178,8 @@ class Outbox:
         """
         intents, queries, events = self.topics.values()
         return (
-            events.is_copy(message, source)
+            message in self._flood.recent
+            or events.is_copy(message, source)
             or intents.is_copy(message, source)
             or queries.is_copy(message, source)
         )
@@ -259,6 +283,21 @@ class Outbox:
     def _transmits_max(self) -> int:
         """How often each message of the Serf layer is sent."""
         return retransmit_limit(self._config.retransmit_mult, len(self._serf_members))
+
+    def _floods(self, message: bytes, *, is_own: bool) -> bool:
+        fits = len(message) <= self.message_max
+        return fits and self.reaches_all and self._flood.takes(message, is_own=is_own)
+
+    def _packed(self, messages: list[bytes]) -> list[list[bytes]]:
+        packets: list[list[bytes]] = []
+        room = 0
+        for message in messages:
+            if len(message) + USER_OVERHEAD > room or len(packets[-1]) == PARTS_MAX:
+                packets.append([])
+                room = self.round_budget
+            packets[-1].append(USER_HEAD + message)
+            room -= len(message) + USER_OVERHEAD
+        return packets
 
     def _take_rumours(self, budget: int, count: int, target: Target | None) -> list[bytes]:
         if not len(self.rumours):

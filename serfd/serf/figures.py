@@ -77,7 +77,7 @@ class Figures:
             "event_time": str(self._events.clock.time),
             "query_time": str(self._queries.clock.time),
             "intent_queue": str(len(outbox.topics[Topic.INTENT])),
-            "event_queue": str(len(outbox.topics[Topic.EVENT])),
+            "event_queue": str(outbox.events_waiting),
             "query_queue": str(len(outbox.topics[Topic.QUERY])),
             "gossip_queue": str(len(outbox.rumours)),
             "dropped_broadcasts": str(outbox.dropped),

@@ -8,7 +8,7 @@ from serfd.errors import CommandError, WireError
 from serfd.events import UserEvent
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.memberlist import Memberlist
-from serfd.gossip.outbox import Outbox, Topic
+from serfd.gossip.outbox import Outbox
 from serfd.limits import Bucket
 from serfd.metrics import Metrics
 from serfd.serf.coalesce import UserCoalescer
@@ -335,7 +335,7 @@ class EventSender:
         """Send waiting events while there is room for them in the outbox."""
         if not self._waiting:
             return
-        queued = len(self._outbox.topics[Topic.EVENT])
+        queued = self._outbox.events_waiting
         while self._waiting and queued < QUEUED_MAX:
             command, name, payload, coalesce = self._waiting.popleft()
             ltime = self._receiver.clock.time
@@ -349,6 +349,6 @@ class EventSender:
             self._receiver.heard(UserEvent(ltime, name, payload, coalesce))
             # A lone node does not keep events for members that join later.
             if self._table.anyone_else:
-                self._outbox.add(Topic.EVENT, encoded)
+                self._outbox.add_event(encoded)
                 queued += 1
             self._effects.append(Finish(command, None))

@@ -22,7 +22,7 @@ def take(q: BroadcastQueue, limit: int = 1000, *, overhead: int = 2, transmits_m
 
 @pytest.mark.parametrize(
     ("members", "times"),
-    [(1, 4), (2, 4), (3, 8), (9, 8), (10, 12), (99, 12), (100, 16), (5000, 20)],
+    [(1, 4), (2, 4), (3, 8), (9, 8), (10, 12), (99, 12), (100, 16), (5000, 16)],
 )
 def test_the_number_of_transmits_grows_with_the_cluster(members: int, times: int) -> None:
     assert retransmit_limit(4, members) == times

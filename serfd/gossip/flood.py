@@ -1,0 +1,80 @@
+"""A flood of user events in a cluster so small that their sender reaches every member itself.
+
+Gossip would bring each member seven copies, in any order. Here the sender sends the events to all,
+in order, and every node sends spare copies to the members that follow it by address. So each member
+gets four copies, over different links.
+"""
+
+import math
+from collections import OrderedDict
+from collections.abc import Iterator
+from itertools import cycle, islice
+
+from serfd.effects import Address
+from serfd.gossip.deadlines import Due, GossipTimers
+from serfd.gossip.member_table import MemberTable
+from serfd.limits import Bucket
+from serfd.timers import Time
+
+RATE, BURST = 100.0, 32.0
+"""User events, per second and in one moment, beyond which they are a flood."""
+SPARE_COPIES = 3
+LOSSY_FOR = 30.0
+"""Seconds after a lost packet in which there are twice as many spare copies."""
+INTERVAL = 0.02
+"""Seconds between two rounds."""
+OWN_PER_ROUND = 18
+"""At this pace, a member has half a second to fetch a lost event before it is too old."""
+RELAYED_MAX = 256
+"""Events of others in one round; further ones are gossiped as usual."""
+
+
+class Flood:
+    """The events that wait for the next round."""
+
+    def __init__(self, table: MemberTable, timers: GossipTimers, time: Time) -> None:
+        self._table = table
+        self._timers = timers
+        self._time = time
+        self._bucket = Bucket(RATE, BURST)
+        self._until = self._sent_at = -math.inf
+        self._own: list[bytes] = []
+        self._relayed: list[bytes] = []
+        self.recent: OrderedDict[bytes, None] = OrderedDict()
+        """The latest events, whose copies need not be decoded."""
+
+    def __len__(self) -> int:
+        return len(self._own) + len(self._relayed)
+
+    def takes(self, message: bytes, *, is_own: bool) -> bool:
+        """Count an event. Return whether it is part of a flood, and will be sent from here."""
+        now = self._time.now
+        if not self._bucket.take(now):
+            self._until = now + BURST / RATE
+        if now >= self._until or len(self._relayed) >= RELAYED_MAX:
+            return False
+        (self._own if is_own else self._relayed).append(message)
+        self.recent[message] = None
+        if len(self.recent) > RELAYED_MAX:
+            self.recent.popitem(last=False)
+        if Due.FLOOD not in self._timers:
+            self._timers.set(Due.FLOOD, max(now, self._sent_at + INTERVAL))
+        return True
+
+    def take_round(self, lost_at: float) -> Iterator[tuple[list[bytes], list[Address]]]:
+        """Take the messages of one round, each batch with the addresses that get it.
+
+        `lost_at`: when a packet of this node was last known to be lost.
+        """
+        # A round that is a little late does not delay the next.
+        self._sent_at = max(self._sent_at + INTERVAL, self._time.now - INTERVAL / 2)
+        own, self._own = self._own[:OWN_PER_ROUND], self._own[OWN_PER_ROUND:]
+        relayed, self._relayed = self._relayed, []
+        if self._own:
+            self._timers.set(Due.FLOOD, self._sent_at + INTERVAL)
+        here = self._table.local.address
+        others = {peer.address for peer in self._table if peer.is_present} - {here}
+        ring = sorted(others, key=lambda address: (address < here, address))
+        copies = SPARE_COPIES * (2 if self._time.now < lost_at + LOSSY_FOR else 1)
+        yield own, ring
+        yield own + relayed, list(islice(cycle(ring), copies))
