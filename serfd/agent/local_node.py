@@ -13,24 +13,18 @@ from random import Random
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import LoopingCall
 from twisted.internet.threads import deferToThreadPool
 
-from serfd.address import GOSSIP_PORT, map_ipv4
 from serfd.agent.agent import Agent
+from serfd.agent.own_address import CHECK_INTERVAL, advertised_address, as_gossiped, bind_address
 from serfd.config.settings import Config
 from serfd.config.value_checks import decode_key
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError, UnavailableError
-from serfd.events import ip_text
 from serfd.metrics import Metrics
 from serfd.net.driver import Driver
-from serfd.net.interfaces import (
-    addresses_of,
-    interface_address,
-    private_address,
-    reachability_warning,
-)
-from serfd.net.sockets import ANYWHERE, bind_gossip, resolve_address
+from serfd.net.sockets import bind_gossip
 from serfd.net.transport import AcceptFactory, PacketProtocol, UdpPort
 from serfd.serf.node import Node
 from serfd.storage.keyring_file import KeyringFile, RotatedKeys, load_keyring
@@ -70,17 +64,14 @@ class LocalNode:
         self._reactor = reactor
         keyring, self._key_file = _keyring(config, reactor)
         tags = load_tags(config.tags_file) if config.tags_file else None
-        host, port = _gossip_address(config)
+        self._config = config
+        self._bound = bound = bind_address(config)
         snapshot: SnapshotFile | None = None
         with ExitStack() as opened:
             if not only_check:
-                self._tcp, self._udp = map(opened.enter_context, bind_gossip(host, port))
-                port = self._tcp.getsockname()[1]
-            self.bound = Address(host, port)
-            """The address to which the gossip sockets are bound."""
-            self.advertised = _advertised_address(config, host, port)
-            """The IP address, in the bytes of real agents, and the port that others are given."""
-            _warn_of_address(config, host, self.advertised[0])
+                self._tcp, self._udp = map(opened.enter_context, bind_gossip(*self.bound))
+                bound.port = self._tcp.getsockname()[1]
+            self._advertised = advertised_address(config, bound)
             if config.snapshot_path and not only_check:
                 snapshot = SnapshotFile(config.snapshot_path, reactor, self._in_thread, metrics)
                 opened.callback(snapshot.close)
@@ -101,21 +92,35 @@ class LocalNode:
             stop=stop,
             snapshot=snapshot,
         )
-        self.agent = Agent(config, self.core, self.driver, reactor, port=port, shut_down=shut_down)
+        self.agent = Agent(
+            config, self.core, self.driver, reactor, port=bound.port, shut_down=shut_down
+        )
         self._ports: list[Any] = []
+        self._watch = LoopingCall(lambda: Deferred.fromCoroutine(self._check_address()))
+        self._watch.clock = reactor
+
+    @property
+    def bound(self) -> Address:
+        """The address to which the gossip sockets are bound."""
+        return Address(self._bound.host, self._bound.port)
+
+    @property
+    def advertised(self) -> tuple[bytes, int]:
+        """The IP address, in the bytes of real agents, and the port that others are given."""
+        return as_gossiped(self._config, self._bound, self._advertised.host), self._advertised.port
 
     def start(self) -> None:
         """Begin to send and receive, and to publish events."""
         if isinstance(self._key_file, RotatedKeys):
             self._key_file.record_edit()
-        tcp, udp = self._tcp, self._udp
-        with tcp, udp:  # Twisted has its own copies
-            self._ports = [
-                self._reactor.adoptStreamPort(tcp.fileno(), tcp.family, AcceptFactory(self.driver)),
-                port := UdpPort(udp.dup(), PacketProtocol(self.driver), self._reactor),
-            ]
-            is_ipv6 = udp.family == socket.AF_INET6
-        self.driver.start(port, self.agent.publish, is_ipv6=is_ipv6)
+        is_ipv6 = self._udp.family == socket.AF_INET6
+        self.driver.start(self._listen(), self.agent.publish, is_ipv6=is_ipv6)
+        if self._bound.is_watched or self._advertised.is_watched:
+            _ = self._watch.start(CHECK_INTERVAL, now=False).addErrback(
+                lambda failure: _log.error(
+                    "Watching the address failed", extra={"details": failure}
+                )
+            )
 
     def stop(self, reason: str = "the agent is shutting down") -> None:
         """Stop without leaving the cluster; all sockets are closed in the next turn of the reactor.
@@ -123,11 +128,49 @@ class LocalNode:
         Commands fail with `reason` from now on.
         """
         self.driver.stop(reason)
+        if self._watch.running:
+            self._watch.stop()
+        self._close()
+
+    def _listen(self) -> UdpPort:
+        with self._tcp as tcp, self._udp as udp:  # Twisted has its own copies
+            self._ports = [
+                self._reactor.adoptStreamPort(tcp.fileno(), tcp.family, AcceptFactory(self.driver)),
+                port := UdpPort(udp.dup(), PacketProtocol(self.driver), self._reactor),
+            ]
+        return port
+
+    def _close(self) -> None:
         for port in self._ports:
             _ = port.stopListening()
         self._ports.clear()
         self._tcp.close()
         self._udp.close()
+
+    async def _check_address(self) -> None:
+        try:
+            await self._follow_address()
+        except UnavailableError as error:
+            if self.agent.address_problem != str(error):
+                _log.warning("Other members may be unable to reach this node: %s", error)
+            self.agent.address_problem = str(error)
+        else:
+            self.agent.address_problem = ""
+
+    async def _follow_address(self) -> None:
+        """Replace the addresses that the host has lost. Raises UnavailableError."""
+        bound, advertised = self._bound, self._advertised
+        new_bound = bound.current(self._config)
+        new_advertised = advertised.current(self._config)
+        if new_bound != bound.host:
+            sockets = bind_gossip(new_bound, bound.port)
+            self._close()
+            bound.host, (self._tcp, self._udp) = new_bound, sockets
+            self.driver.send_from(self._listen())
+        if new_advertised != advertised.host:
+            _log.warning("The address %s is gone: advertising %s", advertised.host, new_advertised)
+            advertised.host = new_advertised
+            await self.driver.run(self.core.move, self.advertised[0])
 
     def _in_thread(self, function: Callable[..., Any], *args: Any) -> "Deferred[Any]":
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), function, *args)
@@ -173,43 +216,6 @@ def _build_node(
         )
     except CommandError as error:
         raise ConfigError(str(error)) from None
-
-
-def _gossip_address(config: Config) -> tuple[str, int]:
-    """Return the IP address and port to listen on for gossip. Raises ConfigError."""
-    host, port = resolve_address("bind", config.bind, default_port=GOSSIP_PORT)
-    if config.interface:
-        address = interface_address(config.interface)
-        if host == ANYWHERE:
-            host = address
-        elif host not in map(str, addresses_of(config.interface)):
-            raise UnavailableError(f"interface {config.interface!r} has no address {host!r} (bind)")
-    return host, port
-
-
-def _advertised_address(config: Config, host: str, port: int) -> tuple[bytes, int]:
-    """Return the advertised address, in the bytes of real agents (spec/gossip 13.1), and port."""
-    if config.advertise:
-        host, port = resolve_address("advertise", config.advertise, default_port=GOSSIP_PORT)
-        return _packed(host), port
-    if host == ANYWHERE:
-        address = _packed(private_address())
-        return map_ipv4(address) if len(address) == 4 else address, port
-    return _packed(private_address() if host == "::" else host), port
-
-
-def _warn_of_address(config: Config, host: str, advertised: bytes) -> None:
-    """Warn if other members probably cannot reach the automatically chosen address."""
-    if (
-        not config.advertise
-        and host in (ANYWHERE, "::")
-        and (why := reachability_warning(ip_text(advertised)))
-    ):
-        _log.warning("%s", why)
-
-
-def _packed(ip: str) -> bytes:
-    return socket.inet_pton(socket.AF_INET6 if ":" in ip else socket.AF_INET, ip)
 
 
 def _keyring(config: Config, reactor: Any) -> tuple[Keyring, KeyringFile]:

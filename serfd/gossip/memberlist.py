@@ -314,6 +314,13 @@ class Memberlist:
         self._delegate.member_updated(self._local, before)
         self.outbox.await_broadcast(ticket)
 
+    def move(self, addr: bytes) -> None:
+        """Announce a new address. Other members settle that as a claim to this node's name."""
+        before = copy(self._local)
+        self._rumours.spread(self.table.move_self(addr))
+        self._delegate.member_updated(self._local, before)
+        self.exchange_soon()
+
     def leave(self, ticket: Hashable) -> None:
         """Declare this node as left; the ticket is over when that was gossiped."""
         self.table.leaving = True

@@ -175,6 +175,15 @@ class Node:
         self._effects.append(Finish(command, None))
         return command
 
+    def move(self, now: float, addr: bytes) -> Command[None]:
+        """Advertise another IP address, because the old one no longer leads to this node."""
+        self._time.now = now
+        command: Command[None] = Command("move")
+        if self.stage is Stage.ALIVE:
+            self._memberlist.move(addr)
+        self._effects.append(Finish(command, None))
+        return command
+
     def leave(self, now: float) -> Command[None]:
         """Leave the cluster, and give other members time to pass that on (spec/serf 6.3)."""
         self._time.now = now

@@ -1,0 +1,131 @@
+"""Choosing and following this node's address: real sockets in a network of their own."""
+
+from random import Random
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from serfd.agent.joining import ClusterJoin
+from serfd.agent.local_node import LocalNode
+from serfd.agent.own_address import CHECK_INTERVAL
+from serfd.config.load import load
+from serfd.errors import ConfigError
+from serfd.events import Status
+from serfd.metrics import Metrics
+from tests.own_network import HOST, INTERFACE, ip, own_network
+from tests.reactors import hand_turned
+
+__all__ = ["hand_turned", "own_network"]
+
+
+@pytest.fixture
+def start(own_network, hand_turned):
+    nodes = []
+
+    def start(**settings):
+        config = load([], flags={"node_name": f"n{len(nodes)}", **settings})
+        nodes.append(node := LocalNode(config, hand_turned, Metrics(), stop=pytest.fail))
+        node.start()
+        return node
+
+    ip("addr add 192.168.0.1/25 dev v1")
+    ip(f"addr add fd00::7/64 dev {INTERFACE} nodad")
+    yield start
+    for node in nodes:
+        node.stop()
+    hand_turned.turn()
+
+
+@pytest.fixture
+def wait(hand_turned):
+    def wait(seconds):
+        for _ in range(int(seconds * 50) + 1):
+            hand_turned.now += 0.02
+            hand_turned.turn()
+
+    return wait
+
+
+@pytest.mark.parametrize(
+    ("settings", "bound", "advertised"),
+    [
+        ({"bind": "192.168.0.0/16:8000"}, "192.168.0.1:8000", "192.168.0.1:8000"),
+        ({"bind": "[fd00::/8]:8000"}, "[fd00::7]:8000", "[fd00::7]:8000"),
+        ({"bind": "0.0.0.0/0"}, f"{HOST}:7946", f"{HOST}:7946"),
+        ({"bind": ":8000", "advertise": "192.168.0.0/16"}, "0.0.0.0:8000", "192.168.0.1:8000"),
+        ({"advertise": "0.0.0.0:9000"}, "0.0.0.0:7946", f"{HOST}:9000"),
+        ({"advertise": "::ffff:0.0.0.0"}, "0.0.0.0:7946", f"{HOST}:7946"),
+        ({"bind": "192.168.0.1", "advertise": "[::]"}, "192.168.0.1:7946", "192.168.0.1:7946"),
+    ],
+)
+def test_the_chosen_addresses(start, settings, bound, advertised):
+    node = start(**settings)
+    assert (str(node.bound), node.agent.member("n0").address) == (bound, advertised)
+
+
+@pytest.mark.parametrize(
+    ("advertise", "cause"),
+    [
+        ("10.8.0.0/24", f"it has .*{HOST}"),
+        (f"{HOST}/24", "or the network 10.9.0.0/24"),
+        (f"[fe80::1%{INTERFACE}]", "zone"),
+        ("7946", "is a number"),
+        ("224.0.0.1", "single host"),
+    ],
+)
+def test_an_address_that_cannot_be_used_as_typed(start, advertise, cause):
+    with pytest.raises(ConfigError, match=cause):
+        start(advertise=advertise)
+
+
+@pytest.mark.parametrize("gap", [0, 20])
+@pytest.mark.parametrize(
+    "settings", [{}, {"bind": "10.0.0.0/8"}, {"interface": INTERFACE}], ids=str
+)
+def test_the_cluster_follows_a_chosen_address(start, wait, caplog, settings, gap):
+    node, other = start(**settings), start(bind="192.168.0.1:8000")
+    node.agent.join_addresses([other.bound])
+    wait(5)
+    ip(f"addr del {HOST}/24 dev {INTERFACE}")
+    wait(gap)
+    assert (HOST in node.agent.address_problem) == bool(gap)
+    assert node.agent.member("n0").ip == HOST
+    ip(f"addr add 10.9.0.77/24 dev {INTERFACE}")
+    wait(40 if gap else 10)
+    for agent in (node.agent, other.agent):
+        seen = {each.ip: each.status for each in agent.members()}
+        assert seen == {"10.9.0.77": Status.ALIVE, "192.168.0.1": Status.ALIVE}
+    assert not node.agent.address_problem
+    assert "conflict" not in caplog.text
+
+
+def test_a_named_address_is_reported_while_it_is_gone(start, wait, caplog):
+    node = start(bind=HOST)
+    ip(f"addr del {HOST}/24 dev {INTERFACE}")
+    ip(f"addr add 10.9.0.77/24 dev {INTERFACE}")
+    wait(3 * CHECK_INTERVAL)
+    assert caplog.text.count(node.agent.address_problem) == 1
+    ip(f"addr add {HOST}/24 dev {INTERFACE}")
+    wait(CHECK_INTERVAL)
+    assert (node.agent.address_problem, node.bound.host) == ("", HOST)
+
+
+def test_mdns_uses_the_bound_interface_and_the_current_address(start, wait, hand_turned):
+    def discovering(bind):
+        settings = {"bind": bind, "discover": "web", "mdns": {"disable_ipv6": True}}
+        agent = start(**settings).agent
+        joining = ClusterJoin(agent, load([], flags=settings), hand_turned, rng=Random(1))
+        joining.listen()
+        return agent, joining
+
+    ip("route del 224.0.0.0/4")  # the system's choice would fail
+    first, answering = discovering("10.0.0.0/8")
+    ip(f"addr del {HOST}/24 dev {INTERFACE}")
+    ip(f"addr add 10.9.0.77/24 dev {INTERFACE}")
+    wait(CHECK_INTERVAL)
+    _, asking = discovering("10.9.0.77:8000")
+    Deferred.fromCoroutine(asking.at_start())
+    wait(5)
+    answering.stop()
+    asking.stop()
+    assert len(first.members()) == 2
