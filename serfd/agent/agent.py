@@ -4,7 +4,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, succeed
@@ -35,14 +35,16 @@ from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics
 from serfd.net.resolve import resolve
 from serfd.serf.coordinates import Coordinate
-from serfd.serf.joins import Joined
 from serfd.serf.keys import KeyResult
-from serfd.serf.node import Node
 from serfd.serf.query_values import EVERYBODY, QueryParams
 from serfd.storage.tags_file import save_tags
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.telemetry.process_figures import runtime_stats
 from serfd.text import cut, escape_line
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.serf.joins import Joined
+    from serfd.serf.node import Node
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -101,6 +103,13 @@ class PluginStats(Struct, frozen=True):
     """How often the plugin blocked the daemon for more than 100 ms."""
     stalled_hook: str = ""
     """The hook or function that did so last."""
+    own_process: bool = False
+    pid: int = 0
+    """The plugin's own process; 0 if none is running."""
+    restarts: int = 0
+    """How often that process was replaced after a crash or a kill."""
+    set_aside: int = 0
+    """Events given up because the process ended on each attempt; they also count as `lost`."""
 
 
 class Agent:
@@ -109,7 +118,7 @@ class Agent:
     def __init__(
         self,
         config: Config,
-        node: Node,
+        node: "Node",
         driver: NodeDriver,
         reactor: Any,
         *,
@@ -490,7 +499,7 @@ def _summary(plugin: PluginStats) -> str:
     return (
         f"{plugin.state}: {plugin.calls} calls, {errors} error{'s' if errors != 1 else ''}, "
         f"{plugin.lost} lost, {plugin.waiting} waiting"
-    )
+    ) + (f", {plugin.stalls} stalls, last in {plugin.stalled_hook}" if plugin.stalls else "")
 
 
 def _handlers(specs: Sequence[str]) -> dict[str, str]:

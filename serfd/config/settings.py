@@ -365,6 +365,8 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     hook_timeout: Seconds = Seconds(30.0)
     """Cancel a plugin's hook that has not finished after this long."""
+    own_process: bool = False
+    """Give each plugin that is not bundled its own process, unless its table says otherwise."""
 
     tags: dict[str, str] = field(default_factory=dict)
     """What this node announces about itself."""

@@ -67,6 +67,8 @@ def status_of(
     for name, summary in sorted(stats.get("plugins", {}).items()):
         if summary.startswith("failing"):
             problems.append(f"plugin {name} is failing: see serfctl plugins")
+        if hook := summary.partition(" stalls, last in ")[2]:
+            problems.append(f"plugin {name} blocked the daemon in {hook}: set own_process = true")
     status["problems"] = problems
     return status
 
@@ -150,9 +152,21 @@ def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
     for plugin in plugins:
         name, state = escape_line(plugin["Name"]), plugin["State"]
         shown = state + (", durable" if plugin["Durable"] else "")
+        if plugin.get("Pid"):
+            shown += f", pid {plugin['Pid']}"
         rows.append(
             (name, shown, *(str(plugin[n]) for n in numbers), escape_line(plugin["Source"]))
         )
+        if plugin.get("Stalls"):
+            errors.append(
+                f"{name} blocked the daemon (stalls: {plugin['Stalls']}), last in "
+                f"{escape_line(plugin['StalledHook'])}: set own_process = true in its table\n"
+            )
+        if plugin.get("Restarts"):
+            errors.append(
+                f"{name} lost its process (restarts: {plugin['Restarts']}, events set aside: "
+                f"{plugin['SetAside']}): the log has its stack\n"
+            )
         if plugin["LastError"]:
             # The error may be long past; the state says whether it persists.
             errors.append(

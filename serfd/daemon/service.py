@@ -34,7 +34,7 @@ from serfd.daemon.setup import (
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, CommandError, SerfdError
 from serfd.host.host import PluginHost
-from serfd.host.loader import LoadedPlugin
+from serfd.host.loader import LoadedPlugin, load_again
 from serfd.host.loader import load as load_plugins
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
@@ -55,7 +55,7 @@ statsite to read the last metrics."""
 
 _RELOADABLE = frozenset(
     {"log_level", "tags", "role", "leave_on_terminate", "skip_leave_on_interrupt", "plugins",
-     "plugin_dirs", "event_handlers", "rpc_tls", "services"}
+     "plugin_dirs", "own_process", "event_handlers", "rpc_tls", "services"}
 )  # fmt: skip
 
 _log = logging.getLogger("serfd.agent")
@@ -365,10 +365,12 @@ class Service:
             tls = server_tls(config)
             declare_services = self._agent.registry.prepare(config.services)
             # Last, because it builds the new plugins.
-            plugins = load_plugins(config, self._agent, held=self._host.kept())
+            plugins = await load_again(config, self._agent, held=self._host.kept())
         except SerfdError as error:
             _log.error("Failed to reload configs, nothing is changed: %s", error)
             systemd.notify("READY=1")
+            return
+        if self._is_ending():
             return
         self._config = config
         logs.set_level(config.log_level)

@@ -21,6 +21,9 @@ Definition: TypeAlias = type | ModuleType
 
 HOST_KEYS = ("plugin", "durable", "hook_timeout")
 """The keys of a plugin's table that are serfd's own."""
+PROCESS_KEYS = ("own_process", "memory_limit")
+"""Also serfd's, unless the plugin has a setting of that name."""
+_BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
 
 SECRET_NAME = re.compile(r"token|secret|passw|key|auth(?!ority)", re.IGNORECASE)
 """What the name of a plugin's setting contains if its value is probably a secret."""
@@ -37,6 +40,9 @@ class HostKeys(NamedTuple):
     """Whether the events that wait for it survive the daemon."""
     hook_timeout: Seconds | None
     """The plugin's own limit for a hook, if it has one."""
+    own_process: bool = False
+    memory_limit: int = 0
+    """The most resident bytes of its own process; 0: no limit."""
 
 
 def split_table(name: str, table: Mapping[str, Any]) -> tuple[dict[str, Any], HostKeys]:
@@ -58,6 +64,30 @@ def split_table(name: str, table: Mapping[str, Any]) -> tuple[dict[str, Any], Ho
         except ValueError as error:
             raise ConfigError(f"key 'hook_timeout' in [plugins.{name}]: {error}") from None
     return own, HostKeys(file, durable, hook_timeout)
+
+
+def with_process_keys(
+    name: str, table: Mapping[str, Any], keys: HostKeys, setting_names: Iterable[str]
+) -> HostKeys:
+    """Add the PROCESS_KEYS that are not the plugin's own settings. Raises ConfigError."""
+    given = {key: table[key] for key in PROCESS_KEYS if key in table and key not in setting_names}
+
+    def invalid(key: str, expected: str) -> ConfigError:
+        return ConfigError(
+            f"key {key!r} in [plugins.{name}]: found {given[key]!r}, expected {expected}"
+        )
+
+    own_process, limit = given.get("own_process", keys.own_process), 0
+    if not isinstance(own_process, bool):
+        raise invalid("own_process", "true or false")
+    if "memory_limit" in given:
+        size = re.fullmatch(r"(\d{1,9}(?:\.\d+)?) ?([MG]i?B)", str(given["memory_limit"]))
+        if size is None or not float(size[1]):
+            raise invalid("memory_limit", "a size in quotes like '200MB', '512MiB' or '1.5GB'")
+        if not own_process:
+            raise ConfigError(f"key 'memory_limit' in [plugins.{name}] needs own_process = true")
+        limit = int(float(size[1]) * _BYTES[size[2]])
+    return keys._replace(own_process=own_process, memory_limit=limit)
 
 
 # Hooks
@@ -205,19 +235,20 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
     section = f"[plugins.{name}]"
     kind = getattr(definition, "Settings", None)
     where = "Plugin.Settings" if isinstance(definition, type) else "Settings"
+    known = getattr(kind, "__struct_encode_fields__", ())
+    table = {key: value for key, value in table.items() if key in known or key not in PROCESS_KEYS}
     if kind is None:
         if table:
             key = next(iter(table))
             raise ConfigError(
                 f"plugin {name!r}: takes no settings, found {key!r} in {section}"
-                f"{hint(key, HOST_KEYS)}"
+                f"{hint(key, HOST_KEYS + PROCESS_KEYS)}"
             )
         return None
     if not (isinstance(kind, type) and issubclass(kind, Struct)):
         raise ConfigError(
             f"plugin {name!r}: {where} is {kind!r}, expected a subclass of serfd.hooks.Struct"
         )
-    known = kind.__struct_encode_fields__
     for key in HOST_KEYS:
         if key in known:
             raise ConfigError(
@@ -227,7 +258,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         if key not in known:
             raise ConfigError(
                 f"plugin {name!r}: unknown key {key!r} in {section}"
-                f"{hint(key, (*known, *HOST_KEYS))}"
+                f"{hint(key, (*known, *HOST_KEYS, *PROCESS_KEYS))}"
             )
     try:
         _check_defaults(kind)

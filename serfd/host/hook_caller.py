@@ -24,7 +24,7 @@ from serfd.limits import LimitedLog
 from serfd.net.ports import Opener
 
 if TYPE_CHECKING:
-    from serfd.host.loader import LoadedPlugin
+    from serfd.host.building import LoadedPlugin
 
 T = TypeVar("T")
 

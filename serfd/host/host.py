@@ -9,7 +9,7 @@ the asking node does not wait for long.
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -24,11 +24,11 @@ from serfd.agent.mailbox import Journal, Mailbox
 from serfd.config.durations import Seconds
 from serfd.errors import CommandError, ConfigError, SerfdError
 from serfd.events import Event, Query
-from serfd.host.finding import run_plugin_code
+from serfd.host.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
 from serfd.host.guest_loop import GuestLoop
 from serfd.host.hook_caller import BLOCKING_MAX, Runtime, log_stuck
 from serfd.host.hook_calls import HookCall, HookResult, Outcome, call_for
-from serfd.host.loader import LoadedPlugin, in_call_order
+from serfd.host.loader import without_waiting
 from serfd.host.runner import PluginRunner, PluginState
 from serfd.host.stall import StallWatch
 from serfd.limits import LimitedLog, Shares
@@ -44,8 +44,6 @@ QUERIES_SHARE = 48
 """The most of these queries that one node may have asked."""
 
 log = logging.getLogger("serfd.hooks.host")
-
-FIRST_TAGS = "first_tags"
 
 
 class PluginHost:
@@ -79,7 +77,7 @@ class PluginHost:
         watch = StallWatch(BLOCKING_MAX, seconds, stuck=log_stuck)
         self._journal = journal
         self._opener = PortOpener(clock) if opener is None else opener
-        self._runtime = Runtime(clock, loop or GuestLoop(clock), self._opener, watch)
+        self.runtime = Runtime(clock, loop or GuestLoop(clock), self._opener, watch)
         self._runners: dict[str, PluginRunner] = {}
         self._answerers: Sequence[PluginRunner] = ()
         """The plugins that answer queries, in the order in which they are asked."""
@@ -106,7 +104,7 @@ class PluginHost:
         assert self._unsubscribe is None, "attached twice"
         self._unsubscribe = self._agent.subscribe(self._event_happened)
         self._install({plugin.name: self._runner(plugin) for plugin in loaded})
-        set_first_tags(loaded, self._agent)
+        without_waiting(set_first_tags(loaded, self._agent, blocking=True))
 
     def start(self) -> Deferred[None]:
         """Start the plugins in order, without waiting for one to finish before the next.
@@ -258,7 +256,7 @@ class PluginHost:
             for pending in old.empty_mailbox() if old is not None else ():
                 mailbox.put(pending)
         plugin.agent.ask_plugin = self._http_requested
-        return PluginRunner(plugin, mailbox, self._agent.metrics, self._runtime, self._hook_timeout)
+        return PluginRunner(plugin, mailbox, self._agent.metrics, self.runtime, self._hook_timeout)
 
     async def _replace(self, loaded: Sequence[LoadedPlugin]) -> None:
         if self._stopped:
@@ -290,9 +288,10 @@ class PluginHost:
         fresh = [new for new in self._runners.values() if new.state is PluginState.LOADED]
         added = [new.plugin for new in fresh if new.plugin.name not in before]
         try:
-            set_first_tags(added, self._agent)
+            await set_first_tags(added, self._agent, blocking=False)
         except SerfdError as error:
             log.error("%s", error)
+        fresh = [new for new in fresh if new.state is PluginState.LOADED]
         await _all([*changes, *(new.start() for new in _ordered(fresh, "start"))])
         self._opener.close_unused()
 
@@ -354,7 +353,7 @@ async def _all(steps: Iterable[Deferred[None]]) -> None:
     await gatherResults(list(steps))
 
 
-def set_first_tags(plugins: Sequence[LoadedPlugin], agent: Agent) -> None:
+async def set_first_tags(plugins: Sequence[LoadedPlugin], agent: Agent, *, blocking: bool) -> None:
     """Ask these plugins for tags, and set them all together.
 
     Raises ConfigError or UnavailableError, and sets nothing, if a hook fails or the tags are too
@@ -362,7 +361,10 @@ def set_first_tags(plugins: Sequence[LoadedPlugin], agent: Agent) -> None:
     """
     tags: dict[str, str] = {}
     for plugin in in_call_order(plugins, FIRST_TAGS):
-        tags |= _first_tags_of(plugin)
+        if plugin.child is None:
+            tags |= first_tags_of(plugin)
+        else:
+            tags |= await plugin.child.ask(FIRST_TAGS, blocking=blocking)
         try:
             agent.check_tags(tags)
         except CommandError as error:
@@ -375,19 +377,3 @@ def set_first_tags(plugins: Sequence[LoadedPlugin], agent: Agent) -> None:
     _ = agent.update_tags(tags).addErrback(refused.append)
     if refused:
         raise ConfigError(f"{FIRST_TAGS}: {refused[0].getErrorMessage()}")
-
-
-def _first_tags_of(plugin: LoadedPlugin) -> Mapping[str, str]:
-    what = f"plugin {plugin.name!r}: {FIRST_TAGS}"
-    hook = plugin.hooks[FIRST_TAGS]
-    known = {"agent": plugin.agent, "settings": plugin.settings}
-    arguments = {name: known[name] for name in hook.arguments}
-    tags = run_plugin_code(lambda: hook.function(**arguments), f"{what} failed", None)
-    if tags is None:
-        return {}
-    if not isinstance(tags, Mapping):
-        raise ConfigError(f"{what} returned a {type(tags).__name__}, expected a mapping")
-    for name, value in tags.items():
-        if not isinstance(name, str) or not isinstance(value, str):
-            raise ConfigError(f"{what} returned {name!r}: {value!r}, expected strings")
-    return tags

@@ -6,7 +6,7 @@ Events wait in a mailbox and are delivered one at a time. Queries and timers do 
 import logging
 from collections.abc import Mapping, Set
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
@@ -15,6 +15,7 @@ from serfd.agent.agent import PluginStats
 from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox, Pending
 from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, UserEvent
+from serfd.host.building import LoadedPlugin
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
     LEAVING,
@@ -27,8 +28,11 @@ from serfd.host.hook_calls import (
     call_for,
     hook_of,
 )
-from serfd.host.loader import LoadedPlugin
+from serfd.host.set_aside import set_aside
 from serfd.metrics import Metrics
+
+if TYPE_CHECKING:
+    from serfd.host.child.caller import ChildCaller
 
 SLICE = Seconds(0.005)
 """A plugin may handle waiting events for this long before other plugins have their turn."""
@@ -37,6 +41,8 @@ FAILURES_MAX = 3
 """After this many failed calls in a row, a plugin rests before the next call."""
 START_FAILURES_MAX = 1
 """The same for `start`."""
+CRASHES_MAX = 3
+"""An event is set aside when the plugin's process has ended this often while handling it."""
 
 log = logging.getLogger("serfd.hooks.runner")
 
@@ -52,7 +58,7 @@ class PluginState(Enum):
     STARTING = auto()
     """`start` is under way."""
     START_FAILED = auto()
-    """`start` failed and will be called again."""
+    """`start` failed, or the plugin's process has ended; `start` will be called again."""
     RUNNING = auto()
     MISCONFIGURED = auto()
     """It runs, but `reload` failed: it may use old settings, or a mixture."""
@@ -73,8 +79,10 @@ NEXT: Mapping[PluginState, Set[PluginState]] = {
         PluginState.RUNNING, PluginState.START_FAILED, PluginState.STOPPING_EARLY,
     },
     PluginState.START_FAILED: {PluginState.STARTING, PluginState.STOPPED},
-    PluginState.RUNNING: {PluginState.MISCONFIGURED, PluginState.DRAINING},
-    PluginState.MISCONFIGURED: {PluginState.DRAINING},
+    PluginState.RUNNING: {
+        PluginState.MISCONFIGURED, PluginState.DRAINING, PluginState.START_FAILED,
+    },
+    PluginState.MISCONFIGURED: {PluginState.DRAINING, PluginState.START_FAILED},
     PluginState.STOPPING_EARLY: {PluginState.DRAINING, PluginState.STOPPED},
     PluginState.DRAINING: {PluginState.DRAINED},
     PluginState.DRAINED: {PluginState.STOPPING},
@@ -150,7 +158,6 @@ class PluginRunner:
         plugin.agent.hook_timeout = self._hook_timeout
         self._tally = Tally(plugin.name, metrics)
         self._tally.last_error = "; ".join(plugin.warnings)
-        self._caller = HookCaller(plugin, runtime, self._tally, self._check_drained)
         self._state = PluginState.LOADED
         self._drained: Deferred[None] | None = None
         """Fires when the plugin is drained; None unless it is to stop."""
@@ -167,7 +174,18 @@ class PluginRunner:
         self._starts = FailureStreak(START_FAILURES_MAX)
         self._events = FailureStreak(FAILURES_MAX)
         self._queries = FailureStreak(FAILURES_MAX)
-        self._queried_again_at = 0.0
+        self._crashes = FailureStreak(START_FAILURES_MAX)
+        self._queried_again_at = self._started_at = 0.0
+        self._crashes_in_event = self._set_aside = 0
+        self._caller: HookCaller | ChildCaller
+        if plugin.child is None:
+            self._caller = HookCaller(plugin, runtime, self._tally, self._check_drained)
+        else:
+            from serfd.host.child import caller  # many daemons have no child
+
+            self._caller = caller.ChildCaller(
+                plugin, runtime, self._tally, self._check_drained, self._crashed
+            )
 
     @property
     def state(self) -> PluginState:
@@ -188,6 +206,7 @@ class PluginRunner:
     def stats(self) -> PluginStats:
         """Return the plugin's numbers."""
         is_failing = max(self._events.length, self._queries.length) >= FAILURES_MAX
+        child = self.plugin.child
         return PluginStats(
             name=self.plugin.name,
             state="failing" if is_failing else SHOWN[self._state],
@@ -197,12 +216,16 @@ class PluginRunner:
             errors=self._tally.errors,
             timeouts=self._tally.timeouts,
             merged=self._mailbox.merged,
-            lost=self._mailbox.lost + self._dropped,
+            lost=self._mailbox.lost + self._dropped + self._set_aside,
             waiting=len(self._mailbox),
             seconds=self._tally.seconds,
             last_error=self._tally.last_error,
             stalls=self._tally.stalls,
             stalled_hook=self._tally.stalled_hook,
+            own_process=child is not None,
+            pid=child.process.pid if child is not None and child.is_alive else 0,
+            restarts=self._tally.restarts,
+            set_aside=self._set_aside,
         )
 
     # Events, queries and timers.
@@ -356,18 +379,30 @@ class PluginRunner:
                 self._give_up()
         elif is_started:
             self._enter(PluginState.RUNNING)
+            self._started_at = self.clock.seconds()
             self._record(self._starts, result)
             self._caller.serve(runs=True)
             self._schedule()
         else:
-            self._enter(PluginState.START_FAILED)
             _ = self._caller.release(REST_MIN, for_good=False)
-            self._starts.length += 1
-            rest = self._starts.rest
-            log.error("plugin %s: start failed, next attempt in %g s", self.plugin.name, rest)
-            self._turn = self.clock.callLater(rest, self._start_again)
-            if self._change is not None:
-                self._change.end()
+            self._start_later(self._starts, "start failed, next attempt")
+
+    def _crashed(self) -> None:
+        if self._state is PluginState.DRAINING:
+            self._give_up()
+        elif self._state in RUNNING:
+            if self.clock.seconds() - self._started_at > REST_MAX + self._hook_timeout:
+                self._crashes.length = 0
+            self._cancel_turn()
+            self._start_later(self._crashes, "starting a new process")
+
+    def _start_later(self, streak: FailureStreak, what: str) -> None:
+        self._enter(PluginState.START_FAILED)
+        streak.length += 1
+        log.error("plugin %s: %s in %g s", self.plugin.name, what, streak.rest)
+        self._turn = self.clock.callLater(streak.rest, self._start_again)
+        if self._change is not None:
+            self._change.end()
 
     def _start_again(self) -> None:
         self._turn = None
@@ -441,6 +476,19 @@ class PluginRunner:
 
     def _handled(self, result: HookResult, delivery: Delivery) -> None:
         self._handling = None
+        if result.outcome is Outcome.CRASHED:
+            self._crashes_in_event += 1
+            if self._crashes_in_event < CRASHES_MAX:
+                delivery.put_back()
+                return
+            self._set_aside += 1
+            self._metrics.count(f"plugin.lost.{self.plugin.name}")
+            log.error(
+                "plugin %s: its process has ended %d times during %s; the event is set aside%s",
+                self.plugin.name, CRASHES_MAX, call_for(delivery.pending),
+                set_aside(delivery.pending, self.plugin.agent),
+            )  # fmt: skip
+        self._crashes_in_event = 0
         delivery.done()
         self._record(self._events, result)
 

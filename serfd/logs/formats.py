@@ -56,7 +56,7 @@ def line_of(record: logging.LogRecord) -> str:
     if line is None:
         component = record.name.removeprefix("serfd.")
         level = level_name(record.levelno)
-        text = f"{component}: {_message(record)}"
+        text = f"{component}: {message_of(record)}"
         shown = _cut(escape_line(text[:LINE_SIZE_MAX]), text)
         line = f"{_stamp(record.created)} [{level}] {shown}"
         if details := details_of(record):
@@ -76,7 +76,7 @@ def json_of(record: logging.LogRecord) -> str:
         "time": f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(second))}.{fraction:06d}Z",
         "level": level_name(record.levelno),
         "component": record.name.removeprefix("serfd."),
-        "message": _utf8(_message(record)[:LINE_SIZE_MAX]),
+        "message": _utf8(message_of(record)[:LINE_SIZE_MAX]),
     }
     if details := details_of(record):
         fields["traceback"] = _utf8(details)
@@ -113,7 +113,7 @@ def _stamp(created: float) -> str:
     return text
 
 
-def _message(record: logging.LogRecord) -> str:
+def message_of(record: logging.LogRecord) -> str:
     try:
         return record.getMessage()
     except (TypeError, ValueError, KeyError, IndexError):

@@ -30,8 +30,14 @@ def set_up(
     Raises ValueError if there is no such level.
     """
     console, ring = Console(stream, as_json=as_json, held=held), LogRing()
-    _ROOT.handlers[:] = [console, ring] if syslog is None else [console, ring, syslog]
+    send_to([console, ring] if syslog is None else [console, ring, syslog])
     set_level(level)
+    return ring
+
+
+def send_to(handlers: list[logging.Handler]) -> None:
+    """Send all logs to these handlers."""
+    _ROOT.handlers[:] = handlers
     _ROOT.setLevel(TRACE)
     _ROOT.propagate = False
     others = logging.getLogger()
@@ -43,7 +49,6 @@ def set_up(
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
     logging._srcfile = None
     route_twisted()
-    return ring
 
 
 def set_level(level: str) -> None:

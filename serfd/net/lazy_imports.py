@@ -39,6 +39,13 @@ def lean_imports() -> Iterator[None]:
         gc.enable()
 
 
+def run_lean(module: str) -> None:
+    """Import a program in that way, and call its `main`."""
+    with lean_imports():
+        program = import_module(module)
+    program.main()
+
+
 class _StandIn(ModuleType):
     def withdraw(self) -> None:
         if sys.modules.get(self.__name__) is self:

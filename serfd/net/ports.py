@@ -69,7 +69,7 @@ class Opener(Protocol):
         """Close the sockets that closed ports have kept and no other port has taken over."""
 
 
-class _Place(NamedTuple):
+class Place(NamedTuple):
     """The place to which a socket is bound."""
 
     kind: socket.SocketKind
@@ -79,18 +79,20 @@ class _Place(NamedTuple):
     mode: int = 0
     """The mode of a unix socket's file, and its group."""
     group: str = ""
+    is_unix: bool = False
 
-    def excludes(self, other: "_Place") -> bool:
+    def excludes(self, other: "Place") -> bool:
         """Whether no socket can be bound to `other` because of one that is bound to this."""
         is_same_port = self.port == other.port and (bool(self.port) or self.host == other.host)
         return self.kind == other.kind and is_same_port
 
 
-class _Bound:
+class Bound:
     """A bound socket. Twisted's ports have their own descriptors of it."""
 
-    def __init__(self, bound: socket.socket) -> None:
+    def __init__(self, bound: socket.socket, closed: Callable[[], None] = lambda: None) -> None:
         self.socket = bound
+        self._closed = closed
         name = bound.getsockname()
         self.path = name if isinstance(name, str) else ""
         self.address = UNIX_PREFIX + name if self.path else str(Address(*name[:2]))
@@ -101,6 +103,7 @@ class _Bound:
         if self._file is not None:
             remove_socket(self.path, self._file)
         self.socket.close()
+        self._closed()
 
 
 class PortOpener:
@@ -108,7 +111,7 @@ class PortOpener:
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._unused: dict[_Place, _Bound] = {}
+        self._unused: dict[Place, Bound] = {}
         """The sockets that closed ports have kept."""
 
     def listen(
@@ -117,23 +120,21 @@ class PortOpener:
         """Accept connections at `HOST:PORT` or `unix:PATH`. Raises ConfigError."""
         path = unix_path(where)
         if path is not None:
-            place = _Place(socket.SOCK_STREAM, path, mode=mode, group=group)
-            bound = self._take(place) or _Bound(
-                bind_unix(path, mode=mode, group=group, key=key, group_key=key)
-            )
+            place = Place(socket.SOCK_STREAM, path, mode=mode, group=group, is_unix=True)
+            bound = self.take(key, place)
             served = UnixPort(bound.socket.dup(), factory, self._reactor, keeps_file=True)
             served.startListening()
         else:
-            place = _Place(socket.SOCK_STREAM, *resolve_address(key, where, default_port=0))
-            bound = self._take(place) or _Bound(bind_tcp(place.host, place.port, key=key))
+            place = Place(socket.SOCK_STREAM, *resolve_address(key, where, default_port=0))
+            bound = self.take(key, place)
             own = bound.socket
             served = self._reactor.adoptStreamPort(own.fileno(), own.family, factory)
         return _Port(self._unused, place, bound, served)
 
     def listen_udp(self, key: str, where: str, received: Received) -> OpenPort:
         """Receive datagrams at `HOST:PORT`. Raises ConfigError."""
-        place = _Place(socket.SOCK_DGRAM, *resolve_address(key, where, default_port=0))
-        bound = self._take(place) or _Bound(bind_udp(place.host, place.port, key=key))
+        place = Place(socket.SOCK_DGRAM, *resolve_address(key, where, default_port=0))
+        bound = self.take(key, place)
         own = bound.socket.dup()
         if place.host in (ANYWHERE, "::"):
             own = _WildcardSocket(own)
@@ -145,21 +146,30 @@ class PortOpener:
         while self._unused:
             self._unused.popitem()[1].close()
 
-    def _take(self, place: _Place) -> _Bound | None:
-        """Return the unused socket at a place; close one that is in the way."""
+    def keep(self, place: Place, bound: Bound) -> None:
+        """Keep a socket for the next port at its place."""
+        self._unused[place] = bound
+
+    def take(self, key: str, place: Place) -> Bound:
+        """Return the unused socket at a place, or a new one; close one that is in the way."""
         found = self._unused.pop(place, None)
         for other in list(self._unused):
             if other.excludes(place):
                 self._unused.pop(other).close()
-        return found
+        return found or self._bind(key, place)
+
+    def _bind(self, key: str, place: Place) -> Bound:
+        if place.is_unix:
+            mode, group = place.mode, place.group
+            return Bound(bind_unix(place.host, mode=mode, group=group, key=key, group_key=key))
+        bind = bind_tcp if place.kind == socket.SOCK_STREAM else bind_udp
+        return Bound(bind(place.host, place.port, key=key))
 
 
 class _Port:
     """An open port."""
 
-    def __init__(
-        self, unused: dict[_Place, _Bound], place: _Place, bound: _Bound, served: Any
-    ) -> None:
+    def __init__(self, unused: dict[Place, Bound], place: Place, bound: Bound, served: Any) -> None:
         """`unused` gets the socket if the port keeps it; `served` is Twisted's port."""
         self.address = bound.address
         self._unused = unused

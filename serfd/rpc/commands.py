@@ -268,6 +268,12 @@ def plugins(session: Session) -> Body:
                 "Waiting": each.waiting,
                 "Seconds": each.seconds,
                 "LastError": each.last_error,
+                "Stalls": each.stalls,
+                "StalledHook": each.stalled_hook,
+                "OwnProcess": each.own_process,
+                "Pid": each.pid,
+                "Restarts": each.restarts,
+                "SetAside": each.set_aside,
             }
             for each in session.agent.plugins()
         ]

@@ -8,10 +8,11 @@ import msgspec
 
 from serfd.agent.agent import PluginStats
 from serfd.config.settings import Config
-from serfd.host.loader import ModulePlugin
+from serfd.host.building import ModulePlugin
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 from serfd.testing.nodes import HOST, Nodes
+from serfd.testing.virtual_child import as_built
 from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.waiting import Waiter
 
@@ -110,7 +111,7 @@ class PluginNode:
     def plugin(self, name: str) -> Any:
         """Return the current instance of a plugin, or its module if it has no class."""
         name = self._checked(name)
-        plugin = next(each.plugin for each in self.daemon.plugins if each.name == name)
+        plugin = next(as_built(each).plugin for each in self.daemon.plugins if each.name == name)
         return plugin.plugin_module if isinstance(plugin, ModulePlugin) else plugin
 
     def stats(self, name: str) -> PluginStats:

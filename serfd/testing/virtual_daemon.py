@@ -26,6 +26,7 @@ from serfd.config.settings import Config
 from serfd.effects import Command
 from serfd.errors import CommandError, ConfigError
 from serfd.events import Event
+from serfd.host.child.process import Ended
 from serfd.host.host import PluginHost
 from serfd.host.journal import FILE, SqliteJournal
 from serfd.host.loader import LoadedPlugin, load
@@ -34,6 +35,7 @@ from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand, Process
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.testing.guest_loop import VirtualLoop
+from serfd.testing.virtual_child import VirtualChild, as_built
 from serfd.testing.virtual_ports import VirtualOpener
 
 P = ParamSpec("P")
@@ -315,14 +317,14 @@ class VirtualDaemon:
         )
         self.agent.plugins = self.host.stats
         self.agent.before_leave = self.host.prepare_leave
-        self.plugins: list[LoadedPlugin] = load(config, self.agent)
+        self.plugins: list[LoadedPlugin] = load(config, self.agent, spawn=self._spawn)
         self.agent.registry.start(config.services, config.state_dir)
         self.host.attach(self.plugins)
         self._driver.start(self.agent.publish)
 
     def reload(self, config: Config) -> "Deferred[None]":
         """Change to the plugins of this configuration, or raise ConfigError and change nothing."""
-        self.plugins = load(config, self.agent, held=self.host.kept())
+        self.plugins = load(config, self.agent, held=self.host.kept(), spawn=self._spawn)
         self._config = config
         return self.host.reload(self.plugins)
 
@@ -336,7 +338,11 @@ class VirtualDaemon:
         for journal in self._journals:
             journal.close()
         for plugin in self.plugins:
-            plugin.forget()
+            as_built(plugin).forget()
+
+    def _spawn(self, name: str, root: object, ended: Ended) -> VirtualChild:
+        local = {each: getattr(self.agent, each) for each in ("in_thread", "log", "random")}
+        return VirtualChild(self.host.runtime, local, root, ended)
 
     def _read_again(self) -> None:
         """Read the plugins' files again, for a plugin that asks for a reload."""

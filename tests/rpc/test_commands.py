@@ -481,6 +481,8 @@ def test_plugins_are_listed_with_their_counters(connect, agent):
                 "Name": "a", "State": "failing", "Source": source, "Durable": True, "Calls": 9,
                 "Errors": 1, "Timeouts": 2, "Merged": 3, "Lost": 4, "Waiting": 5, "Seconds": 0.25,
                 "LastError": "no luck",
+                "Stalls": 0, "StalledHook": "", "OwnProcess": False, "Pid": 0, "Restarts": 0,
+                "SetAside": 0,
             }
         ]
     }  # fmt: skip

@@ -66,8 +66,15 @@ class Plugin:
 '''
 
 
+@pytest.fixture(autouse=True, params=[False, True], ids=["in the daemon", "own process"])
+def _both_modes(request, monkeypatch):
+    monkeypatch.setattr(Diary, "own_process", request.param)
+
+
 class Diary:
     """The plugin's file, and the configuration of its daemon."""
+
+    own_process = False
 
     def __init__(self, folder: Path, name: str = "diary") -> None:
         (folder / "plugins").mkdir(exist_ok=True)
@@ -76,6 +83,7 @@ class Diary:
         self.name = name
         self.config: dict[str, Any] = {
             "plugin_dirs": [str(folder / "plugins")],
+            "own_process": self.own_process,
             "state_dir": str(folder / "state"),
             "plugins": {name: {"plugin": "diary", "file": str(self.file)}},
         }

@@ -1,0 +1,212 @@
+"""Builds one plugin in this process, which is the daemon or the plugin's own."""
+
+import inspect
+import logging
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec import Struct, structs
+from pluggy import PluginManager, PluginValidationError
+
+from serfd.config.durations import Seconds
+from serfd.config.settings import TlsFiles
+from serfd.errors import ConfigError
+from serfd.host import specs
+from serfd.host.checking import (
+    Definition,
+    HostKeys,
+    check_hooks,
+    check_init,
+    hook_options,
+    takes_arguments,
+    typed_settings,
+)
+from serfd.host.finding import Found, PluginFile, forget_module, run_plugin_code
+from serfd.host.plugin_agent import PluginAgent
+from serfd.host.specs import HOOKS, PROJECT
+from serfd.net.load_tls import import_tls
+
+if TYPE_CHECKING:
+    from serfd.host.child.supervisor import Child
+
+FIRST_TAGS = "first_tags"
+
+log = logging.getLogger("serfd.hooks.loader")
+
+
+class Hook(NamedTuple):
+    """A plugin's implementation of a hook."""
+
+    function: Callable[..., object]
+    arguments: tuple[str, ...]
+    """The names of its arguments, a subset of those that serfd passes."""
+
+
+class ModulePlugin:
+    """A plugin that is a module; its attributes are the module's functions that are hooks.
+
+    Each table of the configuration has its own object, though tables may share the module.
+    """
+
+    def __init__(self, module: ModuleType) -> None:
+        self.plugin_module = module
+        for name, value in vars(module).items():
+            if hook_options(value) is not None:
+                setattr(self, name, value)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class LoadedPlugin:
+    """A plugin that was built and not started yet; the same object for as long as it is kept."""
+
+    name: str
+    source: str
+    """Its file, or its installed package and version."""
+    digest: str
+    """Identifies the file's content; empty for an installed package."""
+    table: Mapping[str, Any]
+    """Its settings as the configuration has them."""
+    settings: Struct | None
+    """Its settings with types; None for a plugin without settings."""
+    setting_names: frozenset[str]
+    durable: bool
+    """Whether the events that wait for it survive the daemon."""
+    hook_timeout: Seconds | None
+    """Its own limit for a hook; None: the limit that all plugins have."""
+    agent: PluginAgent
+    """The plugin's access to the node."""
+    definition: Definition
+    plugin: object
+    """Its instance: of its class, or a ModulePlugin."""
+    hooks: Mapping[str, Hook] = field(repr=False)
+    """Its implementations, by hook."""
+    module: ModuleType | None = field(repr=False)
+    """The module of its file; None for an installed package."""
+    warnings: Sequence[str] = ()
+    """Notes for its author about what works but is probably a mistake."""
+    child: "Child | None" = None
+    """Its own process, which then has the real settings, definition, instance and hooks."""
+
+    def forget(self) -> None:
+        """Drop the imported file, after the plugin was replaced and has stopped."""
+        if self.module is not None and sys.modules.get(self.module.__name__) is self.module:
+            forget_module(self.module.__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """A plugin that has passed all checks and can be built."""
+
+    found: Found
+    table: Mapping[str, Any]
+    host_keys: HostKeys
+    definition: Definition
+    settings: Struct | None
+    module: ModuleType | None
+    warnings: Sequence[str]
+
+    @property
+    def setting_names(self) -> frozenset[str]:
+        """The keys of the plugin's own settings."""
+        return frozenset(() if self.settings is None else self.settings.__struct_encode_fields__)
+
+    def build(self, agent: PluginAgent) -> object:
+        """Make the instance. A class without `__init__` gets no arguments."""
+        if isinstance(self.definition, ModuleType):
+            return ModulePlugin(self.definition)
+        if not takes_arguments(self.definition):
+            return self.definition()
+        return self.definition(agent, *([] if self.settings is None else [self.settings]))
+
+
+def prepare(found: Found, table: Mapping[str, Any], host_keys: HostKeys) -> Prepared:
+    """Import and check a plugin. Raises ConfigError."""
+    definition, module = found.load()
+    warnings = check_hooks(found.name, definition, module)
+    settings = typed_settings(found.name, definition, table)
+    if settings is not None and any(isinstance(v, TlsFiles) for v in structs.astuple(settings)):
+        import_tls()  # now, because gossip does not run yet when the daemon starts
+    if isinstance(definition, type):
+        check_init(found.name, definition, settings)
+    return Prepared(found, table, host_keys, definition, settings, module, warnings)
+
+
+def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
+    """Create the plugin's instance and find its hooks, but do not call any of them yet.
+
+    Raises ConfigError if the plugin's code fails, or a hook does not match its specification.
+    """
+    found = prepared.found
+    path = found.path if isinstance(found, PluginFile) else None
+    plugin: object = run_plugin_code(
+        lambda: prepared.build(agent),
+        f"plugin {found.name!r} could not be built from [plugins.{found.name}]",
+        path,
+    )
+    manager = _manager()
+    try:
+        manager.register(plugin, found.name)
+        manager.check_pending()
+    except PluginValidationError as error:
+        raise ConfigError(f"plugin {found.name!r}: {error}") from None
+    functions = {
+        hook: impl.function
+        for hook in HOOKS
+        for impl in getattr(manager.hook, hook).get_hookimpls()
+    }
+    log.info("plugin %s: loaded from %s", found.name, found.source)
+    return LoadedPlugin(
+        name=found.name,
+        source=found.source,
+        digest=found.digest,
+        table=prepared.table,
+        settings=prepared.settings,
+        setting_names=prepared.setting_names,
+        durable=prepared.host_keys.durable,
+        hook_timeout=prepared.host_keys.hook_timeout,
+        agent=agent,
+        definition=prepared.definition,
+        plugin=plugin,
+        hooks={
+            hook: Hook(function, tuple(inspect.signature(function).parameters))
+            for hook, function in functions.items()
+        },
+        module=prepared.module,
+        warnings=prepared.warnings,
+    )
+
+
+def first_tags_of(plugin: LoadedPlugin) -> Mapping[str, str]:
+    """Call the hook `first_tags`. Raises ConfigError."""
+    what = f"plugin {plugin.name!r}: {FIRST_TAGS}"
+    hook = plugin.hooks[FIRST_TAGS]
+    known = {"agent": plugin.agent, "settings": plugin.settings}
+    arguments = {name: known[name] for name in hook.arguments}
+    tags = run_plugin_code(lambda: hook.function(**arguments), f"{what} failed", None)
+    if tags is None:
+        return {}
+    if not isinstance(tags, Mapping):
+        raise ConfigError(f"{what} returned a {type(tags).__name__}, expected a mapping")
+    for name, value in tags.items():
+        if not isinstance(name, str) or not isinstance(value, str):
+            raise ConfigError(f"{what} returned {name!r}: {value!r}, expected strings")
+    return tags
+
+
+def in_call_order(plugins: Iterable[LoadedPlugin], hook: str) -> list[LoadedPlugin]:
+    """Return the plugins that implement `hook`, in order; `tryfirst` and `trylast` change it."""
+    by_name = {plugin.name: plugin for plugin in plugins}
+    manager = _manager()
+    # pluggy calls the last one registered first.
+    for name, plugin in reversed(by_name.items()):
+        manager.register(plugin.plugin, name)
+    return [by_name[i.plugin_name] for i in reversed(getattr(manager.hook, hook).get_hookimpls())]
+
+
+def _manager() -> PluginManager:
+    manager = PluginManager(PROJECT)
+    manager.add_hookspecs(specs)
+    return manager

@@ -1,0 +1,14 @@
+"""Plugins with `own_process`.
+
+The child runs the ordinary `PluginAgent` and `HookCaller` (`server`), on a proxy of the daemon's
+`Agent` (`bridge`) and a copy of its members (`replica`). The daemon keeps the mailbox, calls hooks
+through `caller`, and watches the `process` with `supervisor`.
+
+A new member of the plugins' `Agent` needs no code here if it follows these rules:
+
+- It uses only public members of the daemon's `Agent`.
+- What is to be copied is built in, or a Struct, NamedTuple, dataclass, Enum or exception of serfd.
+  Any other object arrives as a proxy, and each access to it waits for the daemon.
+- A function that it passes to the daemon is a listener: the daemon never waits for its result.
+- A method that takes a listener returns a Deferred, or the function that ends the calls.
+"""

@@ -1,0 +1,249 @@
+"""`Bridge`: one end of the calls between the daemon and a child. It has no socket.
+
+Both ends can `tell` and `ask`. Only the child can also wait for a result.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import count
+from typing import Any
+from weakref import WeakValueDictionary
+
+from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
+
+from serfd.errors import UnavailableError
+from serfd.host.child.values import Codec
+
+HELD_MAX = 100_000
+"""The most objects, subscriptions and unfinished commands that one end keeps for the other."""
+
+_TELL, _ASK, _CALL, _GET, _SETTLE, _CANCEL, _RELEASE = range(7)
+"""The kinds of messages. The child waits for the reply to `_CALL` and `_GET`."""
+_VALUE, _RAISED, _METHOD, _PENDING, _FAILED = range(5)
+"""The kinds of replies; the last two stand for a Deferred."""
+_ROOT = 1
+
+log = logging.getLogger("serfd.hooks.child")
+
+
+class ChildGone(UnavailableError):
+    """The plugin's process has ended; the message says how."""
+
+
+class Bridge:
+    """Lets the other end use `root`, and all objects that are sent to it."""
+
+    def __init__(
+        self,
+        root: object,
+        send: Callable[[bytes], None],
+        exchange: Callable[[bytes], Any] | None = None,
+    ) -> None:
+        """In a child, `exchange` sends a message and returns the decoded reply."""
+        self.codec = Codec(self._refer, self._resolve)
+        self._send = send
+        self._exchange = exchange
+        self._lent: dict[int, tuple[object, int]] = {_ROOT: (root, 1)}
+        """Objects by number, each with how often it was sent and not released."""
+        self._proxies: WeakValueDictionary[int, Remote] = WeakValueDictionary()
+        self.released: deque[list[int]] = deque()
+        self._tickets = count()
+        self._awaited: dict[int, Deferred[Any]] = {}
+        self._working: dict[int, Deferred[Any]] = {}
+        self._subscriptions: dict[object, Callable[[], object]] = {}
+        self._why_closed = ""
+        self.other: Any = self._resolve(_ROOT)
+        """The root of the other end."""
+
+    def tell(self, target: "Remote", name: str, /, *args: object, **kwargs: object) -> None:
+        """Call a method of an object of the other end, without learning the result."""
+        self._post([_TELL, 0, target._number, name, list(args), kwargs])
+
+    def ask(self, target: "Remote", name: str, /, *args: object) -> "Deferred[Any]":
+        """Like `tell`, but fires with the result. Fails with its error, or with ChildGone."""
+        if self._why_closed:
+            return fail(ChildGone(self._why_closed))
+        ticket = next(self._tickets)
+        result = self._expect(ticket)
+        self._post([_ASK, ticket, target._number, name, list(args), {}])
+        return result
+
+    def call(self, target: "Remote", name: str, /, *args: object, **kwargs: object) -> Any:
+        """Call a method in the daemon, and return or raise what it does."""
+        return self._wait(_CALL, target, name, list(args), kwargs)
+
+    def get(self, target: "Remote", name: str) -> Any:
+        """Return an attribute of an object in the daemon."""
+        return self._wait(_GET, target, name, [], {})
+
+    def receive(self, message: list[Any]) -> bytes | None:
+        """Act on a decoded message; return the reply if the other end waits for one."""
+        kind, ticket, *fields = message
+        if kind == _SETTLE:
+            outcome, value = fields
+            if (result := self._awaited.pop(ticket, None)) is not None:
+                result.callback(value if outcome == _VALUE else Failure(value))
+        elif kind == _CANCEL:
+            if (work := self._working.pop(ticket, None)) is not None:
+                work.cancel()
+        elif kind == _RELEASE:
+            lent, times = self._lent.pop(ticket)
+            if times > fields[0]:
+                self._lent[ticket] = lent, times - fields[0]
+        else:
+            try:
+                return self._answer(kind, ticket, *self._carry_out(kind, ticket, *fields))
+            except Exception as error:  # noqa: BLE001 - the caller's to handle
+                return self._answer(kind, ticket, _RAISED, error)
+        return None
+
+    def close(self, why: str, *, cancel: bool) -> None:
+        """The other end is gone: end its subscriptions, and `cancel` its commands."""
+        self._why_closed = why
+        while self._subscriptions:
+            self._subscriptions.popitem()[1]()
+        while cancel and self._working:
+            self._working.popitem()[1].cancel()
+        while self._awaited:
+            self._awaited.popitem()[1].errback(ChildGone(why))
+        self._lent.clear()
+
+    # Calls from this end.
+
+    def _post(self, message: list[Any]) -> None:
+        if not self._why_closed:
+            self._send(self.codec.pack(message))
+            self._release()
+
+    def _release(self) -> None:
+        while self.released:
+            try:
+                number, times = self.released.popleft()
+            except IndexError:
+                return  # another thread was faster
+            self._send(self.codec.pack([_RELEASE, number, times]))
+
+    def _expect(self, ticket: int) -> "Deferred[Any]":
+        def cancel(_: object) -> None:
+            del self._awaited[ticket]
+            self._post([_CANCEL, ticket])
+
+        self._awaited[ticket] = Deferred(cancel)
+        return self._awaited[ticket]
+
+    def _wait(self, kind: int, target: "Remote", name: str, *arguments: object) -> Any:
+        assert self._exchange is not None
+        self._release()
+        ticket = next(self._tickets)
+        request = self.codec.pack([kind, ticket, target._number, name, *arguments])
+        outcome, value = self._exchange(request)
+        if outcome == _RAISED:
+            raise value
+        if outcome == _METHOD:
+            return partial(self.call, target, name)
+        if outcome == _PENDING:
+            return self._expect(ticket)
+        return fail(value) if outcome == _FAILED else value
+
+    # Calls from the other end.
+
+    def _carry_out(
+        self, kind: int, ticket: int, target: int, name: str, args: list[Any], kwargs: Any
+    ) -> tuple[int, object]:
+        if len(self._lent) + len(self._working) + len(self._subscriptions) > HELD_MAX:
+            raise UnavailableError(f"more than {HELD_MAX} commands and subscriptions are open")
+        found = getattr(self._lent[target][0], name)
+        if kind == _GET:
+            return (_METHOD, None) if callable(found) else (_VALUE, found)
+        result = found(*args, **kwargs)
+        if isinstance(result, Deferred) and kind != _TELL:
+            return self._follow(ticket, result)
+        if callable(result) and any(type(each) is Remote for each in (*args, *kwargs.values())):
+            key = object()
+            self._subscriptions[key] = result
+            return _VALUE, lambda: self._subscriptions.pop(key, lambda: None)()
+        return _VALUE, list(result) if isinstance(result, Iterator) else result
+
+    def _follow(self, ticket: int, work: "Deferred[Any]") -> tuple[int, object]:
+        """A refusal is known at once; a result comes behind all that listeners were told."""
+
+        def ended(result: object) -> None:
+            if self._working.pop(ticket, None) is None:
+                return
+            if not isinstance(result, Failure):
+                self._post([_SETTLE, ticket, _VALUE, result])
+            elif reply:
+                reply[:] = [(_FAILED, result.value)]
+            else:
+                self._post([_SETTLE, ticket, _RAISED, result.value])
+
+        def unsent(failure: Failure) -> None:
+            self._post([_SETTLE, ticket, _RAISED, failure.value])
+
+        reply: list[tuple[int, object]] = [(_PENDING, None)]
+        self._working[ticket] = work
+        _ = work.addBoth(ended).addErrback(unsent)
+        return reply.pop()
+
+    def _answer(self, kind: int, ticket: int, outcome: int, value: Any) -> bytes | None:
+        if kind in (_CALL, _GET):
+            return self.codec.pack([outcome, value])
+        if kind == _ASK and outcome != _PENDING:
+            self._post([_SETTLE, ticket, outcome, value])
+        elif outcome == _RAISED:
+            log.error("A call between the daemon and a plugin failed", exc_info=value)
+        return None
+
+    # Objects that are not copied. One that returns home has a negative number.
+
+    def _refer(self, value: object) -> int:
+        if isinstance(value, Remote) and value._bridge is self:
+            return -value._number
+        if self._exchange and not (callable(value) or type(value).__module__.startswith("serfd.")):
+            raise TypeError(f"a {type(value).__name__} cannot be passed to the daemon")
+        _, times = self._lent.get(id(value), (value, 0))
+        self._lent[id(value)] = value, times + 1
+        return id(value)
+
+    def _resolve(self, number: int) -> object:
+        if number < 0:
+            return self._lent[-number][0]
+        proxy = self._proxies.get(number)
+        if proxy is None:
+            proxy = self._proxies[number] = (Proxy if self._exchange else Remote)(self, number)
+        proxy._times += 1
+        return proxy
+
+
+class Remote:
+    """In the daemon, an object of a child. Calls return None at once."""
+
+    def __init__(self, bridge: Bridge, number: int) -> None:
+        self._bridge, self._number, self._times = bridge, number, 0
+
+    def __del__(self) -> None:
+        self._bridge.released.append([self._number, self._times])
+
+    def __call__(self, *args: object, **kwargs: object) -> Any:
+        self._bridge.tell(self, "__call__", *args, **kwargs)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return self._attribute(name)
+
+    def _attribute(self, name: str) -> Any:
+        return partial(self._bridge.tell, self, name)
+
+
+class Proxy(Remote):
+    """In a child, an object of the daemon. Each use waits for the daemon."""
+
+    def __call__(self, *args: object, **kwargs: object) -> Any:
+        return self._bridge.call(self, "__call__", *args, **kwargs)
+
+    def _attribute(self, name: str) -> Any:
+        return self._bridge.get(self, name)

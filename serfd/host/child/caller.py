@@ -1,0 +1,223 @@
+"""`ChildCaller`: takes the place of `HookCaller` for a plugin in its own process."""
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.python.failure import Failure
+
+from serfd.host.building import LoadedPlugin
+from serfd.host.child.bridge import ChildGone, Remote
+from serfd.host.child.process import ChildProcess
+from serfd.host.hook_caller import Runtime
+from serfd.host.hook_calls import START, HookCall, HookResult, Outcome, Tally
+from serfd.net.ports import Bound, Place, PortOpener
+
+if TYPE_CHECKING:
+    from serfd.http.messages import HttpStream
+
+EXIT_TIME = 5.0
+"""Seconds that a process may take to exit after its plugin has stopped."""
+_AWAITED = frozenset({"query", "query_heard", "http_request", "leaving", "stop"})
+"""Others wait for these hooks, so their results come in time even if the child blocks. The rest
+end when the child says so or is killed, because an event must then be delivered again."""
+_DONE = HookResult(Outcome.DONE)
+
+log = logging.getLogger("serfd.hooks.child")
+
+
+class ChildCaller:
+    """Passes calls to the child's `HookCaller`; `start` replaces a process that has ended."""
+
+    def __init__(
+        self,
+        plugin: LoadedPlugin,
+        runtime: Runtime,
+        tally: Tally,
+        changed: Callable[[], None],
+        crashed: Callable[[], None],
+    ) -> None:
+        """`crashed` is called when the process has ended by surprise, before its calls end."""
+        assert plugin.child is not None
+        self._plugin = plugin
+        self._child = plugin.child
+        self._runtime = runtime
+        self._tally = tally
+        self._changed = changed
+        self._crashed = crashed
+        self._under_way: dict[Deferred[HookResult], HookCall] = {}
+        self._child_is_busy = self._is_attached = self._is_unsure = False
+        self._lent: dict[Bound, Place] = {}
+        self._streams: dict[object, HttpStream] = {}
+        self._exited: Deferred[None] | None = None
+        self.failed = tally.failed
+        self.ask_plugin = plugin.agent.ask_plugin
+        self._child.ended, self._child.doing = self._ended, self._doing
+        self._attach()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a call is under way, or may be."""
+        return bool(self._under_way) or self._child_is_busy or self._is_unsure
+
+    def begin(self, call: HookCall, limit: float) -> HookResult | Deferred[HookResult]:
+        """Call a hook."""
+        result: Deferred[HookResult] = Deferred()
+        if call is START and not self._child.is_alive:
+            self._under_way[result] = call
+            asked = Deferred.fromCoroutine(self._restart(limit))
+        elif call.hook in self._plugin.hooks:
+            self._under_way[result] = call
+            asked = self._ask(call, limit)
+        else:
+            return _DONE
+        asked = asked.addCallbacks(self._answered, partial(self._not_answered, call))
+        asked = asked.addCallback(partial(self._finish, result))
+        if call.hook in _AWAITED and not result.called:
+            too_late = HookResult(Outcome.TIMED_OUT)
+            timer = self._runtime.clock.callLater(limit, self._finish, result, too_late)
+            _ = asked.addCallback(lambda _: timer.cancel() if timer.active() else None)
+        return result
+
+    def take_settings(self, plugin: LoadedPlugin) -> None:
+        """Pass these new settings to all hooks from now on."""
+        self._child.table = plugin.table
+        self._tell("take_settings", plugin.table)
+
+    def serve(self, *, runs: bool) -> None:
+        """Start or stop the plugin's timers and subscriptions."""
+
+        def stopped(_: object) -> None:
+            self._is_unsure = False
+            self._changed()
+
+        self._tell("serve", runs=runs)
+        if not runs:
+            self._is_unsure = True  # a timer may begin before the child has read this
+            _ = self._child.ask("ping").addBoth(stopped)
+
+    def read_certificates(self) -> None:
+        """Use certificates that were renewed."""
+        self._tell("read_certificates")
+
+    def cancel_all(self) -> None:
+        """End the calls under way as if their time was up."""
+        self._tell("cancel_all")
+        for result in tuple(self._under_way):
+            self._finish(result, HookResult(Outcome.TIMED_OUT))
+
+    def release(self, limit: float, *, for_good: bool) -> Deferred[None]:
+        """End the plugin's tasks and close its ports; `for_good`, end its process too."""
+        if not self._is_attached:
+            self._child.discard()
+        if not (for_good and self._child.is_alive):
+            self._tell("release", limit, for_good=False)
+            return succeed(None)
+        self._child.may_end = True
+        self._exited = exited = Deferred[None]()
+        self._tell("release", limit, for_good=True)
+        timer = self._runtime.clock.callLater(
+            min(limit, EXIT_TIME), self._child.kill, "did not stop"
+        )
+        return exited.addCallback(lambda _: timer.cancel() if timer.active() else None)
+
+    # For the child, as are `failed` and `ask_plugin`.
+
+    def report(self, calls: int, *, is_busy: bool) -> None:
+        """Count calls that did not come from here."""
+        self._tally.called(calls)
+        self._child.heard()
+        self._child_is_busy = is_busy
+        self._changed()
+
+    def lend_socket(self, key: str, place: Place) -> Callable[[], None]:
+        """Bind a socket and send it to the child; return the function that closes it."""
+        opener, process = self._runtime.opener, self._child.process
+        assert isinstance(opener, PortOpener)
+        assert isinstance(process, ChildProcess)
+        bound = opener.take(key, place)
+        self._lent[bound] = place
+        process.pass_socket(bound.socket)
+
+        def close() -> None:
+            del self._lent[bound]
+            bound.close()
+
+        return close
+
+    # The steps.
+
+    def _attach(self) -> None:
+        self._is_attached = self._child.is_alive
+        self._child.block_max = self._plugin.agent.hook_timeout
+        self._child.heard()
+        self._tell("attach", self, self._plugin.agent.hook_timeout)
+
+    def _tell(self, method: str, *args: object, **kwargs: object) -> None:
+        if self._is_attached:
+            self._child.tell(method, *args, **kwargs)
+
+    def _ask(self, call: HookCall, limit: float) -> "Deferred[Any]":
+        self._tally.called(call.hook in self._plugin.hooks)
+        return self._child.ask("call", *call, float(limit))
+
+    async def _restart(self, limit: float) -> Any:
+        self._tally.restarts += 1
+        await self._child.prepare(blocking=False)
+        await self._child.build(blocking=False)
+        self._attach()
+        return await self._ask(START, limit)
+
+    def _answered(self, answer: tuple[HookResult | None, bool]) -> HookResult:
+        result, self._child_is_busy = answer
+        self._child.heard()
+        if result is not None and (stream := getattr(result.answer, "stream", None)) is not None:
+            return result._replace(
+                answer=result.answer._replace(stream=partial(self._open, stream))
+            )
+        return result or _DONE
+
+    def _not_answered(self, call: HookCall, failure: Failure) -> HookResult:
+        if failure.check(ChildGone):
+            return HookResult(Outcome.CRASHED)
+        log.error("plugin %s: %s failed: %s", self._plugin.name, call, failure.value)
+        self._tally.failed(f"{call}: {failure.value}")
+        return HookResult(Outcome.FAILED)
+
+    def _finish(self, result: Deferred[HookResult], ended: HookResult) -> None:
+        if self._under_way.pop(result, None) is None:
+            self._changed()
+        else:
+            result.callback(ended)
+
+    def _open(self, write: Remote, stream: "HttpStream") -> Callable[[], object]:
+        """Let the child write a streamed response, which is closed if the child ends."""
+        opened = write._bridge.ask(write, "__call__", stream).addErrback(lambda _: stream.close())
+        self._streams[opened] = stream
+
+        def ended() -> None:
+            self._streams.pop(opened, None)
+            _ = opened.addCallback(lambda tell_child: tell_child and tell_child())
+
+        return ended
+
+    def _doing(self) -> str:
+        return next((f", during {call}" for call in self._under_way.values()), "")
+
+    def _ended(self, why: str) -> None:
+        self._child_is_busy = self._is_attached = False
+        while self._streams:
+            self._streams.popitem()[1].close()
+        while self._lent:
+            bound, place = self._lent.popitem()
+            if self._exited is not None and isinstance(self._runtime.opener, PortOpener):
+                self._runtime.opener.keep(place, bound)
+            else:
+                bound.close()
+        if not self._child.may_end:
+            self._tally.failed(why)
+            self._crashed()
+        if self._exited is not None:
+            self._exited.callback(None)

@@ -1,0 +1,126 @@
+"""The program in a plugin's own process: its sockets to the daemon, its log and its reactor."""
+
+import faulthandler
+import logging
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from random import Random
+from threading import RLock, get_ident
+from typing import Any
+
+from twisted.python.failure import Failure
+
+from serfd.host.child.process import STACK_SIGNAL
+from serfd.host.child.server import PluginServer
+from serfd.host.guest_loop import GuestLoop
+from serfd.host.hook_caller import Runtime
+from serfd.logs import setup as logs
+from serfd.logs.formats import LINE_SIZE_MAX, details_of, message_of
+from serfd.logs.ring import Listener, LogRing
+from serfd.net.ports import Bound, Place, PortOpener
+from serfd.net.reactor import install
+
+_READ_SIZE = 1 << 16
+
+
+def main() -> None:
+    """Serve the daemon, on the descriptors that `ChildProcess` names."""
+    *sockets, stack = descriptors = [int(word) for word in sys.argv[-1].split(",")]
+    for descriptor in descriptors:
+        os.set_inheritable(descriptor, False)  # noqa: FBT003 - positional only
+    # Open to the very end: the daemon takes its closing for the exit, and kills what remains.
+    os.dup(sockets[0])
+    faulthandler.enable(stack)
+    faulthandler.register(STACK_SIGNAL, stack, chain=True)
+    with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
+        score.write("1000")  # if memory runs out, the kernel spares the daemon
+    reactor = install()
+    link = _Link(reactor, *(socket.socket(fileno=each) for each in sockets))
+    reactor.addReader(link)
+    # A service manager may signal all processes; the daemon then stops this one in good order.
+    signal.signal(signal.SIGUSR2, lambda number, frame: None)
+    reactor.run()
+
+
+class _Link:
+    """Any thread may write to the daemon; the reactor reads what the daemon sends unasked."""
+
+    def __init__(
+        self, reactor: Any, up: socket.socket, down: socket.socket, ports: socket.socket
+    ) -> None:
+        self._up, self._down = up, down
+        self._lock = RLock()
+        self.fileno = down.fileno
+        log = _DaemonLog(self)
+        runtime = Runtime(reactor, GuestLoop(reactor), _Borrower(reactor, self, ports), None)
+        local = {"log": log, "random": Random(), "wall_clock": time.time}  # noqa: TID251 - a date
+        self.server = PluginServer(runtime, self._send, self._exchange, local, reactor.stop)
+        self._replies = self.server.bridge.codec.unpacker()
+        self._messages = self.server.bridge.codec.unpacker()
+        logs.send_to([log])
+
+    def doRead(self) -> None:
+        self._messages.feed(_read(self._down))
+        for message in self._messages:
+            self.server.receive(message)
+
+    def connectionLost(self, reason: Failure) -> None:
+        """Do nothing: the reactor is stopping, or the daemon will miss its pings."""
+
+    def logPrefix(self) -> str:
+        return "daemon"
+
+    def _send(self, message: bytes) -> None:
+        with self._lock:
+            self._up.sendall(message)
+
+    def _exchange(self, request: bytes) -> Any:
+        with self._lock:
+            self._up.sendall(request)
+            while (reply := next(self._replies, None)) is None:
+                self._replies.feed(_read(self._up))
+            return reply
+
+
+def _read(source: socket.socket) -> bytes:
+    return source.recv(_READ_SIZE) or os._exit(1)
+
+
+class _DaemonLog(LogRing):
+    """Passes records to the daemon, and listeners to its ring."""
+
+    def __init__(self, link: _Link) -> None:
+        super().__init__()
+        self._link = link
+
+    def attach(self, level: int, listener: Listener) -> Callable[[], None]:
+        end: Callable[[], None] = self._link.server.bridge.other.agent.log.attach(level, listener)
+        return end
+
+    def emit(self, record: logging.LogRecord) -> None:
+        bridge = self._link.server.bridge
+        fields = record.name, record.levelno, message_of(record)[: 2 * LINE_SIZE_MAX]
+        is_heard = get_ident() not in self._unheard
+        bridge.tell(bridge.other, "log", *fields, details_of(record), is_heard=is_heard)
+
+
+class _Borrower(PortOpener):
+    """Lets the daemon bind the sockets, so that they stay open for the plugin's replacement."""
+
+    def __init__(self, reactor: Any, link: _Link, ports: socket.socket) -> None:
+        super().__init__(reactor)
+        self._link = link
+        self._ports = ports
+
+    def _bind(self, key: str, place: Place) -> Bound:
+        give_back = self._link.server.host.lend_socket(key, place)
+        _, (descriptor,), _, _ = socket.recv_fds(self._ports, 1, 1)
+        os.set_inheritable(descriptor, False)  # noqa: FBT003 - positional only
+        lent = socket.socket(fileno=descriptor)
+        lent.settimeout(0)
+        return Bound(lent, closed=give_back)

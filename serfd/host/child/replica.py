@@ -1,0 +1,124 @@
+"""A child's copy of the members. Within one step of a hook, members and trust belong together."""
+
+from collections.abc import Callable, Iterable
+from threading import RLock
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.agent import Agent
+from serfd.agent.catalog import ServiceRule
+from serfd.agent.watches import Watch, Watches
+from serfd.events import Member, Trust
+
+
+class Update(NamedTuple):
+    """What has changed since the last update."""
+
+    members: dict[str, Member | None]
+    trust: Trust
+    version: int
+    rules: tuple[ServiceRule, ...]
+    reloads: int
+
+
+class MemberFeed(Watch):
+    """In the daemon: notifies the child of a change, and not again until it has fetched it."""
+
+    def __init__(self, agent: Agent, notify: Callable[[], None]) -> None:
+        super().__init__(agent.watches, lambda _: True, trusted=False)
+        self._agent = agent
+        self._reloads = 0
+        self._unfetched: list[Deferred[object]] = []
+        self._trust_watch = Watch(agent.watches, lambda _: False, trusted=True)
+
+        def changed() -> Deferred[object]:
+            self._unfetched.append(fetched := Deferred[object]())
+            notify()
+            return fetched
+
+        self.start(changed)
+        self._trust_watch.start(changed)
+
+    def fetch(self) -> Update:
+        """Return what the child does not know yet."""
+        members = {name: after for name, (_, after) in self.changes().items()}
+        self.take_due()
+        self._trust_watch.take_due()
+        while self._unfetched:
+            self._unfetched.pop().callback(None)
+        agent = self._agent
+        return Update(
+            members, agent.trust, agent.members_version, agent.watches.rules, self._reloads
+        )
+
+    def wake(self, *, select_again: bool) -> None:
+        self._reloads += 1
+        super().wake(select_again=select_again)
+
+    def stop(self) -> None:
+        super().stop()
+        self._trust_watch.stop()
+
+
+class Replica:
+    """In the child: fetches changes when members are read. Threads may read them too."""
+
+    def __init__(self, fetch: Callable[[Callable[[], None]], Update]) -> None:
+        self._fetch = fetch
+        self._notify = self._changed  # one object, so that it is lent once
+        self._lock = RLock()
+        self._members: dict[str, Member] = {}
+        self._untaken: dict[str, None] = {}
+        self._last: Update
+        self._reloads = 0
+        self._watches: Watches | None = None
+        self.is_stale = True
+
+    @property
+    def watches(self) -> Watches:
+        """The watches of this process."""
+        if self._watches is None:
+            self._watches = Watches(self, lambda: self.current().trust)
+            self._watches.rules, self._reloads = self.current().rules, self.current().reloads
+        return self._watches
+
+    def current(self) -> Update:
+        """Bring the copy up to date, and return the last update."""
+        with self._lock:
+            if self.is_stale:
+                self.is_stale = False
+                self._last = self._fetch(self._notify)
+                for name, member in self._last.members.items():
+                    if member is None:
+                        del self._members[name]
+                    else:
+                        self._members[name] = member
+                    if self._watches is not None:
+                        self._untaken[name] = None
+            return self._last
+
+    def members(self) -> list[Member]:
+        """Return all members."""
+        self.current()
+        return list(self._members.values())
+
+    def member(self, name: str) -> Member | None:
+        """Return one member."""
+        self.current()
+        return self._members.get(name)
+
+    def take_changed(self, notify: Callable[[], None]) -> Iterable[str]:
+        """Return the names changed since the last call; the watches are notified in any case."""
+        with self._lock:
+            self.current()
+            names, self._untaken = self._untaken, {}
+        return names
+
+    def _changed(self) -> None:
+        self.is_stale = True
+        if self._watches is not None:
+            if (update := self.current()).reloads != self._reloads:
+                self._reloads = update.reloads
+                self._watches.reloaded(update.rules)
+            self._watches.update()

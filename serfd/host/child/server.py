@@ -1,0 +1,216 @@
+"""`PluginServer`: in a child, builds the plugin and calls its hooks when the daemon says so."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any, cast
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.agent import Agent
+from serfd.agent.catalog import ServiceRule
+from serfd.agent.watches import Watches
+from serfd.config.durations import Seconds
+from serfd.events import Trust
+from serfd.host.building import LoadedPlugin, Prepared, build, first_tags_of, prepare
+from serfd.host.checking import HostKeys, hook_options, typed_settings
+from serfd.host.child.bridge import Bridge
+from serfd.host.child.replica import Replica
+from serfd.host.finding import Places, PluginFile
+from serfd.host.hook_caller import HookCaller, Runtime
+from serfd.host.hook_calls import HookCall, HookResult, Outcome, Tally
+from serfd.host.plugin_agent import PluginAgent, PluginMetrics
+from serfd.metrics import Metrics
+
+
+class RemoteAgent:
+    """Stands for the daemon's `Agent`, which serves every member that is not defined here."""
+
+    def __init__(self, bridge: Bridge, local: Mapping[str, object]) -> None:
+        """`local`: the members that belong to a process, such as `reactor`."""
+        vars(self).update(local)
+        self._bridge = bridge
+        self.metrics = _ToldMetrics(bridge)
+        self.replica = Replica(partial(bridge.call, bridge.other, "fetch_members"))
+        self.members, self.member = self.replica.members, self.replica.member
+
+    in_thread = Agent.in_thread
+
+    @cached_property
+    def name(self) -> str:
+        return str(self._daemon.name)
+
+    @property
+    def trust(self) -> Trust:
+        return self.replica.current().trust
+
+    @property
+    def members_version(self) -> int:
+        return self.replica.current().version
+
+    @property
+    def watches(self) -> Watches:
+        return self.replica.watches
+
+    @cached_property
+    def _daemon(self) -> Any:
+        return self._bridge.other.agent
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._daemon, name)
+        if not isinstance(found, partial):
+            return found
+
+        def method(*args: object, **kwargs: object) -> object:
+            result = found(*args, **kwargs)
+            self.replica.is_stale |= isinstance(result, Deferred)  # commands change members
+            return result
+
+        setattr(self, name, method)
+        return method
+
+
+class PluginServer:
+    """The root of the child's end of the bridge."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        send: Callable[[bytes], None],
+        exchange: Callable[[bytes], Any],
+        local: Mapping[str, object],
+        end: Callable[[], None],
+    ) -> None:
+        """`end` ends the process; the other arguments are for `Bridge` and `RemoteAgent`."""
+        self.bridge = Bridge(self, send, exchange)
+        self._runtime = runtime
+        self._node = RemoteAgent(self.bridge, {"reactor": runtime.clock, **local})
+        self._end = end
+        self._prepared: Prepared
+        self.plugin: LoadedPlugin
+        self._caller: HookCaller
+        self._tally: _ToldTally
+        self.host: Any
+        """The daemon's `ChildCaller`."""
+
+    def receive(self, message: list[Any]) -> None:
+        """Act on a message, which may be about members that the copy does not have yet."""
+        self._node.replica.is_stale = True
+        self.bridge.receive(message)
+
+    def ping(self) -> None:
+        """Show that the reactor runs."""
+
+    def prepare(
+        self, name: str, file: PluginFile | None, table: Mapping[str, Any], keys: HostKeys
+    ) -> frozenset[str]:
+        """Import and check a file, or an installed plugin; return the names of its settings."""
+        self._prepared = prepare(file or Places((), Path()).find(name, keys.plugin), table, keys)
+        return self._prepared.setting_names
+
+    def build(
+        self, state_root: Path | None
+    ) -> tuple[dict[str, Any], list[str], tuple[ServiceRule, ...]]:
+        """Make the instance; return the options of each hook, warnings, and service rules."""
+        name = self._prepared.found.name
+        agent = PluginAgent(cast(Agent, self._node), name, state_root)
+        agent.metrics = _ChildMetrics(self._node.metrics, name)
+        self.plugin = plugin = build(self._prepared, agent)
+        hooks = {name: hook_options(hook.function) for name, hook in plugin.hooks.items()}
+        return hooks, list(plugin.warnings), agent.service_rules
+
+    def attach(self, host: Any, hook_timeout: Seconds) -> None:
+        """Get ready for calls."""
+        self.host = host
+        self.plugin.agent.hook_timeout = hook_timeout
+        self.plugin.agent.ask_plugin = partial(self.bridge.call, host, "ask_plugin")
+        self._tally = _ToldTally(partial(self.bridge.tell, host), self._runtime, self._report)
+        self._caller = HookCaller(self.plugin, self._runtime, self._tally, self._report)
+
+    def first_tags(self) -> Mapping[str, str]:
+        """Call that hook."""
+        return first_tags_of(self.plugin)
+
+    def check_settings(self, table: Mapping[str, Any]) -> None:
+        """Raise ConfigError if the plugin could not take these settings."""
+        self._with(table)
+
+    def take_settings(self, table: Mapping[str, Any]) -> None:
+        """Use new settings."""
+        self._caller.take_settings(self._with(table))
+
+    def call(self, hook: str, arguments: Mapping[str, object], about: str, limit: float) -> object:
+        """Call a hook; return its result (None: plain success), and whether calls remain."""
+        self._tally.calls -= hook in self.plugin.hooks  # the daemon has counted it
+        result = self._caller.begin(HookCall(hook, arguments, about), limit)
+        if isinstance(result, Deferred):
+            return result.addCallback(self._outcome)
+        return self._outcome(result)
+
+    def serve(self, *, runs: bool) -> None:
+        """Start or stop timers and subscriptions."""
+        self._caller.serve(runs=runs)
+
+    def read_certificates(self) -> None:
+        """Use renewed certificates."""
+        self._caller.read_certificates()
+
+    def cancel_all(self) -> None:
+        """End the calls under way."""
+        self._caller.cancel_all()
+
+    def release(self, limit: float, *, for_good: bool) -> None:
+        """End tasks and close ports; `for_good`, end the process too."""
+        released = self._caller.release(limit, for_good=for_good)
+        if for_good:
+            _ = released.addCallback(lambda _: self._end())
+
+    def _with(self, table: Mapping[str, Any]) -> LoadedPlugin:
+        settings = typed_settings(self.plugin.name, self._prepared.definition, table)
+        return replace(self.plugin, settings=settings)
+
+    def _outcome(self, result: HookResult) -> list[object]:
+        return [None if result == (Outcome.DONE, None) else result, self._caller.is_busy]
+
+    def _report(self) -> None:
+        calls, self._tally.calls = self._tally.calls, 0
+        self.bridge.tell(self.host, "report", calls, is_busy=self._caller.is_busy)
+
+
+class _ToldTally(Tally):
+    """Passes errors to the daemon at once, and the number of calls once in a turn."""
+
+    def __init__(
+        self, tell: Callable[..., None], runtime: Runtime, report: Callable[[], None]
+    ) -> None:
+        self._tell = tell
+        self._report_soon = partial(runtime.clock.callLater, 0, lambda: self.calls and report())
+        self.calls = 0
+
+    def called(self, times: int = 1) -> None:
+        if not self.calls:
+            self._report_soon()
+        self.calls += times
+
+    def failed(self, why: str, *, timed_out: bool = False) -> None:
+        self._tell("failed", why, timed_out=timed_out)
+
+
+class _ToldMetrics:
+    """Records in the daemon's metrics, without waiting."""
+
+    def __init__(self, bridge: Bridge) -> None:
+        self.bridge = bridge
+
+    def __getattr__(self, method: str) -> Any:
+        return partial(self.bridge.tell, self.bridge.other, "record", method)
+
+
+class _ChildMetrics(PluginMetrics):
+    def __init__(self, metrics: _ToldMetrics, plugin: str) -> None:
+        super().__init__(cast(Metrics, metrics), plugin)
+        self._daemon = metrics.bridge.other
+
+    def all(self) -> Metrics:
+        return cast(Metrics, self._daemon.all_metrics())

@@ -1,0 +1,207 @@
+"""`Child`: starts the process of one plugin, again if need be, and kills it when it misbehaves."""
+
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from serfd.agent.agent import Agent
+from serfd.errors import UnavailableError
+from serfd.host.building import Hook, LoadedPlugin
+from serfd.host.checking import HostKeys
+from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
+from serfd.host.child.replica import MemberFeed, Update
+from serfd.host.finding import Found, PluginFile
+from serfd.host.plugin_agent import PluginAgent, PluginMetrics
+from serfd.host.specs import hookimpl
+
+LOAD_TIME = 30.0
+"""Seconds that a child may take to import and to build its plugin, unless its hooks have more."""
+LOOK_INTERVAL, MEMORY_INTERVAL = 1.0, 0.25
+"""The most seconds between two looks at a child: without a memory limit, and with one."""
+
+log = logging.getLogger("serfd.hooks.child")
+
+
+class Child:
+    """One plugin's process, and those that follow it."""
+
+    def __init__(
+        self,
+        found: Found,
+        table: Mapping[str, Any],
+        host_keys: HostKeys,
+        node: Agent,
+        state_root: Path | None,
+        spawn: Spawn | None,
+    ) -> None:
+        self._found = found
+        self.table = table
+        self.host_keys = host_keys
+        self._node = node
+        self._state_root = state_root
+        self._spawn = spawn or partial(ChildProcess, node.reactor)
+        self.process: Process
+        self.is_alive = False
+        self.may_end = False
+        """Whether the process is meant to end."""
+        self.setting_names: frozenset[str] = frozenset()
+        self.block_max = LOAD_TIME
+        """Seconds for which the process may leave a ping unanswered."""
+        self.ended: Callable[[str], None] = lambda why: None
+        self.doing: Callable[[], str] = str
+        """Returns ` during HOOK`, if a call is under way."""
+        self._services: _Services
+        self._silence: float | None = None
+        self._next_look: IDelayedCall | None = None
+
+    async def prepare(self, *, blocking: bool) -> None:
+        """Start a process, which imports and checks the plugin. Raises ConfigError."""
+        found = self._found
+        self._services = _Services(self._node)
+        try:
+            self.process = self._spawn(found.name, self._services, self._process_ended)
+        except OSError as error:
+            raise UnavailableError(f"plugin {found.name!r}: no process: {error}") from None
+        self.is_alive, self.may_end, self._silence = True, False, None
+        self.block_max = max(LOAD_TIME, self.block_max, self.host_keys.hook_timeout or 0)
+        self._look(0)
+        file = found if isinstance(found, PluginFile) else None
+        arguments = found.name, file, self.table, self.host_keys
+        self.setting_names = await self.ask("prepare", *arguments, blocking=blocking)
+
+    async def build(self, *, blocking: bool) -> LoadedPlugin:
+        """Let the process make the instance; return what stands for it. Raises ConfigError."""
+        found = self._found
+        agent = PluginAgent(self._node, found.name, self._state_root)
+        built = self.ask("build", self._state_root, blocking=blocking)
+        options, warnings, agent.service_rules = await built
+        marks = _Marks(options)
+        return LoadedPlugin(
+            name=found.name,
+            source=found.source,
+            digest=found.digest,
+            table=self.table,
+            settings=None,
+            setting_names=self.setting_names,
+            durable=self.host_keys.durable,
+            hook_timeout=self.host_keys.hook_timeout,
+            agent=agent,
+            definition=_Marks,
+            plugin=marks,
+            hooks={hook: Hook(function, ()) for hook, function in vars(marks).items()},
+            module=None,
+            warnings=warnings,
+            child=self,
+        )
+
+    def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
+        """Call a method of `PluginServer`. If `blocking`, the result has fired on return."""
+        process = self.process
+        result = process.bridge.ask(process.bridge.other, method, *args)
+        if blocking and not result.called:
+            seconds = self._node.reactor.seconds
+            deadline = seconds() + self.block_max
+            while not result.called:
+                process.wait()
+                if seconds() > deadline:
+                    self.kill(f"blocked for {self.block_max:g} s")
+                if seconds() > deadline + STACK_TIME:
+                    process.end()
+        return result
+
+    def tell(self, method: str, *args: object, **kwargs: object) -> None:
+        """Call a method of `PluginServer`, if the process is alive."""
+        self.process.bridge.tell(self.process.bridge.other, method, *args, **kwargs)
+
+    def heard(self, _: object = None) -> None:
+        """Note that the child's reactor has run."""
+        self._silence = None
+
+    def kill(self, why: str) -> None:
+        """End the process as a failure, with its stack in the log."""
+        self.may_end = False
+        if isinstance(self.process, ChildProcess):
+            self.process.kill(why)
+        else:
+            self.process.end()
+
+    def discard(self) -> None:
+        """End the process without a word."""
+        if self.is_alive:
+            self.may_end = True
+            self.process.end()
+
+    def _look(self, waited: float) -> None:
+        """Looks are counted rather than timed, so that a stall of the daemon kills no child."""
+        if not isinstance(self.process, ChildProcess):
+            return
+        limit = self.host_keys.memory_limit
+        wait = min(self.block_max / 4, MEMORY_INTERVAL if limit else LOOK_INTERVAL)
+        self._next_look = self._node.reactor.callLater(wait, self._look, wait)
+        if (memory := self.process.memory()) is None:
+            self.process.end()
+        elif 0 < limit < memory:
+            self.kill(f"used {memory / 1e6:.0f} MB, more than its memory_limit")
+        elif self._silence is None:
+            self._silence = 0.0
+            _ = self.ask("ping").addBoth(self.heard)
+        else:
+            self._silence += waited
+            if self._silence >= self.block_max:
+                self.kill(f"blocked for {self.block_max:g} s")
+
+    def _process_ended(self, how: str, stack: str) -> None:
+        self.is_alive = False
+        if self._next_look is not None and self._next_look.active():
+            self._next_look.cancel()
+        self._services.stop()
+        name, why, bridge = (
+            self._found.name,
+            f"its process {how}{self.doing()}",
+            self.process.bridge,
+        )
+        if not self.may_end:
+            log.error("plugin %s: %s", name, why, extra={"details": stack})
+        self.ended(why)
+        bridge.close(f"plugin {name!r}: {why}", cancel=not self.may_end)
+
+
+class _Marks:
+    """Has a plugin's hooks as empty functions, from which pluggy learns their order."""
+
+    def __init__(self, options: Mapping[str, Mapping[str, Any]]) -> None:
+        for hook, given in options.items():
+            mark = hookimpl(tryfirst=given["tryfirst"], trylast=given["trylast"])
+            setattr(self, hook, mark(lambda: None))
+
+
+class _Services:
+    """The root of the daemon's end of the bridge."""
+
+    def __init__(self, agent: Agent) -> None:
+        self.agent = agent
+        self.all_metrics = PluginMetrics(agent.metrics, "").all
+        self._feed: MemberFeed | None = None
+
+    def fetch_members(self, changed: Callable[[], None]) -> Update:
+        self._feed = self._feed or MemberFeed(self.agent, changed)
+        return self._feed.fetch()
+
+    def record(self, method: str, *args: object, **kwargs: object) -> None:
+        getattr(self.agent.metrics, method)(*args, **kwargs)
+
+    def log(self, name: str, level: int, text: str, details: str, *, is_heard: bool) -> None:
+        record = logging.LogRecord(name, level, "", 0, text, None, None)
+        record.details = details
+        with nullcontext() if is_heard else self.agent.log.unheard():
+            logging.getLogger("serfd").handle(record)
+
+    def stop(self) -> None:
+        if self._feed is not None:
+            self._feed.stop()

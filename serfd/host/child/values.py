@@ -1,0 +1,144 @@
+"""`Codec`: values between the daemon and a child, in MessagePack.
+
+A value that MessagePack lacks is a list: an extension that names its type, then its fields. Unlike
+with pickle, a message can name no function, and no class other than serfd's value types.
+"""
+
+import dataclasses
+from collections.abc import Callable, Mapping, MappingView, Sequence
+from datetime import date, datetime, time
+from enum import Enum
+from functools import cache, reduce
+from importlib import import_module
+from pathlib import Path, PurePath
+from typing import Any, NamedTuple
+
+import msgpack
+from msgspec import Struct, structs
+
+MESSAGE_MAX = 64 << 20
+"""The most bytes of one message."""
+
+_TEXT = "surrogatepass"
+_ERROR_HOMES = ("builtins", "serfd", "twisted")
+
+
+class _Form(NamedTuple):
+    """How the values of one type are taken apart and put together."""
+
+    fields: Callable[[Any], Any]
+    make: Callable[..., object]
+
+
+_BUILT_IN: Mapping[type, _Form] = {
+    tuple: _Form(iter, lambda *items: items),
+    frozenset: _Form(iter, lambda *items: frozenset(items)),
+    set: _Form(iter, lambda *items: set(items)),
+    PurePath: _Form(lambda path: [str(path)], Path),
+    datetime: _Form(lambda when: [when.isoformat()], datetime.fromisoformat),
+    date: _Form(lambda when: [when.isoformat()], date.fromisoformat),
+    time: _Form(lambda when: [when.isoformat()], time.fromisoformat),
+}
+_SUBCLASSED: Mapping[type, Callable[[Any], object]] = {
+    str: str.__str__, bytes: bytes, int: int, float: float,
+    Mapping: dict, Sequence: list, MappingView: list,
+}  # fmt: skip
+_REFERENCE = msgpack.ExtType(1, b"")
+
+
+class Codec:
+    """Copies values; any other object travels as a number."""
+
+    def __init__(self, refer: Callable[[Any], int], resolve: Callable[[int], object]) -> None:
+        """`refer` numbers an object; `resolve` gets the numbers of the other side."""
+        self._refer = refer
+        reference = _Form(iter, resolve)
+        self._options = {
+            "ext_hook": lambda code, name: reference if code else _named(name),
+            "list_hook": _assembled,
+            "strict_map_key": False,
+            "unicode_errors": _TEXT,
+        }
+
+    def pack(self, value: object) -> bytes:
+        """Raises TypeError or ValueError if the value cannot be sent."""
+        packed: bytes = msgpack.packb(
+            value, default=self._plain, strict_types=True, unicode_errors=_TEXT
+        )
+        if len(packed) > MESSAGE_MAX:
+            raise ValueError(f"{len(packed)} bytes for another process, expected at most 64 MiB")
+        return packed
+
+    def unpack(self, packed: bytes) -> Any:
+        """Return the value of one whole message."""
+        return msgpack.unpackb(packed, **self._options)
+
+    def unpacker(self) -> Any:
+        """Return a reader for a stream of messages."""
+        return msgpack.Unpacker(max_buffer_size=2 * MESSAGE_MAX, read_size=1 << 16, **self._options)
+
+    def _plain(self, value: Any) -> object:
+        kind: Any = type(value)
+        plain = _plain_for(kind)
+        return [_REFERENCE, self._refer(value)] if plain is None else plain(value)
+
+
+@cache
+def _plain_for(kind: type) -> Callable[[Any], object] | None:
+    """A subclass that the other side cannot know travels as its base."""
+    base = next(filter(_form, kind.__mro__), None)
+    if base is None or (form := _form(base)) is None:
+        return next((plain for base, plain in _SUBCLASSED.items() if issubclass(kind, base)), None)
+    name = msgpack.ExtType(0, _name(base))
+    return lambda value: [name, *form.fields(value)]
+
+
+def _name(kind: type) -> bytes:
+    return f"{kind.__module__}:{kind.__qualname__}".encode()
+
+
+@cache
+def _named(name: bytes) -> _Form:
+    module, _, path = name.decode().partition(":")
+    kind: Any = next((each for each in _BUILT_IN if _name(each) == name), None)
+    if kind is None and module.partition(".")[0] in _ERROR_HOMES:
+        kind = reduce(getattr, path.split("."), import_module(module))
+    if not isinstance(kind, type) or (form := _form(kind)) is None:
+        raise TypeError(f"{name!r} is not a type of values")
+    return form
+
+
+def _form(kind: Any) -> _Form | None:
+    package = kind.__module__.partition(".")[0]
+    if issubclass(kind, BaseException) and package in _ERROR_HOMES:
+        return _Form(_error_fields, kind)
+    if package != "serfd":
+        return _BUILT_IN.get(kind)
+    if issubclass(kind, Enum):
+        return _Form(lambda member: [member.name], kind.__members__.__getitem__)
+    if issubclass(kind, float):
+        return _Form(lambda number: [float(number)], kind)
+    if issubclass(kind, tuple):
+        return _Form(iter, kind)
+    if issubclass(kind, Struct):
+        names = kind.__struct_fields__
+        if names == kind.__match_args__:
+            return _Form(structs.astuple, kind)
+    elif dataclasses.is_dataclass(kind):
+        names = tuple(field.name for field in dataclasses.fields(kind))
+    else:
+        return None
+    make: Any = kind
+    return _Form(
+        lambda value: [getattr(value, name) for name in names],
+        lambda *fields: make(**dict(zip(names, fields, strict=True))),
+    )
+
+
+def _error_fields(error: BaseException) -> list[object]:
+    file = [error.filename] if isinstance(error, OSError) and error.filename else []
+    return [it if isinstance(it, int | bytes) else str(it) for it in (*error.args, *file)]
+
+
+def _assembled(items: list[Any]) -> object:
+    return items[0].make(*items[1:]) if items and type(items[0]) is _Form else items

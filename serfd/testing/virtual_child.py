@@ -1,0 +1,74 @@
+"""`VirtualChild`: `own_process` in a simulated cluster.
+
+The plugin stays in the test's process and on virtual time, but all that passes between it and the
+daemon is encoded, as for a real child.
+"""
+
+from collections import deque
+from collections.abc import Mapping
+from typing import Any
+
+from serfd.host.building import LoadedPlugin
+from serfd.host.child.bridge import Bridge
+from serfd.host.child.process import Ended
+from serfd.host.child.server import PluginServer
+from serfd.host.hook_caller import Runtime
+
+
+def as_built(plugin: LoadedPlugin) -> LoadedPlugin:
+    """Return the plugin with its real instance, which may be in a simulated child."""
+    process = plugin.child and plugin.child.process
+    return process.server.plugin if isinstance(process, VirtualChild) else plugin
+
+
+class VirtualChild:
+    """Both ends of a bridge. As in a process, a message waits while the plugin is running."""
+
+    pid = 0
+
+    def __init__(
+        self, runtime: Runtime, local: Mapping[str, object], root: object, ended: Ended
+    ) -> None:
+        self._clock = runtime.clock
+        self._ended = ended
+        self._waiting: deque[bytes] = deque()
+        self._is_running = self._is_delivering = self._has_ended = False
+        self.bridge = Bridge(root, self._to_child)
+        self.server = PluginServer(
+            runtime._replace(watch=None), self._to_daemon, self._exchange, local, self.end
+        )
+
+    def wait(self) -> None:
+        """Deliver the messages that wait."""
+        self._is_delivering = True
+        try:
+            while self._waiting and not self._has_ended:
+                self.server.receive(self.server.bridge.codec.unpack(self._waiting.popleft()))
+        finally:
+            self._is_delivering = False
+
+    def end(self) -> None:
+        """End the simulated process."""
+        if not self._has_ended:
+            self._has_ended = True
+            self._ended("has ended", "")
+
+    def _to_child(self, message: bytes) -> None:
+        self._waiting.append(message)
+        if self._is_running:
+            self._clock.callLater(0, self.wait)
+        elif not self._is_delivering:
+            self.wait()
+
+    def _to_daemon(self, message: bytes) -> None:
+        if not self._has_ended:
+            self.bridge.receive(self.bridge.codec.unpack(message))
+
+    def _exchange(self, request: bytes) -> Any:
+        self._is_running = True
+        try:
+            reply = self.bridge.receive(self.bridge.codec.unpack(request))
+        finally:
+            self._is_running = False
+        assert reply is not None
+        return self.server.bridge.codec.unpack(reply)
