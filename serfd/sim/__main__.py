@@ -15,6 +15,7 @@ from serfd.sim.record import CheckFailed
 from serfd.sim.scenario import Outcome, draw_cluster, fewest_faults, play
 from serfd.sim.story import Story
 from serfd.sim.trials import TRIALS
+from serfd.sim.truth import SEEDS_MIN, Shares
 from serfd.standard_files import output_failed
 
 SEED_DEFAULT = 1
@@ -45,29 +46,30 @@ def _play_many(play: Callable[..., Outcome], options: argparse.Namespace) -> int
     """Run one cluster for each seed, on all cores; return 0 if every check held, else 1."""
     run = partial(_play_one_of_many, play, options)
     jobs = 1 if options.log else min(len(options.seeds), os.cpu_count() or 1)
-    failed, cpu = 0, 0.0
+    failed, cpu, shares = 0, 0.0, Shares()
     # Workers that are not forked, the default since Python 3.14, cannot import this module.
     with get_context("fork").Pool(jobs) if jobs > 1 else nullcontext() as pool:
-        for line, has_failed, seconds in (pool.imap if pool else map)(run, options.seeds):
+        for line, has_failed, seconds, judged in (pool.imap if pool else map)(run, options.seeds):
             print(line, flush=True)
             failed += has_failed
             cpu += seconds
+            shares.add(judged)
             if failed and options.until_failure:
                 break
-    print(f"{len(options.seeds)} seeds, {failed} failed, {cpu:.0f} s of CPU")
-    return 1 if failed else 0
+    print(f"{shares}\n{len(options.seeds)} seeds, {failed} failed, {cpu:.0f} s of CPU")
+    return 1 if failed or (shares.too_low and len(options.seeds) >= SEEDS_MIN) else 0
 
 
 def _play_one_of_many(
     play: Callable[..., Outcome], options: argparse.Namespace, seed: int
-) -> tuple[str, bool, float]:
-    """Return a line about the run, whether it has failed, and its seconds of CPU.
+) -> tuple[str, bool, float, Shares]:
+    """Return a line about the run, whether it has failed, its seconds of CPU, and its shares.
 
     A run that fails is repeated with fewer and fewer faults, so that its story is short.
     """
     outcome, cpu = _play(play, options, seed)
     if outcome.failure is None or cpu > REDUCED_CPU_MAX:
-        return _line(seed, outcome, cpu), outcome.failure is not None, cpu
+        return _line(seed, outcome, cpu), outcome.failure is not None, cpu, outcome.shares
 
     def with_only(faults: Sequence[int]) -> Outcome:
         fewer = argparse.Namespace(**{**vars(options), "only": faults})
@@ -75,7 +77,7 @@ def _play_one_of_many(
 
     needed = fewest_faults(len(outcome.faults), lambda some: with_only(some).failure is not None)
     outcome = with_only(needed)
-    return _line(seed, outcome, cpu), True, cpu
+    return _line(seed, outcome, cpu), True, cpu, outcome.shares
 
 
 def _options() -> argparse.ArgumentParser:
@@ -180,6 +182,7 @@ def _print_story(played: tuple[Outcome, float]) -> None:
     for kind in ("suspicion", "failure"):
         wrong = story.wrong.get(kind, 0)
         print(f"{kind}: {story.accusations.get(kind, 0)} episodes, {wrong} of healthy members")
+    print(outcome.shares)
     print(f"incarnations raised: {story.refutations}")
     print(
         f"all listed all {outcome.joined_in:.2f} s after joining; all agreed again "

@@ -5,6 +5,7 @@ configuration; they are what the protocol guarantees, not what is usual.
 """
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from serfd.config.settings import Config, GossipConfig
@@ -162,13 +163,13 @@ def convergence(running: Sequence[Process], ended: Iterable[Process]) -> str | N
     Members that ended may be unknown to some nodes: state exchanges do not spread dead members
     (spec/gossip 5.6).
     """
-    if len({process.name for process in running}) < len(running):
-        return None  # Twins: one name, two truths.
+    names = Counter(process.name for process in running)
     for process in running:
         if process.is_joining:
             return f"{process.key} has not joined yet"
-    gone = {process.name for process in ended}
-    for island in find_islands(running):
+    gone = {process.name for process in ended} - names.keys()
+    # Twins have one name and two truths; all others must agree meanwhile.
+    for island in find_islands([process for process in running if names[process.name] == 1]):
         fault = _agreement(island, gone)
         if fault is not None:
             return fault
@@ -300,7 +301,7 @@ def endings(running: Sequence[Process], ended: Iterable[Process]) -> str | None:
     """
     for gone in ended:
         due = Status.LEFT if gone.end is End.LEFT else Status.FAILED
-        if not _is_end_known(gone, running):
+        if not is_end_known(gone, running):
             continue
         for process in running:
             member = process.node.member(gone.name)
@@ -311,7 +312,7 @@ def endings(running: Sequence[Process], ended: Iterable[Process]) -> str | None:
     return None
 
 
-def _is_end_known(gone: Process, running: Iterable[Process]) -> bool:
+def is_end_known(gone: Process, running: Iterable[Process]) -> bool:
     """Whether none of the exceptions of `endings` applies."""
     reported = [
         (time, event.kind)
@@ -369,24 +370,18 @@ def reports(process: Process, *, coalesced: bool = False) -> str | None:
 def undelivered(sent: Mapping[str, float], running: Sequence[Process]) -> str | None:
     """A user event that one node delivered reaches all that had joined when it was sent.
 
-    `sent`: when the events were sent, by their names. Holds once all have exchanged states. A
-    node that was cut off may give an event a Lamport time that others have used already; nodes
-    that have restarted since then may take the event for an old one (docs/guarantees).
+    `sent`: when the events were sent, by their names. Holds once all have exchanged states.
     """
     heard = {
-        process: {e.name: e.ltime for _, e in process.events if isinstance(e, UserEvent)}
+        process: {e.name for _, e in process.events if isinstance(e, UserEvent)}
         for process in running
     }
-    known = {name: ltime for events in heard.values() for name, ltime in events.items()}
-    if known.keys() - sent.keys():
-        return f"nobody sent the event {min(known.keys() - sent.keys())!r}"
+    known = {name for names in heard.values() for name in names}
+    if known - sent.keys():
+        return f"nobody sent the event {min(known - sent.keys())!r}"
     for process, names in heard.items():
-        earlier = [one for one in running if one.started_at <= process.joined_at]
-        snapshots = filter(None, (one.node.layer.snapshot for one in earlier))
-        used = [snapshot.past.event_clock for snapshot in snapshots]
-        used += [ltime for name, ltime in known.items() if sent[name] <= process.joined_at]
-        for name in sorted(known.keys() - names.keys()):
-            if process.joined_at < sent[name] and known[name] > max(used, default=0):
+        for name in sorted(known - names):
+            if process.joined_at < sent[name]:
                 return f"{process.key} has not delivered {name!r}, sent at {sent[name]:.3f} s"
     return None
 

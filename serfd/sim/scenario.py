@@ -1,7 +1,9 @@
 """A run with faults that the seed determines, which ends when the cluster agrees again."""
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import product
+from math import comb, inf
 from random import Random
 from traceback import extract_tb
 
@@ -16,6 +18,7 @@ from serfd.sim.faults import Fault, Kind, draw_faults
 from serfd.sim.inflict import inflict
 from serfd.sim.record import CheckFailed
 from serfd.sim.traffic import Traffic
+from serfd.sim.truth import Shares, Truth
 
 FAULT_EVERY = 8.0
 """Seconds between two faults, on average."""
@@ -28,6 +31,8 @@ SEALED_EVERY = 4
 """Every fourth seed runs with encryption and long names, which is slower."""
 OLD_SHARE = 0.25
 """Share of the runs in which restarted nodes speak an older protocol, and have no coordinates."""
+FAST_SHARE = 0.15
+"""Share of the other runs in which restarted nodes have `fail_after`."""
 SIZES = {(3, 8): 800, (9, 20): 180, (21, 60): 18, (61, 200): 2}
 """Of 1,000 runs, how many have a number of nodes in this range. Small clusters are quick, and have
 the fewest other members to make up for a mistake."""
@@ -48,6 +53,7 @@ class Outcome:
     """The seconds that this was allowed to take."""
     failure: CheckFailed | None
     """The check that failed, if one did."""
+    shares: Shares = field(default_factory=Shares)
 
 
 def draw_cluster(seed: int) -> tuple[int, str]:
@@ -75,7 +81,7 @@ def play(
     """
     cluster = _build(seed, nodes, loss, profile, replay)
     joined_in = agreed_in = agreed_bound = 0.0
-    failure = None
+    failure, shares = None, Shares()
     faults = draw_faults(
         Random(f"{seed} faults"), list(cluster.processes), seconds=seconds, every=FAULT_EVERY
     )
@@ -85,6 +91,7 @@ def play(
     traffic = Traffic(cluster, rng)
     try:
         joined_in = cluster.join_all(limit=cluster.convergence_bound)
+        began_at = cluster.now
         for fault in faults:
             cluster.after(fault.at, inflict, cluster, fault, traffic)
         for _ in range(int(seconds / EVENT_EVERY)):
@@ -94,28 +101,30 @@ def play(
         cluster.run(max([seconds, *(_end(fault, cluster.config) for fault in faults)]))
         limit = seconds + FADING
         cluster.run_until(lambda: cluster.quiet_for >= FADING, limit=limit)
-        _join_islands(cluster)
+        over_at = max(_end_of_faults(cluster), began_at + (faults[-1].at if faults else 0.0))
         agreed_bound = cluster.convergence_bound
-        deadline = cluster.now + agreed_bound
+        deadline = over_at + agreed_bound
         while fault_left := cluster.disagreement or cluster.unrest or traffic.undelivered:
             if cluster.now > deadline:
                 raise cluster.record.failure(f"{agreed_bound:.0f} s after the faults: {fault_left}")
             cluster.pass_time(cluster.config.gossip.probe_interval)
-        agreed_in = cluster.quiet_for
+        agreed_in = cluster.now - over_at
         # The cluster must go on agreeing.
         cluster.run(2 * cluster.config.gossip.probe_interval)
         cluster.record.fail_on(cluster.disagreement)
-        cluster.record.fail_on(checks.endings(cluster.running, cluster.ended()))
+        for island in checks.find_islands(cluster.running):
+            cluster.record.fail_on(checks.endings(island, cluster.ended()))
         coalesced = cluster.config.coalesce_period > 0
         for process in cluster.running:
             cluster.record.fail_on(checks.reports(process, coalesced=coalesced))
-        _check_service(cluster, traffic)
+        _count_judged(cluster, traffic, shares)
+        _check_service(cluster, traffic, shares)
     except CheckFailed as failed:
         failure = failed
     except Exception as error:  # noqa: BLE001 - it must not end a run of thousands of seeds
         place = extract_tb(error.__traceback__)[-1]
         failure = cluster.record.failure(f"{error!r} in {place.filename}:{place.lineno}")
-    return Outcome(cluster, faults, joined_in, agreed_in, agreed_bound, failure)
+    return Outcome(cluster, faults, joined_in, agreed_in, agreed_bound, failure, shares)
 
 
 def fewest_faults(count: int, fails: Callable[[Sequence[int]], bool]) -> list[int]:
@@ -161,6 +170,8 @@ def _build(seed: int, nodes: int, loss: float, profile: str, replay: str) -> Clu
     )
     if rng.random() < OLD_SHARE:
         cluster.config = replace(config, protocol=4, disable_coordinates=True)
+    elif rng.random() < FAST_SHARE:
+        cluster.config = replace(config, fail_after=config.gossip.probe_interval)
     return cluster
 
 
@@ -170,27 +181,31 @@ def _end(fault: Fault, config: Config) -> float:
     return fault.at + leaving + fault.lasts + FADING
 
 
-def _join_islands(cluster: Cluster) -> None:
-    """Join groups of nodes that know no address of each other, as `retry_join` does in a daemon."""
-    first, *others = (island[0] for island in checks.find_islands(cluster.running))
-    for process in others:
-        join = process.node.join(cluster.now, [first.address], replay=True)
-        issued = cluster.issue(process, join)
-        while issued.finished_at is None:
-            cluster.run(0.5)
+def _end_of_faults(cluster: Cluster) -> float:
+    """Return when the last fault really ended; one that is for good, when it began."""
+    spells = Truth(cluster.history).spells
+    return max((one.since if one.until == inf else one.until for one in spells), default=0.0)
 
 
-def _check_service(cluster: Cluster, traffic: Traffic) -> None:
-    """After the faults, every member that the asker lists must answer a new query.
+def _count_judged(cluster: Cluster, traffic: Traffic, shares: Shares) -> None:
+    """Count what the checks at the end of a run have judged, and what they have exempted."""
+    running = cluster.running
+    islands = checks.find_islands(running)
+    together = sum(comb(len(island), 2) for island in islands)
+    shares.count("pairs of nodes agree", judged=together, cases=comb(len(running), 2))
+    for gone, island in product(cluster.ended(), islands):
+        shares.judges("a member has left or failed, as it did", checks.is_end_known(gone, island))
+    traffic.count_judged(shares)
 
-    The asker is one that has missed no query: new members would take the query of another one for
-    a replay (docs/guarantees).
-    """
-    asker = max(cluster.running, key=lambda one: one.node.layer.query_receiver.clock.time)
-    asked = traffic.ask(asker.key)
+
+def _check_service(cluster: Cluster, traffic: Traffic, shares: Shares) -> None:
+    """After the faults, every member that a random node lists must answer its query."""
+    asked = traffic.ask()
     assert asked is not None
     cluster.run_until(lambda: asked.finished_at, limit=checks.command_bound(cluster.config))
     alive = asked.process.node.status_counts()[Status.ALIVE]
-    if len(asked.answers) != alive and not cluster.network.loss:
+    is_promised = not cluster.network.loss
+    shares.count("members answer a query", judged=alive * is_promised, cases=alive * is_promised)
+    if is_promised and len(asked.answers) != alive:
         raise cluster.record.failure(f"{len(asked.answers)} of {alive} members answer a query")
     cluster.record.fail_on(traffic.wrong_answer)

@@ -6,13 +6,11 @@ from dataclasses import dataclass, field
 from math import inf
 
 from serfd.events import MemberEventKind
-from serfd.sim.faults import Kind
-from serfd.sim.process import MET, STARTS, End, Happening
+from serfd.sim.process import MET, STARTS, Happening
+from serfd.sim.truth import Truth
 
 GAP = 5.0
 """Seconds without a report after which the next report of the same event is a new line."""
-AFTERMATH = 30.0
-"""Seconds during which a fault that is over still explains an accusation."""
 
 _SEEN_BY_MANY = {
     "suspects": "is suspected",
@@ -24,7 +22,6 @@ _SEEN_BY_MANY = {
     MemberEventKind.REAP.value: "is forgotten",
 }
 _ACCUSATIONS = {"suspects": "suspicion", MemberEventKind.FAILED.value: "failure"}
-_BEGINS = {*(end.value for end in End), "leaves", "is paused"} | {kind.value for kind in Kind}
 
 
 @dataclass(slots=True)
@@ -35,7 +32,7 @@ class Episode:
     last: float
     seen_by: list[str]
     why: str
-    """What was wrong with the member or with the first node that saw it; empty if nothing was."""
+    """The fault that excuses an accusation; empty if any of the nodes has no excuse."""
 
 
 @dataclass(slots=True)
@@ -51,13 +48,13 @@ class Story:
     _open: dict[tuple[str, str], Episode] = field(default_factory=dict)
     _learns_until: dict[str, float] = field(default_factory=lambda: defaultdict(lambda: inf))
     """Until when a new node learns of the others, which is not worth a line for each of them."""
-    _ails: dict[str, tuple[str, float]] = field(default_factory=dict)
-    """What is or was wrong with a place, and until when that explains accusations."""
+    _truth: Truth = field(default_factory=lambda: Truth(()))
 
     @classmethod
     def of(cls, history: Iterable[Happening]) -> "Story":
         """Read a whole history."""
-        story = cls()
+        history = list(history)
+        story = cls(_truth=Truth(history))
         for happening in history:
             story._read(happening)
         for episode in story._open.values():
@@ -71,38 +68,26 @@ class Story:
             return
         if what not in _SEEN_BY_MANY:
             self.refutations += what == "raises its incarnation"
-            self._note_ailment(happening)
             if what == STARTS:
                 self._learns_until[who] = time + GAP
             elif what == MET:
                 self._learns_until = defaultdict(float)
             self.lines.append((time, " ".join(filter(None, (who, what, about)))))
             return
+        why = self._excuse(happening) if what in _ACCUSATIONS else ""
         episode = self._open.get((what, about))
         if episode is not None and time - episode.last <= GAP:
             episode.last = time
+            episode.why = why and episode.why
             episode.seen_by.append(who)
             return
         if episode is not None:
             self._close(episode)
-        why = self._ailment(about, time) or self._ailment(who, time)
         self._open[what, about] = Episode(happening, time, [who], why)
 
-    def _note_ailment(self, happening: Happening) -> None:
-        time, who, what, _ = happening
-        for key in who.split() or [""]:
-            if what in _BEGINS:
-                self._ails[key] = (f"{key or 'network'} {what}", inf)
-            elif what == STARTS or what == "goes on" or what.startswith("no longer"):
-                before = self._ails.get(key, ("", 0.0))[0]
-                self._ails[key] = (f"{before} before", time + AFTERMATH)
-
-    def _ailment(self, key: str, now: float) -> str:
-        for place in (key, ""):
-            why, until = self._ails.get(place, ("", 0.0))
-            if now <= until:
-                return why
-        return ""
+    def _excuse(self, accusation: Happening) -> str:
+        spell = self._truth.excuse(accusation.who, accusation.about, accusation.time)
+        return "" if spell is None else f"{spell}{' before' * (spell.until < accusation.time)}"
 
     def _close(self, episode: Episode) -> None:
         time, who, what, about = episode.first

@@ -1,6 +1,7 @@
 """User events and queries during a run with faults, and the account of what became of them."""
 
 from functools import partial
+from itertools import product
 from random import Random
 
 from serfd.events import Event, Query, QueryAnswer
@@ -8,6 +9,7 @@ from serfd.serf.query_values import QueryParams
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand, Process
+from serfd.sim.truth import Shares
 
 
 class Traffic:
@@ -47,7 +49,16 @@ class Traffic:
     @property
     def undelivered(self) -> str | None:
         """The first event that a node still lacks, in words."""
-        return checks.undelivered(self._sent, self._cluster.running)
+        islands = checks.find_islands(self._cluster.running)
+        return next(filter(None, (checks.undelivered(self._sent, one) for one in islands)), None)
+
+    def count_judged(self, shares: Shares) -> None:
+        """Count the events since each running node's start, and those that `undelivered` judges."""
+        for island in checks.find_islands(self._cluster.running):
+            known = {event.name for process in island for _, event in process.events}
+            for process, (name, at) in product(island, self._sent.items()):
+                if process.started_at < at:
+                    shares.judges("events are delivered", name in known and process.joined_at < at)
 
     @property
     def wrong_answer(self) -> str | None:

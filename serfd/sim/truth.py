@@ -3,15 +3,18 @@
 from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from itertools import permutations
 from math import inf
 
 from serfd.sim.faults import Kind
 from serfd.sim.process import STARTS, End, Happening
 
 JUDGED_MIN = 0.5
-"""A check that exempts more than the rest of its cases proves too little, and fails."""
+"""A check that judges a smaller share of its cases proves too little, and fails."""
 SEEDS_MIN = 50
 """Fewer runs than these say too little about that share."""
+AFTERMATH = 30.0
+"""Seconds after a fault in which a suspicion from that time may still end as a failure."""
 SHUTS_DOWN = "shuts down"
 """In a history: a daemon begins to stop its plugins, and will end without leaving."""
 
@@ -44,7 +47,8 @@ class Spell:
     until: float = inf
 
     def __str__(self) -> str:
-        return f"{' '.join(self.who)} {self.kind.value}".strip()
+        what = {Kind.CRASH: End.CRASHED.value, Kind.BOUNCE: SHUTS_DOWN}.get(self.kind)
+        return " ".join((*self.who, what or self.kind.value))
 
     def separates(self, one: str, other: str) -> bool:
         """Whether it stood between two places. A partition does not if they are on one side."""
@@ -81,6 +85,22 @@ class Truth:
         """Return the places that had a fault of these kinds at any moment of this time."""
         return {key for spell in self.during(since, until, kinds) for key in spell.who}
 
+    def excuse(self, reporter: str, member: str, now: float) -> Spell | None:
+        """Return the fault for which one node may take another for failed, if there is one.
+
+        It must have stood between the two. Lost packets and faults of others are no excuse.
+        """
+        for spell in self.during(now - AFTERMATH, now, SILENT | {Kind.SLOW, Kind.TWIN}):
+            if member in spell.who if spell.kind in DOWN else spell.separates(reporter, member):
+                return spell
+        return None
+
+    def count_excuses(self, shares: "Shares", keys: Collection[str], times: Iterable[int]) -> None:
+        """Count at these times for how many pairs of running nodes a failure would be wrong."""
+        for now in times:
+            for pair in permutations(set(keys) - self.ailing(now, now, DOWN), 2):
+                shares.judges("no false failure, by pair and second", not self.excuse(*pair, now))
+
 
 @dataclass(slots=True)
 class Shares:
@@ -89,11 +109,14 @@ class Shares:
     cases: Counter[str] = field(default_factory=Counter)
     judged: Counter[str] = field(default_factory=Counter)
 
-    def judges(self, check: str, condition: object, cases: int = 1) -> bool:
-        """Count cases, which are exempt unless the condition is true; return the condition."""
+    def count(self, check: str, *, judged: int, cases: int) -> None:
+        """Count cases, of which some were judged."""
         self.cases[check] += cases
-        if condition:
-            self.judged[check] += cases
+        self.judged[check] += judged
+
+    def judges(self, check: str, condition: object) -> bool:
+        """Count a case, which is exempt unless the condition is true; return the condition."""
+        self.count(check, judged=bool(condition), cases=1)
         return bool(condition)
 
     def add(self, other: "Shares") -> None:

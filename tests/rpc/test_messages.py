@@ -147,6 +147,13 @@ def test_every_object_is_read_or_refused(value):
             continue
 
 
+@given(st.text(), st.integers(0, 2**64 - 1))
+def test_every_valid_header_and_body_is_read(text, number):
+    for value in ({"Command": text, "Seq": number}, [text.encode(), number]):
+        assert read_header(value, Header("", 0)) == Header(text, number)
+        assert read_body((("Command", string), ("Seq", U64)), value) == [text, number]
+
+
 def test_a_member_is_encoded_with_what_its_node_announced():
     strange = member("n\udcff", port=65535, status=Status.LEFT, addr=bytes(range(16)), tag="\udc80")
     packed = messages.PackedMembers([strange]).body

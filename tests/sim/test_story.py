@@ -45,8 +45,10 @@ def test_the_same_event_much_later_is_another_line() -> None:
         ([(0.5, "n1", "is paused", "for 3.0 s")], "(n1 is paused)"),
         ([(0.5, "n2", "is paused", "for 3.0 s")], "(n2 is paused)"),
         ([(0.1, "n1", "is paused", ""), (0.5, "n1", "goes on", "")], "(n1 is paused before)"),
-        ([(0.5, "", "packets are lost", "")], "(network packets are lost)"),
-        ([(0.5, "n1 n3", "are cut off", "")], "(n1 are cut off)"),
+        ([(0.5, "", "packets are lost", "")], "(WRONGLY)"),
+        ([(0.5, "n1 n3", "are cut off", "")], "(n1 n3 are cut off)"),
+        ([(0.5, "n1 n2", "are cut off", "")], "(WRONGLY)"),
+        ([(0.1, "n2", "crashed", ""), (0.5, "n2", "starts again", "")], "(WRONGLY)"),
         ([(0.5, "n3", "is paused", "")], "(WRONGLY)"),
         ([(0.1, "n1", "crashed", ""), (0.5, "n1", "starts again", "")], "(n1 crashed before)"),
         (
@@ -61,6 +63,12 @@ def test_an_accusation_without_a_reason_is_wrong(
     read = story(*before, (1.0, "n2", "suspects", "n1"))
     assert read.lines[-1][1].endswith(why)
     assert read.wrong == ({"suspicion": 1} if why == "(WRONGLY)" else {})
+
+
+def test_a_healthy_node_that_repeats_an_excused_accusation_is_wrong() -> None:
+    excused = (0.5, "n2", "is deaf", ""), (1.0, "n2", "member-failed", "n1")
+    assert story(*excused).wrong == {}
+    assert story(*excused, (1.1, "n3", "member-failed", "n1")).wrong == {"failure": 1}
 
 
 def test_what_a_new_node_learns_at_first_has_no_lines() -> None:
@@ -104,7 +112,7 @@ def test_the_command_prints_a_line_for_each_of_many_seeds(
 ) -> None:
     assert main(["--nodes", "4", "--seeds", "4-6", "--seconds", "15"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert [line.split(":")[0] for line in lines[:-1]] == ["seed 4", "seed 5", "seed 6"]
+    assert [line.split(":")[0] for line in lines[:3]] == ["seed 4", "seed 5", "seed 6"]
     assert lines[-1].startswith("3 seeds, 0 failed")
 
 

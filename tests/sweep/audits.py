@@ -9,16 +9,16 @@ from math import inf
 from typing import NamedTuple
 
 from serfd.sim.faults import Kind
-from serfd.sim.truth import ALL, DOWN, SILENT, Shares
+from serfd.sim.truth import AFTERMATH, ALL, DOWN, SILENT, Shares
 
 REACTION = 1.0
 """Seconds that count as "at once"."""
 STARTUP = 12.0
 """Seconds in which a daemon that starts has joined, has run its checks, and is listed."""
-AFTERMATH = 30.0
-"""Seconds after a node's fault in which a suspicion from that time may still end as a failure."""
+DETECTION = 40.0
+"""Seconds in which a healthy node has noticed a crash."""
 RECOVERY = 60.0
-"""Seconds in which healthy nodes have found each other again, and have noticed a crash."""
+"""Seconds in which healthy nodes have found each other again."""
 ORDERLY = frozenset({Kind.LEAVE, Kind.BOUNCE})
 """A leave and a restart: the network is healthy, and the plugins are stopped."""
 
@@ -102,7 +102,7 @@ class Audit:
             unsettled = truth.ailing(now - RECOVERY, now)
             recent = truth.during(now - AFTERMATH, now, SILENT | {Kind.SLOW})
             dead = {
-                one.who[0] for one in truth.during(now, now, DOWN) if one.since < now - RECOVERY
+                one.who[0] for one in truth.during(now, now, DOWN) if one.since < now - DETECTION
             }
             for reader, listed in lists.items():
                 is_judged = not exempt(reader, now)
@@ -159,8 +159,8 @@ class Audit:
         return [(s.since, s.until) for s in self.truth.spells if key in s.who and s.kind in kinds]
 
     def _count(self, check, parts, seconds):
-        self.shares.cases[check] += round(seconds)
-        self.shares.judged[check] += round(sum(until - since for since, until in parts))
+        judged = sum(until - since for since, until in parts)
+        self.shares.count(check, judged=round(judged), cases=round(seconds))
 
 
 def _without(whole, holes):

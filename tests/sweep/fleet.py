@@ -245,7 +245,11 @@ class Fleet(Cluster):
     def _end(self, key, end):
         """End a process. None of its code runs any more, not even to clean up."""
         machine = self.machines[key]
-        self.interpreter.stop(self.processes[key], end)
+        process = self.processes[key]
+        if end is End.STOPPED:
+            process.node.stopping(self.now)
+            self.interpreter.settle(process)
+        self.interpreter.stop(process, end)
         if not machine.daemon.reactor.is_held:
             machine.daemon.reactor.hold()
         machine.daemon.end()

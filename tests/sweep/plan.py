@@ -68,6 +68,10 @@ class Plan:
         self.half = names[:2] if can_split and rng.random() < 0.05 else []
         """Machines that find only each other behind the name during the warm-up."""
         self.steps = [] if self.half else sorted(self._draw_steps(rng), key=lambda step: step.at)
+        self.fast = rng.choice((self.candidates, names[:1])) if rng.random() < 0.06 else []
+        """The machines with `fail_after`."""
+        if self.fast:  # their allowance is shorter
+            self.takes["lost"] = 0.05
 
     def __str__(self):
         return "\n".join(f"{key}: {value}" for key, value in vars(self).items() if key != "steps")
@@ -121,6 +125,7 @@ class Plan:
         return {
             "node_name": name, "tags": tags, "retry_join": self.join, "retry_interval": "5s",
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins,
+            **({"fail_after": "1s"} if name in self.fast else {}),
         }  # fmt: skip
 
     def _acting(self, edits):

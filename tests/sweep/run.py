@@ -15,9 +15,9 @@ from serfd.logs.formats import details_of
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
-from serfd.sim.truth import Shares, Spell, Truth
+from serfd.sim.truth import AFTERMATH, Shares, Spell, Truth
 from serfd.testing.virtual_daemon import EPOCH
-from tests.sweep.audits import AFTERMATH, REACTION, RECOVERY, Audit, Complaint
+from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
 from tests.sweep.plan import TURN, WARM_UP
 from tests.sweep.stand_ins import stand_ins

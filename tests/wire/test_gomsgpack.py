@@ -364,6 +364,20 @@ def test_readers_raise_only_wire_errors(data: bytes, place: int, noise: bytes) -
                 read(broken)
             except WireError:
                 continue
+    # The same bytes in a valid message must not be refused.
+    raw, as_list, as_map = pack(data), pack([data, place]), pack({b"Buf": data})
+    start = len(as_map) - len(data)
+    valid = [
+        (as_map, {b"Buf": data}),
+        (as_map, {b"Buf": raw}),
+        (as_list, [raw, pack(place)]),
+        (as_list, [data, place]),
+        (as_map, [(b"Buf", data)]),
+        (raw, {b"A": data}),
+        (as_map, ({}, start, len(data))),
+    ]
+    for read, (message, value) in zip(READERS, valid, strict=True):
+        assert read(message) == value
 
 
 @pytest.mark.slow
