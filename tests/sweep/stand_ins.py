@@ -9,9 +9,8 @@ from unittest.mock import patch
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import execute
 
-from serfd.host import host
 from serfd.host.finding import Places
-from serfd.host.loader import LoadedPlugin, in_call_order
+from serfd.host.loader import LoadedPlugin
 from serfd.host.plugin_agent import PluginAgent
 from serfd.http.client import HttpPost, HttpReply
 from serfd.sim.record import Record
@@ -23,7 +22,7 @@ CALLS_MAX = 20_000
 """Timers per machine after which a run fails."""
 
 _find, _init, _call_later = Places.find, PluginAgent.__init__, VirtualReactor.callLater
-_found, _orders = {}, {}
+_found = {}
 
 
 @contextmanager
@@ -71,7 +70,6 @@ def stand_ins(fleet):
         (VirtualAgent, "in_thread", staticmethod(execute)),
         (Places, "find", _find_once),
         (LoadedPlugin, "forget", _nothing),
-        (host, "in_call_order", _order_once),
         (Record, "effect", _nothing),
         (os, "fsync", _nothing),
     ]
@@ -85,13 +83,6 @@ def _find_once(places, name, file):
     if name not in _found:
         _found[name] = _find(places, name, file)
     return _found[name]
-
-
-def _order_once(plugins, hook):
-    by_name = {plugin.name: plugin for plugin in plugins}
-    if (key := (hook, *by_name)) not in _orders:
-        _orders[key] = [plugin.name for plugin in in_call_order(by_name.values(), hook)]
-    return [by_name[name] for name in _orders[key]]
 
 
 def _nothing(*_):
