@@ -145,7 +145,7 @@ class MdnsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Discovery in the local network (spec/agent 8)."""
 
     interface: str = ""
-    """Use mDNS on this network interface only. Empty: on that of `interface`, or else on the
+    """Use mDNS on this network interface only. Empty: on that of the bind address, or else on the
     system's choice."""
 
     disable_ipv4: bool = False
@@ -190,7 +190,8 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     [tags]."""
 
     bind: str = "0.0.0.0:7946"
-    """Listen on this address for gossip, over UDP and TCP."""
+    """Listen on this address for gossip, over UDP and TCP. A network, like "10.0.0.0/8", stands for
+    the host's address in it, here and in advertise."""
 
     advertise: str = ""
     """Announce this address to other members. Empty: the bind address, or for 0.0.0.0 the host's
@@ -224,7 +225,8 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Join these addresses at start; the start fails if none of them answers."""
 
     retry_join: list[str] = field(default_factory=list)
-    """Join these addresses in the background, and try again until one of them answers."""
+    """Join these addresses in the background, and try again until one of them answers.
+    "exec=COMMAND" stands for the addresses that a shell command prints."""
 
     retry_interval: SignedSeconds = SignedSeconds(30.0)
     """Time between two attempts of retry_join; at least 1s."""
@@ -361,7 +363,8 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     looked up first beside this file, then in the working directory."""
 
     state_dir: str = ""
-    """Directory in which plugins keep their files. Empty: the one that systemd provides, if any."""
+    """Directory for rotated keys and the files of plugins. Empty: the one that systemd provides, if
+    any."""
 
     hook_timeout: Seconds = Seconds(30.0)
     """Cancel a plugin's hook that has not finished after this long."""

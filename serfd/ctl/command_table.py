@@ -147,6 +147,21 @@ COMMANDS = {
             error_prefix="Error querying agent: ",
         ),
         Command(
+            "init",
+            "init.init",
+            "Writes the configuration of a production node",
+            about="Without options it starts an encrypted cluster, and prints the command for\n"
+            "further machines. It overwrites nothing.",
+            example="serfctl init -join 10.0.0.7 -key-file cluster.key",
+            options=(
+                Option("join", "ADDR", "a member of the cluster to join", many=True),
+                Option("key-file", "FILE", "the cluster's key; - for stdin", default="a new key"),
+                Option("bind", "ADDR", "address or network for gossip", default="by the routes"),
+                Option("dir", "DIR", "the configuration directory", default="/etc/serfd"),
+                _FORMAT,
+            ),
+        ),
+        Command(
             "inventory",
             "inventory.inventory",
             "Prints the members as an inventory for Ansible",

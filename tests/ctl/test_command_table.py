@@ -333,7 +333,7 @@ def test_the_help_of_a_command_lists_all_its_options(run, name, argv):
 
 
 def test_the_help_of_commands_that_need_an_agent_describes_the_environment():
-    asks_nobody = {"completion", "help", "keygen", "plugin", "token", "version"}
+    asks_nobody = {"completion", "help", "init", "keygen", "plugin", "token", "version"}
     for name, command in COMMANDS.items():
         message = "SERF_RPC_ADDR" in command.help() and "SERF_RPC_AUTH" in command.help()
         assert message is (name not in asks_nobody)

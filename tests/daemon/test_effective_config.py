@@ -26,6 +26,7 @@ def test_the_output_is_the_same_configuration(printed, tmp_path):
         profile = "local"
         retry_interval = "1m40s"
         tags = { "a.b" = "\"\\\n\u007f😀 # c" }
+        services.web.port = 80
         plugins.a = {}
         services.a = {}
         services.b = { tags = ["c"], check.ttl = "1m", checks = [{ tcp = "d:1", timeout = "1s" }] }

@@ -165,3 +165,28 @@ def test_ansible(reader: Reader) -> None:
     script.chmod(0o755)
     reader.start("web1", "10.0.0.7", 'tags = { role = "web" }\n')
     reader.follow("ansible.md", here={'"$@"': "--list"}, skipped={})
+
+
+@pytest.mark.long
+def test_production(reader: Reader) -> None:
+    def start(name: str, address: str) -> None:
+        options = f"-config-dir {name} -node {name} -bind {address} -rpc-addr unix:$PWD/{name}.sock"
+        reader.type(f"echo $$ >{name}.pid; exec \\\nserfd {options}")
+
+    for command in ("link add v0 up type veth", "addr add 10.0.0.7/24 dev v0"):
+        reader.host.ip(command)
+    here = {"init\n": "init -dir a\n", "cluster.key": "a/cluster.key -dir b", "/etc/serfd": "a"}
+    here |= {"systemctl": ":", "serfd --": "command serfd --"}  # these do not stay
+    reader.follow("production.md", here=here, skipped={})
+    reader.host.ip("addr add 10.0.0.8/24 dev v0")
+    reader.env["SERF_RPC_ADDR"] = f"unix:{reader.folder}/a.sock"
+    start("a", "10.0.0.7")
+    start("b", "10.0.0.8")
+    both_alive = "$ serfctl members | grep -c alive\n2\n"
+    reader.see(both_alive)
+    reader.env["OLD"] = (reader.folder / "a/cluster.key").read_text()
+    reader.type(first("encryption.md", "sh"))
+    reader.see("$ grep -cm1 10.0.0.8 a/state/snapshot\n1\n")
+    reader.type("kill -9 $(cat a.pid)")
+    start("a", "10.0.0.7")
+    reader.see(both_alive)

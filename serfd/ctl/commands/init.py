@@ -1,0 +1,190 @@
+"""`init`: writes the configuration of a production node."""
+
+from __future__ import annotations
+
+import grp
+import os
+import shlex
+import socket
+from base64 import b64encode
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from typing import Any
+
+from serfd.address import GOSSIP_PORT, split_address
+from serfd.config import files
+from serfd.config.toml import value_text
+from serfd.config.value_checks import chosen_network, decode_key
+from serfd.ctl.invocation import Failure, Misuse, read_secret, wants_json
+from serfd.ctl.output import json_text
+from serfd.errors import ConfigError
+from serfd.net import interfaces
+from serfd.options import Parsed
+
+CONFIG_DIR = "/etc/serfd"
+STATE_DIR = "/var/lib/serfd"
+CONFIG_FILE = "site.toml"
+"""It sorts after the packaged serfd.toml, which binds to loopback."""
+KEY_FILE = "cluster.key"
+
+_RUNTIME_DIR = "/run/serfd"
+"""systemd keeps it while the service runs."""
+_PACKAGED_BIND = "127.0.0.1:7946"
+
+
+def init(given: Parsed) -> str:
+    """Write the configuration, and return the next steps."""
+    as_json, seeds = wants_json(given), given.texts("join")
+    if seeds and not given.text("key-file"):
+        raise Misuse("-join needs the cluster's key: add -key-file FILE, or -key-file - for stdin.")
+    folder = os.path.abspath(given.text("dir") or CONFIG_DIR)
+    config_file, key_file = (os.path.join(folder, name) for name in (CONFIG_FILE, KEY_FILE))
+    try:
+        existing = _existing_settings(folder)
+        settings = _settings(given, folder, existing)
+        effective = existing | settings
+        address = _reachable_at(effective)
+        lines = [f"{key} = {value_text(value)}\n" for key, value in settings.items()]
+        texts = {config_file: "".join(lines)}
+        if not given.text("key-file"):
+            texts[key_file] = f"{settings['encrypt_key']}\n"
+        _write(texts, state_dir=settings.get("state_dir"))
+    except (ConfigError, ValueError) as error:
+        raise Failure(f"{error}; nothing was written") from None
+    joins = [word for seed in dict.fromkeys([*seeds, address]) for word in ("-join", seed)]
+    further = shlex.join(["serfctl", "init", *joins, "-key-file", KEY_FILE])
+    start = _start_command(folder)
+    if as_json:
+        return json_text({"files": [*texts], "address": address, "start": start, "join": further})
+    return (
+        f"Wrote {' and '.join(texts)}.\n"
+        f"Other members will reach this node at {address}; if that is wrong, edit `bind`.\n\n"
+        f"Start serfd:\n    {start}\n\n"
+        f"On each further machine, with a copy of {key_file if key_file in texts else 'the key'} "
+        f"(or -key-file - for stdin):\n    {further}\n"
+    )
+
+
+def _existing_settings(folder: str) -> dict[str, Any]:
+    """Return what the directory's files set. Raises ConfigError if the node is set up already."""
+    if os.path.lexists(own := os.path.join(folder, CONFIG_FILE)):
+        raise ConfigError(f"{own} already exists")
+    tables = files.read([folder] if os.path.isdir(folder) else [])
+    for file, table in tables.single:
+        if table.get("encrypt_key") or table.get("keyring_file"):
+            raise ConfigError(f"{file} already has this node's key")
+        if file > own and "bind" in table:
+            raise ConfigError(f"{file} sets bind, and would override {own}")
+    return tables.merged
+
+
+def _settings(given: Parsed, folder: str, existing: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings to write, which leave the operator's own alone. Raises ValueError."""
+    seeds = given.texts("join")
+    hosts = [_split(seed, "-join")[0] for seed in seeds if not seed.startswith("exec=")]
+    settings: dict[str, Any] = {}
+    if given.text("bind") or existing.get("bind", _PACKAGED_BIND) == _PACKAGED_BIND:
+        settings["bind"] = given.text("bind") or _own_network(hosts, existing.get("interface", ""))
+    if seeds:
+        settings["retry_join"] = list(seeds)
+    key = os.urandom(32)
+    if path := given.text("key-file"):
+        key = decode_key(read_secret(path, "the cluster's key"), what="The key")
+    settings["encrypt_key"] = b64encode(key).decode()
+    usual = STATE_DIR if folder == CONFIG_DIR else os.path.join(folder, "state")
+    defaults = {
+        "state_dir": usual,
+        "snapshot_path": os.path.join(str(existing.get("state_dir") or usual), "snapshot"),
+        "own_process": True,
+    }
+    return settings | {key: each for key, each in defaults.items() if existing.get(key, "") == ""}
+
+
+def _own_network(seeds: Sequence[str], interface: str) -> str:
+    """Choose `bind`: the network that leads to the seeds, or else that of the default route."""
+    found = [
+        each.address
+        for each in interfaces.candidates()
+        if not each.address.is_loopback and interface in ("", each.interface)
+    ]
+    if not found:
+        raise ConfigError("This host has no address that others could reach: pass -bind")
+    sources = map(_source_towards, seeds)
+    own = next((each for ip in sources for each in found if str(each.ip) == ip), found[0])
+    # With a network, the node follows its address when DHCP changes it.
+    is_unambiguous = sum(each.ip in own.network for each in found) == 1
+    return str(own.network if is_unambiguous and own.network.num_addresses > 1 else own.ip)
+
+
+def _source_towards(host: str) -> str:
+    """Return the address from which packets to a host would leave; empty if that is unknown."""
+    with suppress(OSError, UnicodeError):
+        family, kind, _, _, to = min(socket.getaddrinfo(host, GOSSIP_PORT, type=socket.SOCK_DGRAM))
+        with socket.socket(family, kind) as probe:
+            probe.connect(to)  # sends nothing
+            return str(probe.getsockname()[0])
+    return ""
+
+
+def _reachable_at(settings: Mapping[str, Any]) -> str:
+    """Return the address that others join. Raises ValueError and ConfigError."""
+    key = "advertise" if settings.get("advertise") else "bind"
+    host, port = _split(str(settings[key]), key)
+    if (network := chosen_network(host, key=key)) is not None:
+        host = interfaces.address_in(network, key=key)
+    elif host in ("", "0.0.0.0", "::"):
+        name = settings.get("interface")
+        host = interfaces.interface_address(name) if name else interfaces.private_address()
+    elif key == "bind":
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            with socket.socket(family, socket.SOCK_DGRAM) as probe:
+                probe.bind((host, 0))
+        except (OSError, TypeError):
+            raise ConfigError(f"bind: {host!r} is not an address of this host") from None
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _split(text: str, key: str) -> tuple[str, int]:
+    return split_address(text, default_port=GOSSIP_PORT, key=key)
+
+
+def _write(texts: Mapping[str, str], *, state_dir: str | None) -> None:
+    """Create all the files, or none. Raises ConfigError."""
+    path = ""
+    try:
+        with ExitStack() as undo:
+            for path, text in texts.items():
+                if not os.path.isdir(folder := os.path.dirname(path)):
+                    os.makedirs(folder, 0o700)
+                    _share_with_service(folder, 0o750)
+                created = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+                undo.callback(os.unlink, path)
+                with open(created, "w", encoding="utf-8") as file:
+                    file.write(text)
+                    file.flush()
+                    os.fsync(created)
+                _share_with_service(path, 0o640)
+            if state_dir is not None:
+                os.makedirs(state_dir, 0o700, exist_ok=True)  # systemd gives it to serfd's user
+            _ = undo.pop_all()
+    except OSError as error:
+        hint = " (run it as root, or pass -dir)" if isinstance(error, PermissionError) else ""
+        raise ConfigError(
+            f"Cannot write {error.filename or path}: {error.strerror}{hint}"
+        ) from None
+
+
+def _share_with_service(path: str, mode: int) -> None:
+    """Let the group serfd read a file, if there is one and this user may."""
+    with suppress(KeyError, PermissionError):
+        os.chown(path, -1, grp.getgrnam("serfd").gr_gid)
+        os.chmod(path, mode)
+
+
+def _start_command(folder: str) -> str:
+    if folder != CONFIG_DIR:
+        return shlex.join(["serfd", "--config-dir", folder])
+    if os.path.isdir(_RUNTIME_DIR):
+        return "systemctl restart serfd"
+    return "systemctl enable --now serfd"

@@ -1,0 +1,61 @@
+"""serfctl init, in a network of its own."""
+
+import io
+import json
+import shlex
+
+import pytest
+
+from serfd import package_files
+from serfd.config.load import load
+from tests.own_network import HOST, INTERFACE, ip, own_network
+
+__all__ = ["own_network"]
+pytestmark = pytest.mark.usefixtures("own_network")
+
+
+def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatch):
+    (tmp_path / "serfd.toml").write_text(package_files.example_config())
+    _, out, _ = run("init", f"-dir={tmp_path}", "-format=json")
+    first = load([tmp_path])
+    assert (first.bind, first.retry_join, first.own_process) == ("10.9.0.0/24", [], True)
+    assert first.snapshot_path == f"{first.state_dir}/snapshot" == f"{tmp_path}/state/snapshot"
+    assert first.encrypt_key not in out
+    assert not any((tmp_path / file).stat().st_mode & 0o007 for file in json.loads(out)["files"])
+
+    ip(f"addr add 172.17.0.1/16 dev {INTERFACE}")  # preferred, but does not lead to the seed
+    key = (tmp_path / "cluster.key").read_text().encode("utf-16")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(key)))
+    assert run(*shlex.split(json.loads(out)["join"])[1:-1], "-", f"-dir={tmp_path}/b")[0] == 0
+    second = load([tmp_path / "b"])
+    assert (second.bind, second.retry_join) == (first.bind, [f"{HOST}:7946"])
+    assert second.encrypt_key == first.encrypt_key
+
+
+def test_the_operators_settings_stay(run, tmp_path):
+    (tmp_path / "a.toml").write_text("bind = ':8000'\nstate_dir = '/srv'")
+    assert f"-join {HOST}:8000 " in run("init", f"-dir={tmp_path}")[1]
+    config = load([tmp_path])
+    assert (config.bind, config.snapshot_path) == (":8000", "/srv/snapshot")
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "options", "cause"),
+    [
+        ("site.toml", "", [], "site.toml already exists"),
+        ("cluster.key", "old", [], "cluster.key: File exists"),
+        ("a.json", '{"keyring_file": "k"}', [], "a.json already has"),
+        ("z.toml", "bind = '::1'", [], "z.toml sets bind"),
+        ("key", "AAAA", ["-key-file=key"], "holds 3 bytes"),
+        ("key", "", ["-join=10.9.0.2"], "-join needs"),
+        ("key", "", ["-bind=10.9.0.2"], "not an address of this host"),
+        ("key", "", ["-bind=10.8.0.0/24"], HOST),
+    ],
+)
+def test_a_refusal_changes_nothing(run, tmp_path, monkeypatch, file, text, options, cause):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / file).write_text(text)
+    code, _, err = run("init", "-dir=.", *options)
+    assert code == 1
+    assert cause in err
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {file: text}
