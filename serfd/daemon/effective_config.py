@@ -19,7 +19,6 @@ Sources: TypeAlias = Sequence[tuple[str, Mapping[str, Any]]]
 """The name and the table of each file and option, in the order in which they were merged."""
 
 _FREE_FORM = ("plugins", "services")
-_FREE_TABLES = ("plugins", "services")
 _SECRET_KEYS = ("headers", "env", "environment", "body", "sha256", "credentials")
 _SECRET_IN_TEXT = re.compile(
     rf"(?:{SECRET_NAME.pattern}|bearer)[\w-]{{,32}}[=: ]|\s(?:-u|--user)[ =]\S+:", re.IGNORECASE
