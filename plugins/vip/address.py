@@ -69,6 +69,8 @@ class VirtualAddress:
         self._address = ip_interface(name)
         self._renewed_at = 0.0
         """When the lifetime was last renewed, on a clock that counts suspended time too."""
+        self._lifetime = int(settings.lifetime)
+        """The lifetime that the kernel was last given."""
         self._stop_renewing: Callable[[], None] = lambda: None
         self._announcements: list[Callable[[], None]] = []
         self._has_carrier = True
@@ -132,8 +134,7 @@ class VirtualAddress:
         self._agent.metrics.gauge(f"held.{self._name}", float(is_held))
         self._stop_renewing()
         if is_held:
-            interval = self.settings.lifetime / RENEWALS
-            self._stop_renewing = self._agent.every(interval, self._renew)
+            self._plan_renewal()
         self.announce()
         if self.settings.gained or self.settings.lost:
             self._programs.want(is_wanted=is_held)
@@ -167,19 +168,26 @@ class VirtualAddress:
 
     def _add(self) -> None:
         self._renewed_at = _now()
-        kernel.add(self._address, self.settings.interface, int(self.settings.lifetime))
+        # The address must not outlive the news of this node's failure.
+        self._lifetime = math.ceil(min(self.settings.lifetime, self._agent.fail_after or math.inf))
+        kernel.add(self._address, self.settings.interface, self._lifetime)
 
     # While the address is here.
+
+    def _plan_renewal(self) -> None:
+        self._stop_renewing = self._agent.later(self._lifetime / RENEWALS, self._renew)
 
     def _renew(self) -> None:
         if not self._lease.is_held:
             return  # it is about to be released
         pause = _now() - self._renewed_at
-        if pause < self.settings.lifetime:
+        if pause < self._lifetime:
             try:
                 self._add()
             except OSError as error:
                 self._lose(self._explained(error))
+            else:
+                self._plan_renewal()
             return
         # Another member may have taken the address meanwhile, so it must not simply be added again.
         # After a suspension it may still be here, because the kernel's clock stood still too.
@@ -188,7 +196,7 @@ class VirtualAddress:
         self._lose(f"serfd did not run for {pause:.1f} s")
 
     def _announce_now(self) -> None:
-        if _now() - self._renewed_at >= self.settings.lifetime:
+        if _now() - self._renewed_at >= self._lifetime:
             return  # the next renewal will notice that the address is gone
         # If the interface is down, there is nobody to reach; if it is gone, a renewal notices that.
         with suppress(OSError), Link(self._address, self.settings.interface) as link:

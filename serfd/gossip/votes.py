@@ -119,7 +119,7 @@ class ClaimTable:
             if any(claim.until > now for claim in entry.claims.values()):
                 entries[oldest] = entry  # the next ballot tries another one
                 return None
-        entries[key] = entries.pop(key, None) or _Entry()
+        entries[key] = entries.pop(key, _Entry())
         return entries[key]
 
 

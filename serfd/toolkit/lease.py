@@ -27,6 +27,7 @@ class Lease:
         self._agent = agent
         self._name = name
         self._changed = changed
+        self._term = terms.term
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
         self._state = LeaseState(agent.name, key, agent.random.getrandbits(48), terms)
         self._work: dict[object, Work] = {}
@@ -86,17 +87,16 @@ class Lease:
         """Whether the first votes are still awaited."""
         return self._reported is None
 
-    def want(self, voters: Sequence[str], term: float, *, is_wanted: bool) -> None:
+    def want(self, voters: Sequence[str], *, is_wanted: bool) -> None:
         """Obtain the lease from these voters, or give it back."""
         state = self._state
         state.voters, state.is_wanted = voters, is_wanted
-        state.terms = state.terms._replace(term=term)
-        self._decided_by = min(self._decided_by, self._agent.reactor.seconds() + term / 2)
+        self._decided_by = min(self._decided_by, self._agent.reactor.seconds() + self._term / 2)
         self._step()
 
     def give_back(self) -> None:
         """Stop wanting the lease."""
-        self.want(self._state.voters, self._state.terms.term, is_wanted=False)
+        self.want(self._state.voters, is_wanted=False)
 
     def _voted(self, vote: Vote) -> None:
         if vote.rivals and not self._state.terms.quorum:
@@ -112,6 +112,9 @@ class Lease:
             return
         state, reactor = self._state, self._agent.reactor
         now = reactor.seconds()
+        # The others need not wait longer for this node's lease than for the news of its failure.
+        if (term := min(self._term, self._agent.fail_after or math.inf)) != state.terms.term:
+            state.terms = state.terms._replace(term=term)
         state.advance(now)
         self._report(now)
         asked, self._is_urgent = state.ballot(now, is_urgent=self._is_urgent), False

@@ -58,6 +58,13 @@ class Phase(Enum):
     HOLDING = auto()
 
 
+class _Sent(NamedTuple):
+    """When a ballot was sent, and until when a vote on it counts."""
+
+    at: float
+    until: float
+
+
 class LeaseState:
     """After each input, and at `due`, call `advance`, act on `phase`, and send the `ballot`."""
 
@@ -76,10 +83,8 @@ class LeaseState:
         self._patient_until = self._no_bid_before = -math.inf
         self._last = Ballot(key, session, 0, 0.0)
         self._last_voters: Sequence[str] = ()
-        self._sent: dict[int, float] = {}
-        """When the ballots that still count were sent, by number."""
-        self._granted: dict[str, float] = {}
-        """By voter, when the last ballot that it granted was sent."""
+        self._sent: dict[int, _Sent] = {}
+        """The ballots that still count, by number."""
         self._claimed: dict[str, float] = {}
         """The voters that may have a claim of this session, and until when."""
         self._has_held = False
@@ -97,7 +102,6 @@ class LeaseState:
             self._claimed.pop(vote.voter, None)
         if vote.voter in self.voters:
             self.votes[vote.voter] = vote
-            self._granted[vote.voter] = -math.inf if vote.rivals else self._sent[ballot.number]
 
     def advance(self, now: float) -> None:
         """Go on to the next phase, if it is time."""
@@ -141,9 +145,13 @@ class LeaseState:
                 self._key, self._session, number, duration, self.mark, self.mark_max
             )
             self._last_voters, self._sent_at = self.voters, now
-            self._sent = {n: at for n, at in self._sent.items() if at > now - term} | {number: now}
+            # If the term has become shorter, this ballot shortens the claims of those before it.
+            self._sent = {
+                each: _Sent(at, min(until, now + term))
+                for each, (at, until) in self._sent.items()
+                if until > now
+            } | {number: _Sent(now, now + term)}
             self.votes = {n: v for n, v in self.votes.items() if v.ballot.number in self._sent}
-            self._granted = {name: self._granted[name] for name in self.votes}
             for name in to if duration else ():
                 self._claimed[name] = max(now + duration, self._claimed.get(name, now))
         self.due = self._next_ballot() if to else math.inf
@@ -160,32 +168,40 @@ class LeaseState:
     @property
     def confirmed_at(self) -> float:
         """When the last ballot was sent that a quorum granted; without one, another voter."""
-        if quorum := self.terms.quorum:
-            times = sorted(self._granted.values())
-            return times[-quorum] if len(times) >= quorum else -math.inf
-        others = [name for name in self.voters if name != self._name] or [self._name]
-        return max(self._granted.get(name, -math.inf) for name in others)
+        return self._confirmed().at
 
     @property
     def expiry(self) -> float:
         """When a holder must let go unless more votes arrive."""
-        return self.confirmed_at + self.terms.term if self.terms.quorum else math.inf
+        return self._confirmed().until if self.terms.quorum else math.inf
+
+    def _confirmed(self) -> _Sent:
+        granted = {name: vote.ballot.number for name, vote in self.votes.items() if not vote.rivals}
+        if not self.terms.quorum and len(self.voters) > 1:
+            granted.pop(self._name, None)
+        if len(granted) < (needed := max(1, self.terms.quorum)):
+            return _Sent(-math.inf, -math.inf)
+        return self._sent[sorted(granted.values())[-needed]]
 
     def _expire(self, now: float) -> None:
         term = self.terms.term
-        if now > self._sent_at + term:
-            self._woke_at = now
+        has_slept = self._sent and now > self._sent[self._last.number].until
         if self.phase is not Phase.HOLDING:
-            if self._woke_at == now and self._sent:
+            if has_slept:
                 self._enter(Phase.IDLE, now)
-            self._woke_at = -math.inf
-        elif now >= self.expiry or (now < self._woke_at + term and self.rivals):
+            return
+        if has_slept:
+            self._woke_at = now
+        # Without a quorum there may be two holders; this says which of them gives way.
+        against = sum(bool(vote.rivals) for vote in self.votes.values())
+        is_replaced = against > (0 if now < self._woke_at + term else len(self.voters) / 2)
+        if now >= self.expiry or is_replaced:
             self._enter(Phase.LOOKING, now)
 
     def _enter(self, phase: Phase, now: float) -> None:
         if phase is not self.phase:
             self.phase, self._since = phase, now
-            self._sent, self.votes, self._granted = {}, {}, {}
+            self._sent, self.votes = {}, {}
             if phase is Phase.LOOKING:
                 self._patient_until = now + self.terms.term / RENEWALS
 
@@ -193,7 +209,8 @@ class LeaseState:
         """Whether enough voters have answered, and none knows a rival."""
         quorum = self.terms.quorum
         fresh = now - self.terms.term / 2
-        votes = [vote for name, vote in self.votes.items() if self._granted[name] >= fresh]
+        votes = [vote for vote in self.votes.values() if self._sent[vote.ballot.number].at >= fresh]
+        votes = [vote for vote in votes if not vote.rivals]  # of former voters too
         if self.rivals or not votes:
             return False
         reliable = sum(vote.uptime is None or vote.uptime >= self.terms.memory for vote in votes)

@@ -93,6 +93,8 @@ class Owners:
         self._quorum = quorum_size(quorum)
         self._preferred = {name: -place for place, name in enumerate(prefer)}
         self._sticky = sticky
+        self._candidates_max = 2 * self._quorum - 1 if isinstance(quorum, str) else math.inf
+        """With more candidates, the quorum is not the majority that it is meant to be."""
         self._keys: dict[str, None] = {}
         """The keys asked for so far, if they are sticky."""
         self._refused: set[str] = set()
@@ -222,7 +224,7 @@ class Owners:
             # The survivor of two members is isolated, and without a quorum it must take over.
             may_begin = self._agent.trust in (Trust.TRUSTED, Trust.ISOLATED)
             is_wanted = self._is_elected(key) and (may_begin or lease.is_held)
-            lease.want(self._voters(key), self._term, is_wanted=is_wanted)
+            lease.want(self._voters(key), is_wanted=is_wanted)
 
     def _voters(self, key: str) -> list[str]:
         voters = {*nlargest(max(VOTERS, 2 * self._quorum - 1), self._hashes, key=self._rank(key))}
@@ -330,6 +332,12 @@ class Owners:
         self._look()
         if self._settled_until < math.inf:
             self._plan(max(0.0, self._settled_until - self._agent.reactor.seconds()))
+        if (size := len(self._hashes)) > self._candidates_max:
+            self._candidates_max = math.inf
+            self._agent.logger.warning(
+                "quorum: %d is no majority of %d candidates, so a partition can have two owners",
+                self._quorum, size,
+            )  # fmt: skip
         self._update_leases()
         if not self._reports.waiting:  # a report that waits already will include this change
             await self._reports.run(lambda: self._agent.as_task(self._report()))

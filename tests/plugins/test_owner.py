@@ -288,6 +288,30 @@ def test_an_owner_that_is_cut_off_among_many_stops_before_the_next_starts(serf_c
     assert story == ["+n1", "-n1", "+n2"]
 
 
+def test_the_lease_follows_fail_after(serf_cluster):
+    cluster = serf_cluster(5, fail_after="1s")
+    story = services(cluster, Service, 0, quorum=2, allowance="0s")
+    with cluster.simulation.partition({"n1"}):
+        cluster.run(1.15)
+    assert story == ["+n1", "-n1", "+n2"]
+
+
+def test_without_a_quorum_the_smaller_side_gives_way_when_the_sides_meet(serf_cluster):
+    cluster = serf_cluster(3)
+    story = services(cluster, Service, 0, settle="1m")
+    with cluster.partition("n1"):
+        cluster.run(5)
+    cluster.run(1)
+    assert story == ["+n1", "+n2", "-n1"]
+
+
+def test_a_majority_that_is_none_is_logged(serf_cluster):
+    cluster = serf_cluster(4)
+    cluster.load("owner", things={"a": {"gained": ["true"], "quorum": "majority of 3"}})
+    cluster.run(20)
+    assert cluster.log.count("2 is no majority of 4") == 1
+
+
 def test_a_plugin_keeps_its_own_setting_called_lease(serf_cluster):
     class Settings(OwnedSettings, frozen=True, kw_only=True):
         lease: str = "/var/lib/dhcp"

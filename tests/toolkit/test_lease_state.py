@@ -89,6 +89,8 @@ def test_no_two_members_run_whatever_they_want_and_the_network_does(start):
     world = World(start=start)
     rng, links = world.rng, [(a, b) for a in NAMES for b in NAMES if a != b]
     for _ in range(250):
+        for state in world.states.values():
+            state.terms = state.terms._replace(term=rng.choice((2, 4, 8)))
         world.want(*rng.sample(NAMES, rng.randint(1, 3)))
         world.cut = set(rng.sample(links, rng.randint(0, 4)))
         world.delay = rng.choice((0.01, 0.01, 0.5, 6))
@@ -132,3 +134,17 @@ def test_members_that_know_no_leases_count_while_they_answer():
     assert world.run(20) == ["a"]
     world.cut = {("a", "b"), ("a", "c")}
     assert world.run(7) == []
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 4), (4, 1)])
+def test_a_holder_that_changes_its_term_unanswered_keeps_to_the_shorter_one(before, after):
+    world = World()
+    holder = world.states["a"]
+    holder.terms = world.terms._replace(term=before)
+    world.want("a")
+    world.run(5.1)
+    world.cut = {("b", "a"), ("c", "a")}
+    holder.terms = world.terms._replace(term=after)
+    world.want("a")
+    world.run(1.01)
+    assert holder.phase is Phase.LOOKING
