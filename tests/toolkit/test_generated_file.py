@@ -605,6 +605,7 @@ IN_A_READ_ONLY_DIRECTORY = (
 )
 CHILD = """
 import os, sys, pathlib
+from tests.toolkit.test_generated_file import Generated, exited
 settings = {"check": "true {}"} if sys.argv[2] == "checked" else {}
 one = Generated(pathlib.Path(sys.argv[1]) / "etc", **settings)
 inode = one.target.stat().st_ino
