@@ -36,6 +36,7 @@ class Trust(Enum):
     JOINING = "joining"
     ISOLATED = "isolated"
     RECOVERING = "recovering"
+    FETCHING = "fetching"
     LEFT = "left"
 
     def __bool__(self) -> bool:
@@ -51,6 +52,7 @@ _DISTRUST = {
     Trust.JOINING: "joining: no other member has been met yet",
     Trust.ISOLATED: "isolated: no other member answers",
     Trust.RECOVERING: "recovering: checking the members that failed while nobody answered",
+    Trust.FETCHING: "fetching: the services of some members have not arrived yet",
     Trust.LEFT: "this node is leaving or has left",
 }
 
@@ -62,7 +64,7 @@ SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
 
 
-class Service(Struct, frozen=True, kw_only=True):
+class Service(Struct, frozen=True, kw_only=True, gc=False):
     """One instance of a service, as its member describes it."""
 
     id: str

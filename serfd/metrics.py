@@ -115,6 +115,7 @@ METRICS: Mapping[str, Description] = {
     ),
     "agent.ipc.accept": Description("counter", "", "RPC clients that connected."),
     "agent.ipc.command": Description("counter", "", "Requests of RPC clients."),
+    "services.fetches.served": Description("counter", "", "Requests of peers for definitions."),
     "services.checks": Description("counter", "", "Runs of the checks of services."),
     "services.failed": Description("counter", "", "Runs of these checks that did not pass."),
     "services.duration": Description("sample", "seconds", "Time that such a check took."),

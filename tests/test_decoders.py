@@ -40,6 +40,7 @@ from serfd.storage.tags_file import load_tags
 from serfd.testing import SerfCluster
 from serfd.wire import lzw, swim_messages
 from serfd.wire import serf_messages as serf
+from serfd.wire import service_messages as services
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
 from serfd.wire.stream import StreamReader
@@ -52,6 +53,7 @@ from tests.plugins.generated_files import Node, agent_of
 from tests.plugins.generated_files import member as node_member
 from tests.rpc.stand_in import Client as RpcClient
 from tests.rpc.stand_in import StandInAgent, member
+from tests.wire.test_service_messages import DEFINITIONS
 
 ROOT = Path(__file__).parents[1]
 GOLDEN = ROOT / "tests/golden"
@@ -98,6 +100,18 @@ def _serf_message(data: bytes) -> None:
     with suppress(WireError):
         encoded = serf.encode(serf.decode(data))
         assert serf.encode(serf.decode(encoded)) == encoded
+
+
+def _services(data: bytes) -> None:
+    services.decode_tag(data.decode(errors="surrogateescape"))
+    with suppress(WireError):
+        assert b"".join(services.decode_request(data)) == data
+    with suppress(WireError):
+        found = services.decode_answer(data)
+        assert services.decode_answer(services.encode_answer(found.values())) == found
+    with suppress(WireError):
+        decoded = services.decode_definitions(data)
+        assert services.decode_definitions(services.encode_definitions(decoded)) == decoded
 
 
 def _stream(data: bytes) -> None:
@@ -293,6 +307,7 @@ DECODERS = {
     "node": Decoder(_node, [_with_length(packet) for packet in _recorded("udp")]),
     "stream": Decoder(_stream, _recorded("tcp")),
     "serf-message": Decoder(_serf_message, SERF_MESSAGES),
+    "services": Decoder(_services, [DEFINITIONS, msgpack.packb([DEFINITIONS]), b"1" + b"A" * 24]),
     "coordinate": Decoder(_coordinate, [coordinates.encode(coordinates.ORIGIN)]),
     "lzw": Decoder(_lzw, [lzw.compress(b"to be or not to be " * 9)]),
     "rpc-requests": Decoder(_rpc_requests, _frames("client")),

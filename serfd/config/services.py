@@ -61,7 +61,7 @@ class ServiceSettings(
             for text in texts:
                 if not text.isprintable():
                     raise ValueError(f"{key} contains {text[:40]!r}, expected printable text")
-        if self.address and not _is_address(self.address):
+        if self.address and not is_service_address(self.address):
             raise ValueError(
                 f"address is {self.address[:80]!r}, expected an IP address or a host name that "
                 "others can connect to, without a port"
@@ -77,7 +77,8 @@ class ServiceSettings(
         return [(check.id or f"service:{instance}{end}", check) for end, check in found]
 
 
-def _is_address(text: str) -> bool:
+def is_service_address(text: str) -> bool:
+    """Whether this is an IP address or a host name that others can connect to."""
     try:
         return not ip_address(text).is_unspecified and "%" not in text
     except ValueError:

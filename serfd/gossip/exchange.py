@@ -1,8 +1,9 @@
-"""One stream and its purpose: a state exchange, a join, or a ping over TCP.
+"""One stream and its purpose: a state exchange, a join, a fetch, or a ping over TCP.
 
 A connection carries one request and at most one answer (spec/gossip 1, 4).
 """
 
+from collections.abc import Callable
 from typing import TypeAlias
 
 from serfd.effects import Address, StreamId
@@ -49,7 +50,20 @@ class TcpPing:
         self.probe = probe
 
 
-Purpose: TypeAlias = Inbound | PushPull | TcpPing
+class Fetch:
+    """A request of the layer above. It travels in a ping, which other agents merely ack."""
+
+    __slots__ = ("answer", "is_acked", "over", "request")
+
+    def __init__(self, request: bytes, over: Callable[["Fetch"], None]) -> None:
+        """`over` is called once, however the stream ends."""
+        self.request = request
+        self.over = over
+        self.answer: bytes | None = None
+        self.is_acked = False
+
+
+Purpose: TypeAlias = Inbound | PushPull | TcpPing | Fetch
 
 
 class Exchange:

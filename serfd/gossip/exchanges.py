@@ -1,4 +1,4 @@
-"""Streams to and from peers: state exchanges, joins, and pings over TCP (spec/gossip 4)."""
+"""Streams to and from peers: state exchanges, joins, fetches, pings over TCP (spec/gossip 4)."""
 
 import logging
 import math
@@ -10,7 +10,7 @@ from serfd.effects import Address, Close, Connect, Effect, NonceSource, StreamId
 from serfd.errors import WireError
 from serfd.gossip.deadlines import Due, GossipTimers, StreamOverdue, StreamReadable
 from serfd.gossip.dropped_input import DroppedInput
-from serfd.gossip.exchange import Exchange, Inbound, PushPull, TcpPing
+from serfd.gossip.exchange import Exchange, Fetch, Inbound, Purpose, PushPull, TcpPing
 from serfd.gossip.join import JoinRun
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.own_state import OwnState
@@ -20,7 +20,15 @@ from serfd.metrics import Metrics
 from serfd.timers import Time
 from serfd.wire.envelope import Envelope
 from serfd.wire.stream import EnvelopeError, StreamReader, UserState, UserStream, seal_stream
-from serfd.wire.swim_messages import Ack, NodeState, Ping, PushPullHead, StreamError, encode
+from serfd.wire.swim_messages import (
+    Ack,
+    NodeState,
+    Ping,
+    PushPullHead,
+    StreamError,
+    encode,
+    encode_user_stream,
+)
 
 EXCHANGE_DELAY = 1.0
 """Seconds, at most, until this node exchanges state once more (`merges.Growth` decides when)."""
@@ -44,6 +52,9 @@ class ExchangeDelegate(Protocol):
 
     def message_received(self, payload: bytes, source: Address) -> None:
         """A user message arrived."""
+
+    def answer_fetch(self, request: bytes) -> bytes:
+        """The answer to a peer's `Fetch`. Raises WireError."""
 
     def stream_undecryptable(self, peer: Address) -> None:
         """No key decrypted a stream: this node lacks the peer's keys, or the peer this node's."""
@@ -226,6 +237,11 @@ class Exchanges:
         ping = Ping(probe.seq, probe.peer.name, local.addr, local.port, local.name)
         self._write(stream, encode(ping), calling=True)
 
+    def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
+        """Send a request of the layer above, and wait `timeout` seconds for the answer."""
+        stream = self._open(to, fetch, until=self._time.now + timeout)
+        self._write(stream, encode(Ping(0, "", fetch=fetch.request)), calling=True, compress=False)
+
     @property
     def _interval_scale(self) -> int:
         members = len(self._table)
@@ -243,7 +259,7 @@ class Exchanges:
         join = purpose.join is not None
         self._write_state(stream, join=join, calling=True, key=purpose.other_key)
 
-    def _open(self, to: Address, purpose: PushPull | TcpPing, *, until: float) -> StreamId:
+    def _open(self, to: Address, purpose: Purpose, *, until: float) -> StreamId:
         stream = self._next_stream()
         reader = StreamReader(self._envelope, accepting=False)
         self._streams[stream] = Exchange(stream, to, reader, purpose, self._time.now)
@@ -316,8 +332,7 @@ class Exchanges:
                 case Ack():
                     self._ack_received(exchange, item)
                 case UserStream(payload):
-                    self._close(exchange)
-                    self._delegate.message_received(payload, exchange.peer)
+                    self._message_received(exchange, payload)
                 case StreamError(reason):
                     self._error_received(exchange, reason)
             if exchange.stream not in self._streams:
@@ -348,7 +363,7 @@ class Exchanges:
 
     def _state_received(self, exchange: Exchange, user_state: bytes) -> None:
         assert exchange.head is not None
-        if isinstance(exchange.purpose, TcpPing):
+        if isinstance(exchange.purpose, TcpPing | Fetch):
             self._close(exchange)
             return
         if isinstance(exchange.purpose, Inbound):
@@ -369,12 +384,33 @@ class Exchanges:
     def _ping_received(self, exchange: Exchange, ping: Ping) -> None:
         is_for_this_node = ping.node in ("", self._table.local.name)
         if isinstance(exchange.purpose, Inbound) and is_for_this_node:
-            self._write(exchange.stream, encode(Ack(ping.seq)), calling=False)
+            if ping.fetch:
+                self._answer_fetch(exchange, ping.fetch)
+            else:
+                self._write(exchange.stream, encode(Ack(ping.seq)), calling=False)
         self._close(exchange)
 
+    def _answer_fetch(self, exchange: Exchange, request: bytes) -> None:
+        try:
+            answer = encode_user_stream(self._delegate.answer_fetch(request))
+        except WireError as error:
+            self._dropped.add("stream", exchange.peer, error)
+        else:
+            self._write(exchange.stream, answer, calling=False, compress=False)
+
+    def _message_received(self, exchange: Exchange, payload: bytes) -> None:
+        if isinstance(exchange.purpose, Fetch):
+            exchange.purpose.answer = payload
+            self._close(exchange)
+        else:
+            self._close(exchange)
+            self._delegate.message_received(payload, exchange.peer)
+
     def _ack_received(self, exchange: Exchange, ack: Ack) -> None:
-        self._close(exchange)
         purpose = exchange.purpose
+        if isinstance(purpose, Fetch):
+            purpose.is_acked = True
+        self._close(exchange)
         if isinstance(purpose, TcpPing) and ack.seq == purpose.probe.seq:
             purpose.probe.reached_by_stream = True
 
@@ -415,7 +451,7 @@ class Exchanges:
                 assert run is not None
                 run.failed(f"Failed to join {exchange.peer.host}: {why}")
                 self.join_next(run)
-            case Inbound() | TcpPing():
+            case Inbound() | TcpPing() | Fetch():
                 pass
 
     def _ended(self, exchange: Exchange) -> None:
@@ -436,6 +472,8 @@ class Exchanges:
         self._held.change(exchange.peer.host, -exchange.held)
         self._timers.cancel(StreamOverdue(exchange.stream))
         self._timers.cancel(StreamReadable(exchange.stream))
+        if isinstance(exchange.purpose, Fetch):
+            exchange.purpose.over(exchange.purpose)
 
     def _refuse(self, stream: StreamId, peer: Address, why: str) -> None:
         self._dropped.add("stream", peer, why)

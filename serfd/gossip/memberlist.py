@@ -31,6 +31,7 @@ from serfd.gossip.deadlines import (
 )
 from serfd.gossip.decisions import Gone
 from serfd.gossip.dropped_input import DroppedInput
+from serfd.gossip.exchange import Fetch
 from serfd.gossip.exchanges import ExchangeDelegate, Exchanges
 from serfd.gossip.heartbeats import Heartbeats
 from serfd.gossip.join import JoinRun
@@ -306,13 +307,14 @@ class Memberlist:
         run = JoinRun(addresses, ticket, refusal=self._allow_list.refusal)
         self._exchanges.join_next(run)
 
-    def update_meta(self, ticket: Hashable) -> None:
+    def update_meta(self, ticket: Hashable | None) -> None:
         """Announce changed metadata; the ticket is over when it was gossiped."""
         before = copy(self._local)
         self._rumours.spread(self.table.update_self(self._delegate.node_meta()), ticket=ticket)
         self._metrics.count("memberlist.msg.alive")
         self._delegate.member_updated(self._local, before)
-        self.outbox.await_broadcast(ticket)
+        if ticket is not None:
+            self.outbox.await_broadcast(ticket)
 
     def move(self, addr: bytes) -> None:
         """Announce a new address. Other members settle that as a claim to this node's name."""
@@ -341,6 +343,10 @@ class Memberlist:
     def exchange_soon(self) -> None:
         """Exchange state with a member within a second."""
         self._exchanges.schedule_exchange()
+
+    def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
+        """Send a request on a stream; the peer's delegate answers it in `answer_fetch`."""
+        self._exchanges.fetch(to, fetch, timeout)
 
     def send_user(self, payload: bytes, to: Address) -> None:
         """Send a single message of the layer above directly to an address."""

@@ -33,10 +33,11 @@ class State(IntEnum):
 
 
 class Peer:
-    """One entry of the member table. Only the table changes it."""
+    """One entry of the member table. Only the table changes its state."""
 
     __slots__ = (
-        "addr", "changed_at", "incarnation", "is_known", "meta", "name", "port", "state", "versions"
+        "addr", "changed_at", "incarnation", "is_known", "meta", "name", "port", "state", "told_by",
+        "versions",
     )  # fmt: skip
 
     def __init__(self, name: str, addr: bytes, port: int, meta: bytes, versions: bytes) -> None:
@@ -54,6 +55,8 @@ class Peer:
         self.is_known = False
         """Whether it has answered this node at its address; otherwise, only rumours place it there.
         """
+        self.told_by: Address | None = None
+        """Where the last rumour that it is alive came from."""
 
     @property
     def address(self) -> Address:

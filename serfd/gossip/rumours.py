@@ -250,6 +250,7 @@ class Rumours:
                 else:
                     self.claims.raised(held, claim)
             case Revived(peer, joined, before):
+                peer.told_by = source
                 self._forget_suspicion(peer.name)
                 self.spread(rumour)
                 self._metrics.count("memberlist.msg.alive")
@@ -262,6 +263,7 @@ class Rumours:
     def _alive_known_to_all(self, rumour: Alive, source: Address) -> None:
         decision = self._decide(rumour)
         if isinstance(decision, Revived):
+            decision.peer.told_by = source
             self._metrics.count("memberlist.msg.alive")
             self._listener.member_joined(decision.peer, is_news=False)
         elif isinstance(decision, Refused | Crowded):

@@ -27,6 +27,10 @@ class Due(Enum):
     """Emit the user events that were coalesced."""
     MISSING_EVENT = auto()
     """User events are held back for an earlier one that does not arrive."""
+    FETCH = auto()
+    """Ask a member for definitions of services."""
+    SERVICES = auto()
+    """Give members the services that were fetched."""
     ISOLATED = auto()
     """Log again that no other member is alive."""
 

@@ -5,7 +5,7 @@ from typing import Protocol
 
 from serfd.config.settings import Config
 from serfd.effects import Effect, Emit
-from serfd.events import MemberEvent, MemberEventKind, Status, ip_text
+from serfd.events import Member, MemberEvent, MemberEventKind, Status, ip_text
 from serfd.gossip.outbox import Outbox, Topic
 from serfd.gossip.peer import Peer
 from serfd.metrics import Metrics
@@ -92,11 +92,15 @@ class Membership:
         self._log.member("join", "EventMemberJoin: %s %s", peer.name, ip_text(record.peer.addr))
         self._emit(MemberEventKind.JOIN, record)
 
-    def updated(self, record: Record, before: Peer) -> None:
+    def updated(self, record: Record, before: Member) -> None:
         """A member's tags or address changed; `before` is how it was."""
         self._members.updated(record.peer.name)
         self._metrics.count("serf.member.update")
         self._log.member("update", "EventMemberUpdate: %s", record.peer.name)
+        self._emit(MemberEventKind.UPDATE, record, before)
+
+    def services_arrived(self, record: Record, before: Member) -> None:
+        """A member has got the services that it announced earlier."""
         self._emit(MemberEventKind.UPDATE, record, before)
 
     def gone(self, peer: Peer) -> None:
@@ -203,9 +207,9 @@ class Membership:
         if failed is not None and self._time.now - failed.left_at < FLAP_TIME:
             self._metrics.count("serf.member.flap")
 
-    def _emit(self, kind: MemberEventKind, record: Record, old: Peer | None = None) -> None:
+    def _emit(self, kind: MemberEventKind, record: Record, old: Member | None = None) -> None:
         """Emit a change; what happens to many members in one moment becomes one event."""
-        before = () if old is None else (record.snapshot(old),)
+        before = () if old is None else (old,)
         event = MemberEvent(kind, (record.snapshot(),), before)
         if self._coalescer.take(event, self._time.now):
             due = self._coalescer.window.due

@@ -29,9 +29,6 @@ from serfd.timers import Time, Timers
 from serfd.wire.sealing import Keyring
 from serfd.wire.swim_messages import name_fault
 
-INSTANCES_MAX = 256
-"""Instances of services on one node."""
-
 
 class Node:
     """One Serf node: the Serf layer, `SerfLayer`, on the gossip layer, `Memberlist`."""
@@ -155,6 +152,10 @@ class Node:
                     self.layer.query_sender.ask_again(ltime)
                 case HeardOver(ltime, number):
                     self.layer.query_receiver.heard_over(ltime, number)
+                case Due.FETCH:
+                    self.layer.services.fetches.due()
+                case Due.SERVICES:
+                    self.layer.services.review()
                 case Due.ISOLATED:
                     self.layer.trust_rule.log_change()
 
@@ -222,17 +223,20 @@ class Node:
         return command
 
     def publish_services(self, now: float, services: Sequence[Service]) -> Command[None]:
-        """Replace this node's services, which `check_services` has accepted."""
+        """Replace this node's services, and announce the change."""
         self._time.now = now
         command: Command[None] = Command("services")
-        self._members.set_services(self.name, tuple(services))
-        self._effects.append(Finish(command, None))
+        result = None
+        try:
+            self.layer.services.publish(services)
+        except CommandError as error:
+            result = error
+        self._effects.append(Finish(command, result))
         return command
 
     def check_services(self, services: Sequence[Service]) -> None:
         """Raise CommandError if this node cannot have these services."""
-        if len(services) > INSTANCES_MAX:
-            raise CommandError(f"a node can have at most {INSTANCES_MAX} instances of services")
+        self.layer.services.check(services)
 
     def user_event(
         self, now: float, name: str, payload: bytes, *, coalesce: bool = True

@@ -4,8 +4,9 @@ from collections.abc import Mapping, Sequence
 
 from serfd.config.settings import SECRET_SETTINGS
 from serfd.errors import CommandError
+from serfd.events import SERVICES_TAG
 from serfd.gossip.member_table import META_SIZE_MAX
-from serfd.wire.serf_messages import encode_tags
+from serfd.wire.serf_messages import decode_tags, encode_tags
 
 
 class OwnTags:
@@ -14,7 +15,14 @@ class OwnTags:
     def __init__(self, tags: Mapping[str, str], *, protocol: int) -> None:
         """`protocol`: Serf's. Raises CommandError as `changed` does."""
         self._protocol = protocol
+        self._announcement: dict[str, str] = {}
+        """The tag of the services. It is in `meta` but not in `tags`, which users set and store."""
         self.replace(tags)
+
+    @property
+    def announced(self) -> dict[str, str]:
+        """The tags as other members see them."""
+        return decode_tags(self.meta)
 
     def changed(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> dict[str, str]:
         """Return the tags without those in `delete` and with `tags`.
@@ -27,12 +35,28 @@ class OwnTags:
 
     def room(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> int:
         """Return how many bytes are left after such a change; negative if they are missing."""
-        return META_SIZE_MAX - len(encode_tags(self._merged(tags, delete), protocol=self._protocol))
+        merged = self._announcement | self._merged(tags, delete)
+        return META_SIZE_MAX - len(encode_tags(merged, protocol=self._protocol))
 
     def replace(self, tags: Mapping[str, str]) -> None:
         """Make these the tags. Raises CommandError as `changed` does."""
         self.meta = self._encode(tags)
         self.tags = dict(tags)
+
+    def check_announcement(self, value: str) -> None:
+        """Raise CommandError if the tag of the services cannot have this value."""
+        if not encode_tags({SERVICES_TAG: value}, protocol=self._protocol):
+            raise CommandError(f"services need tags, which protocol {self._protocol} lacks")
+        if (room := self.room({SERVICES_TAG: value}, delete=())) < 0:
+            raise CommandError(
+                f"this node's tags leave no room to announce its services: shorten them by {-room} "
+                "bytes"
+            )
+
+    def announce(self, value: str) -> None:
+        """Set the tag of the services to a checked value; an empty one removes it."""
+        self._announcement = {SERVICES_TAG: value} if value else {}
+        self.replace(self.tags)
 
     def _merged(self, tags: Mapping[str, str], delete: Sequence[str]) -> dict[str, str]:
         return {key: value for key, value in self.tags.items() if key not in delete} | dict(tags)
@@ -43,7 +67,9 @@ class OwnTags:
                 raise CommandError(
                     f"a tag named {name!r} would show this secret setting to the whole cluster"
                 )
-        meta = encode_tags(tags, protocol=self._protocol)
+        # Callers may pass back all tags that they have read, the announcement among them.
+        own = {key: value for key, value in tags.items() if key != SERVICES_TAG}
+        meta = encode_tags(own | self._announcement, protocol=self._protocol)
         if len(meta) > META_SIZE_MAX:
             raise CommandError(f"Encoded length of tags exceeds limit of {META_SIZE_MAX} bytes")
         return meta

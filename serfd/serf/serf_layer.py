@@ -37,6 +37,7 @@ from serfd.serf.reconnect import Reconnector
 from serfd.serf.rejoin import Rejoin, Rejoining
 from serfd.serf.round_trips import RoundTrips
 from serfd.serf.serf_log import SerfLog
+from serfd.serf.services import Services
 from serfd.serf.snapshot_writer import SnapshotWriter
 from serfd.serf.trust import TrustRule
 from serfd.serf.user_events import EventReceiver, EventSender
@@ -234,6 +235,19 @@ class SerfLayer:
             time=time,
             log=log,
         )
+        self.services = Services(
+            config.gossip,
+            self.members,
+            self.membership,
+            self.memberlist,
+            tags=self.tags,
+            trust_rule=self.trust_rule,
+            timers=timers,
+            time=time,
+            rng=rng,
+            metrics=metrics,
+            log=log,
+        )
         self.push_pull = PushPullMerger(
             self.members,
             self.membership,
@@ -264,6 +278,7 @@ class SerfLayer:
                 self.event_sender,
                 self.query_receiver,
                 self.query_sender,
+                self.services,
             ),
             log=log,
         )
@@ -304,6 +319,10 @@ class SerfLayer:
         except WireError as error:
             self.memberlist.drop("message", source, error)
 
+    def answer_fetch(self, request: bytes) -> bytes:
+        """The definitions of services that a peer asks for."""
+        return self.services.answer(request)
+
     def messages_taken(self) -> None:
         """A packet was filled, so user events that wait may be sent."""
         self.event_sender.send_waiting()
@@ -330,7 +349,9 @@ class SerfLayer:
         if record is not None:
             if self.snapshot is not None:
                 self.snapshot.joined(record)  # The address may have changed.
-            self.membership.updated(record, before)
+            old = record.snapshot(before)
+            self.services.follow(record)
+            self.membership.updated(record, old)
 
     def member_left(self, peer: Peer) -> None:
         """A member failed or left."""
@@ -387,6 +408,7 @@ class SerfLayer:
 
     def member_is_back(self, record: Record) -> None:
         """A member joined or came back."""
+        self.services.follow(record)
         if self.snapshot is not None:
             self.snapshot.joined(record)
         self.reconnector.settled(record.peer.name)
@@ -403,6 +425,7 @@ class SerfLayer:
             if self.snapshot is not None:
                 self.snapshot.failed(name)
         self.query_sender.member_gone(name)
+        self.services.give_up(name)
         self.trust_rule.log_change()
 
     def member_settled(self, name: str) -> None:
@@ -414,6 +437,7 @@ class SerfLayer:
 
     def member_forgotten(self, record: Record) -> None:
         """A member is no longer listed."""
+        self.services.forget(record.peer.name)
         if self.round_trips is not None:
             self.round_trips.forget(record.peer.name)
 

@@ -35,7 +35,10 @@ class TrustRule:
         self._time = time
         self._log = log
         self._since: float | None = None
+        self._awaited: set[str] = set()
+        """Members whose services must arrive before the list is trusted."""
         self._reported = self.trust
+        self._was_trusted = bool(self._reported)
 
     @property
     def trust(self) -> Trust:
@@ -53,7 +56,16 @@ class TrustRule:
             return Trust.ISOLATED
         if contact.doubtful or contact.lacks_state:
             return Trust.ISOLATED if contact.is_lost else Trust.RECOVERING
-        return Trust.TRUSTED
+        return Trust.FETCHING if self._awaited else Trust.TRUSTED
+
+    def services_lacking(self, name: str) -> None:
+        """A member's services are being fetched. That delays trust, but does not end it."""
+        if self._reported not in (Trust.TRUSTED, Trust.FETCHING):
+            self._awaited.add(name)
+
+    def services_settled(self, name: str) -> None:
+        """A member's services have arrived, or there is no point in waiting for them."""
+        self._awaited.discard(name)
 
     def bootstrap(self) -> None:
         """This node is the first of a new cluster, unless it knows of other members."""
@@ -67,8 +79,9 @@ class TrustRule:
         self._reported = trust
         if trust is Trust.ISOLATED and self._table.anyone_else:
             self._log.warning("Nobody answers: the list of members is no longer trusted")
-        elif trust and before is not Trust.JOINING:
+        elif trust and self._was_trusted:
             self._log.info("The list of members is trusted again")
+        self._was_trusted |= bool(trust)
         return True
 
     @property

@@ -217,10 +217,13 @@ def _agreement(island: Sequence[Process], gone: Collection[str]) -> str | None:
                     f"for {process.key}, {other.key} is at {member.address}, but it is at "
                     f"{other.address}"
                 )
-            if dict(member.tags) != dict(other.node.tags):
+            itself = other.node.member(other.name) or member
+            if member.services != itself.services:
+                return f"{process.key} has outdated services of {other.key}: {member.services}"
+            if dict(member.tags) != other.node.layer.tags.announced:
                 return (
                     f"for {process.key}, {other.key} has the tags {dict(member.tags)}, but they "
-                    f"are {dict(other.node.tags)}"
+                    f"are {other.node.layer.tags.announced}"
                 )
         for member in view.values():
             if member.name not in gone:
@@ -246,6 +249,8 @@ def rest(running: Iterable[Process]) -> str | None:
         for queue in ("gossip_queue", "intent_queue", "query_queue", "event_queue"):
             if stats[queue] != "0" and machine.table.anyone_else:
                 return f"{process.key} has {stats[queue]} messages left in its {queue}"
+        for name in process.node.layer.services.lacking:
+            return f"{process.key} still lacks the services of {name}"
         if process.node.is_coalescing:
             return f"{process.key} still holds back events in order to coalesce them"
     return None

@@ -288,7 +288,8 @@ class SerfCluster:
         self._wait.command(self.simulation.issue(process, command))
         self._wait.until(
             lambda: all(
-                (seen := other.node.member(name)) is not None and seen.tags == node.tags
+                (seen := other.node.member(name)) is not None
+                and seen.tags == node.layer.tags.announced
                 for other in self._nodes.peers(process)
             ),
             f"every node sees the tags of {name}",

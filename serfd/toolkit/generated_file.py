@@ -347,11 +347,11 @@ class GeneratedFile:
     def _refuses(self, members: Sequence[Member], trust: Trust, *, would_lose: bool) -> bool:
         """Whether the file must stay; `would_lose`: it may have members that are out of sight."""
         before, allow_empty = self._refusal, self._settings.allow_empty
-        is_blind = trust is Trust.JOINING or not (trust or allow_empty)
+        is_blind = trust in (Trust.JOINING, Trust.FETCHING) or not (trust or allow_empty)
         is_empty = not (members or allow_empty)
         self._refusal = trust.reason if is_blind else "no member is selected" * is_empty
         if self._refusal not in ("", before):
-            is_usual = trust in (Trust.JOINING, Trust.LEFT)
+            is_usual = trust in (Trust.JOINING, Trust.FETCHING, Trust.LEFT)
             self._agent.logger.log(
                 logging.INFO if is_usual else logging.WARNING, "%s: %s, leaving it unchanged%s",
                 self._settings.target, self._refusal,

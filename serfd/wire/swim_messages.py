@@ -74,6 +74,8 @@ class Ping(NamedTuple):
     """serfd's own field, which other agents ignore: see `serfd.gossip.votes`."""
     watch: bytes = b""
     """Likewise: see `serfd.wire.watch_messages`."""
+    fetch: bytes = b""
+    """Likewise, on streams: see `serfd.wire.service_messages`."""
 
 
 class IndirectPing(NamedTuple):
@@ -301,6 +303,7 @@ _PING = Form(
     Field("SourceNode", _name, IfEmpty.OMITTED),
     Field("Ballot", raw, IfEmpty.OMITTED),
     Field("Watch", raw, IfEmpty.OMITTED),
+    Field("Fetch", raw, IfEmpty.OMITTED),
 )
 _INDIRECT_PING = Form(
     INDIRECT_PING,

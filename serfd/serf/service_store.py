@@ -1,0 +1,95 @@
+"""Definitions of services by their digest: one copy, however many members have the same."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
+
+from serfd.events import HEALTHS, Service
+from serfd.wire.service_messages import Announcement
+
+MEMORY_MAX = 256 << 20
+"""Bytes that the definitions of all members may take, by a generous estimate."""
+UNUSED_MAX = 16
+"""Definitions that no member has any longer; peers may still ask for them."""
+_INSTANCE_COST, _STRING_COST = 1024, 96
+
+
+class _Entry:
+    __slots__ = ("cost", "data", "services", "unwell")
+
+    def __init__(self, data: bytes, services: tuple[Service, ...]) -> None:
+        self.data = data
+        self.services = services
+        self.unwell: dict[tuple[int, int], Service] = {}
+        """Copies of instances, by position and health."""
+        strings = sum(len(it.tags) + 2 * len(it.meta) + len(it.checks) for it in services)
+        # Beside its encoding, a character can take four bytes.
+        self.cost = 5 * len(data) + _INSTANCE_COST * (1 + len(services)) + _STRING_COST * strings
+
+    def with_health(self, position: int, health: int) -> Service:
+        if not health:
+            return self.services[position]
+        if (position, health) not in self.unwell:
+            self.unwell[position, health] = replace(self.services[position], health=HEALTHS[health])
+        return self.unwell[position, health]
+
+
+class ServiceStore:
+    """Keeps definitions while their digest is retained, and a few beyond that."""
+
+    def __init__(self) -> None:
+        self._entries: dict[bytes, _Entry] = {}
+        self._users: Counter[bytes] = Counter()
+        self._unused: dict[bytes, None] = {}
+        self._cost = 0
+
+    def __contains__(self, digest: bytes) -> bool:
+        return digest in self._entries
+
+    def sizes(self) -> dict[str, tuple[int, int]]:
+        """How many of each thing there are, and how many there may be."""
+        return {"definitions of services": (len(self._entries), len(self._users) + UNUSED_MAX)}
+
+    def has_room(self) -> bool:
+        """Whether more may be added; forgets unused definitions if necessary."""
+        while self._unused and self._cost >= MEMORY_MAX:
+            self._forget_oldest()
+        return self._cost < MEMORY_MAX
+
+    def add(self, digest: bytes, data: bytes, services: tuple[Service, ...]) -> None:
+        """Keep definitions, both encoded and decoded. The caller retains the digest."""
+        if digest not in self._entries:
+            entry = self._entries[digest] = _Entry(data, services)
+            self._cost += entry.cost
+
+    def retain(self, digest: bytes) -> None:
+        """One more member has these definitions, or waits for them."""
+        self._users[digest] += 1
+        self._unused.pop(digest, None)
+
+    def release(self, digest: bytes) -> None:
+        """Undo one `retain`."""
+        self._users[digest] -= 1
+        if not self._users[digest]:
+            del self._users[digest]
+            if digest in self._entries:
+                self._unused[digest] = None
+            if len(self._unused) > UNUSED_MAX:
+                self._forget_oldest()
+
+    def encoded(self, digests: Iterable[bytes]) -> Iterator[bytes]:
+        """Return those of the definitions that are here."""
+        return (self._entries[each].data for each in digests if each in self._entries)
+
+    def services(self, announced: Announcement) -> tuple[Service, ...]:
+        """Return the instances of definitions that are here, with the announced health."""
+        entry, healths = self._entries[announced.digest], announced.healths
+        if not healths:
+            return entry.services
+        return tuple(entry.with_health(n, healths >> 2 * n & 3) for n in range(len(entry.services)))
+
+    def _forget_oldest(self) -> None:
+        digest = next(iter(self._unused))
+        del self._unused[digest]
+        self._cost -= self._entries.pop(digest).cost

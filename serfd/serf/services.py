@@ -1,0 +1,206 @@
+"""The services of all members, kept in step with the tag by which each announces its own."""
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from random import Random
+
+from serfd.config.settings import GossipConfig
+from serfd.errors import CommandError, WireError
+from serfd.events import SERVICES_TAG, Service
+from serfd.gossip.memberlist import Memberlist
+from serfd.gossip.merges import SLICE_GAP
+from serfd.metrics import Metrics
+from serfd.serf.deadlines import Due, SerfTimers
+from serfd.serf.members import Members, Record, tags_of
+from serfd.serf.membership import Membership
+from serfd.serf.own_tags import OwnTags
+from serfd.serf.serf_log import SerfLog
+from serfd.serf.service_fetches import ServiceFetches
+from serfd.serf.service_store import MEMORY_MAX, ServiceStore
+from serfd.serf.trust import TrustRule
+from serfd.text import shown
+from serfd.timers import Time
+from serfd.wire import service_messages as wire
+from serfd.wire.service_messages import DEFINITIONS_MAX, INSTANCES_MAX, Announcement
+
+SLICE = 64
+"""Members that get their fetched services in one turn of the reactor."""
+
+
+class Services:
+    """Publishes this node's services. Another member keeps its old ones until the new arrive."""
+
+    def __init__(
+        self,
+        config: GossipConfig,
+        members: Members,
+        membership: Membership,
+        memberlist: Memberlist,
+        *,
+        tags: OwnTags,
+        trust_rule: TrustRule,
+        timers: SerfTimers,
+        time: Time,
+        rng: Random,
+        metrics: Metrics,
+        log: SerfLog,
+    ) -> None:
+        self._members = members
+        self._membership = membership
+        self._memberlist = memberlist
+        self._tags = tags
+        self._trust_rule = trust_rule
+        self._timers = timers
+        self._time = time
+        self._metrics = metrics
+        self._log = log
+        self._store = ServiceStore()
+        self.fetches = ServiceFetches(
+            config, memberlist, self, timers=timers, time=time, rng=rng, log=log
+        )
+        self._shown: dict[str, bytes] = {}
+        """By member, the digest of the services in its record."""
+        self.lacking: dict[str, Announcement] = {}
+        """By member, what is being fetched."""
+        self._to_review: dict[str, None] = {}
+
+    def sizes(self) -> dict[str, tuple[int, int]]:
+        """How many of each thing there are, and how many there may be."""
+        return {
+            **self._store.sizes(),
+            **self.fetches.sizes(),
+            "members with services": (len(self._shown), len(self._members)),
+            "members whose services are lacking": (len(self.lacking), len(self._members)),
+        }
+
+    # This node's services.
+
+    def check(self, services: Sequence[Service]) -> tuple[bytes, tuple[Service, ...]]:
+        """Return the definitions, encoded and as peers will read them. Raises CommandError."""
+        if len(services) > INSTANCES_MAX:
+            raise CommandError(f"a node can have at most {INSTANCES_MAX} instances of services")
+        try:
+            data = wire.encode_definitions(services)
+            decoded = wire.decode_definitions(data)
+        except (WireError, UnicodeError) as error:
+            raise CommandError(str(error)) from None
+        if len(data) > DEFINITIONS_MAX:
+            raise CommandError(
+                f"the services of this node would take {len(data):,} bytes, at most "
+                f"{DEFINITIONS_MAX:,} are possible: shorten their tags or meta"
+            )
+        if services:
+            self._tags.check_announcement(wire.encode_tag(bytes(wire.DIGEST_SIZE), services))
+        return data, decoded
+
+    def publish(self, services: Sequence[Service]) -> None:
+        """Replace this node's services, with one rumour. Raises CommandError."""
+        data, decoded = self.check(services)
+        tag = ""
+        if services:
+            digest = wire.digest_of(data)
+            self._store.add(digest, data, decoded)
+            tag = wire.encode_tag(digest, services)
+        self._tags.announce(tag)
+        if self._tags.meta != self._memberlist.local.meta:
+            if self._memberlist.table.leaving:  # The rumour would bring this node back.
+                self._show(self._memberlist.local.name, wire.decode_tag(tag))
+            else:
+                self._memberlist.update_meta(None)
+
+    def answer(self, request: bytes) -> bytes:
+        """Answer a peer's fetch. Raises WireError."""
+        self._metrics.count("services.fetches.served")
+        return wire.encode_answer(self._store.encoded(wire.decode_request(request)))
+
+    # Changes of members.
+
+    def follow(self, record: Record) -> None:
+        """A member is new or has changed: give it its services, or fetch them."""
+        name, meta = record.peer.name, record.peer.meta
+        has_tag = SERVICES_TAG.encode() in meta
+        announced = wire.decode_tag(tags_of(meta).get(SERVICES_TAG, "")) if has_tag else None
+        if announced is None or announced.digest in self._store:
+            self._show(name, announced)
+            self.give_up(name)
+            return
+        lacked = self.lacking.get(name)
+        if lacked is not None and lacked.digest == announced.digest:
+            self.lacking[name] = announced
+        # A running fetch ends first, or a member that keeps changing would never be shown.
+        elif lacked is None or not self.fetches.is_asking(lacked.digest):
+            self._cancel(name)
+            self.lacking[name] = announced
+            self._store.retain(announced.digest)
+            self.fetches.want(announced.digest, record.peer)
+            self._trust_rule.services_lacking(name)
+
+    def give_up(self, name: str) -> None:
+        """Fetch nothing more for a member."""
+        self._cancel(name)
+        self._trust_rule.services_settled(name)
+
+    def forget(self, name: str) -> None:
+        """A member is no longer listed."""
+        self.give_up(name)
+        if (digest := self._shown.pop(name, None)) is not None:
+            self._store.release(digest)
+
+    # Outcomes of fetches (`FetchListener`).
+
+    def definitions_arrived(self, digest: bytes, data: bytes, owner: str) -> bool:
+        """Keep definitions; return False if there is no room."""
+        if not self._store.has_room():
+            line = "No room for the services of %s: the catalog has reached its limit of %d MiB"
+            self._log.error_limited("catalog", line, shown(owner), MEMORY_MAX >> 20)
+            return False
+        try:
+            services = wire.decode_definitions(data)
+        except WireError as error:  # They match the digest, so no other member has better ones.
+            line = "Ignoring the services of %s: %s"
+            self._log.warn_limited("definitions", line, shown(owner), error)
+            services = ()
+        self._store.add(digest, data, services)
+        return True
+
+    def try_over(self, names: Iterable[str], *, is_hopeless: bool) -> None:
+        """Look at these members again."""
+        for name in names:
+            self._to_review[name] = None
+            if is_hopeless:
+                self._trust_rule.services_settled(name)
+        if Due.SERVICES not in self._timers:
+            self._timers.set(Due.SERVICES, self._time.now)
+
+    def review(self) -> None:
+        """Give a slice of members the services that have arrived."""
+        for name in list(islice(self._to_review, SLICE)):
+            del self._to_review[name]
+            record, lacked = self._members.get(name), self.lacking[name]
+            assert record is not None
+            before = record.snapshot()
+            if lacked.digest in self._store:
+                self._show(name, lacked)
+                self.give_up(name)
+            self.follow(record)
+            if record.services != before.services:
+                self._membership.services_arrived(record, before)
+        if self._to_review:
+            self._timers.set(Due.SERVICES, self._time.now + SLICE_GAP)
+
+    def _show(self, name: str, announced: Announcement | None) -> None:
+        old = self._shown.pop(name, None)
+        if announced is not None:
+            self._shown[name] = announced.digest
+            self._store.retain(announced.digest)
+            self._members.set_services(name, self._store.services(announced))
+        elif old is not None:
+            self._members.set_services(name, ())
+        if old is not None:
+            self._store.release(old)
+
+    def _cancel(self, name: str) -> None:
+        if (lacked := self.lacking.pop(name, None)) is not None:
+            self._to_review.pop(name, None)
+            self.fetches.cancel(lacked.digest, name)
+            self._store.release(lacked.digest)

@@ -1,0 +1,142 @@
+"""Services between serfd nodes: the tag, the definitions that it names, and fetches.
+
+docs/spec/services.md describes the formats.
+"""
+
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Hashable, Iterable, Sequence
+from functools import lru_cache
+from typing import Annotated, Any, NamedTuple, TypeAlias
+
+from msgspec import DecodeError, Meta, Raw, msgpack
+
+from serfd.config.services import is_service_address
+from serfd.errors import WireError
+from serfd.events import HEALTHS, Service
+
+INSTANCES_MAX = 256
+"""Instances of services on one node."""
+DEFINITIONS_MAX = 64 * 1024
+"""Bytes of one node's definitions, and of all definitions in one answer."""
+BATCH_MAX = 128
+"""Digests in one request."""
+DIGEST_SIZE = 15
+_VERSION = "1"
+_SHARED_MAX = 256
+"""Characters of a value up to which equal ones are kept once."""
+
+_Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
+_U16: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
+_Row: TypeAlias = tuple[
+    _Name, _Name, _U16, str, tuple[str, ...], dict[str, str], _U16, tuple[str, ...]
+]
+_ROWS = msgpack.Decoder(Annotated[list[_Row], Meta(max_length=INSTANCES_MAX)])
+_ANSWER = msgpack.Decoder(Annotated[list[bytes], Meta(max_length=BATCH_MAX)])
+
+
+class Announcement(NamedTuple):
+    """What a member's tag says."""
+
+    digest: bytes
+    healths: int
+    """Two bits for each instance, the first one lowest: an index of `HEALTHS`."""
+
+
+def digest_of(definitions: bytes) -> bytes:
+    """The name under which definitions are fetched."""
+    from hashlib import sha256  # loads OpenSSL, 3 MB that a cluster without services does not need
+
+    return sha256(definitions).digest()[:DIGEST_SIZE]
+
+
+def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
+    """The tag's value. Its length does not depend on health, so a verdict always fits."""
+    healths = sum(HEALTHS.index(each.health) << 2 * n for n, each in enumerate(services))
+    data = digest + healths.to_bytes(-(-len(services) // 12) * 3, "little")
+    return _VERSION + b2a_base64(data, newline=False).decode()
+
+
+def decode_tag(text: str) -> Announcement | None:
+    """Read the tag's value; None if it announces nothing that this version understands."""
+    if not text.startswith(_VERSION):
+        return None
+    try:
+        data = a2b_base64(text[1:], strict_mode=True)
+    except ValueError:
+        return None
+    if len(data) <= DIGEST_SIZE:
+        return None
+    return Announcement(data[:DIGEST_SIZE], int.from_bytes(data[DIGEST_SIZE:], "little"))
+
+
+def encode_definitions(services: Iterable[Service]) -> bytes:
+    """Everything but health; equal services give equal bytes."""
+    rows = [
+        (s.id, s.name, s.port, s.address, s.tags, dict(sorted(s.meta.items())), s.weight, s.checks)
+        for s in services
+    ]
+    return msgpack.encode(rows)
+
+
+def decode_definitions(data: bytes) -> tuple[Service, ...]:
+    """Read definitions as passing instances. Raises WireError.
+
+    Their strings end up in files and DNS answers, so they are checked like the node's own.
+    """
+    services = tuple(map(_service, _decode(_ROWS, data, "definitions of services")))
+    if len({each.id for each in services}) < len(services):
+        raise WireError("two instances have the same id")
+    return services
+
+
+def decode_request(data: bytes) -> list[bytes]:
+    """Split a request into its digests. Raises WireError."""
+    if len(data) % DIGEST_SIZE or len(data) > BATCH_MAX * DIGEST_SIZE:
+        raise WireError(f"a fetch of {len(data)} bytes, expected up to {BATCH_MAX} digests")
+    return [data[at : at + DIGEST_SIZE] for at in range(0, len(data), DIGEST_SIZE)]
+
+
+def encode_answer(found: Iterable[bytes]) -> bytes:
+    """An answer with those of the definitions that fit; the first always does."""
+    room, taken = DEFINITIONS_MAX, []
+    for definitions in found:
+        if len(definitions) <= room:
+            room -= len(definitions)
+            taken.append(definitions)
+    return msgpack.encode(taken)
+
+
+def decode_answer(data: bytes) -> dict[bytes, bytes]:
+    """Return the definitions in an answer by their digests. Raises WireError."""
+    found = _decode(_ANSWER, data[: 2 * DEFINITIONS_MAX], "answer to a fetch")
+    if (size := sum(map(len, found))) > DEFINITIONS_MAX:
+        raise WireError(f"{size} bytes of definitions, at most {DEFINITIONS_MAX} allowed")
+    return {digest_of(each): each for each in found}
+
+
+def _decode(decoder: "msgpack.Decoder[Any]", data: bytes, what: str) -> Any:
+    try:
+        # Skipping it first proves that the lengths in it are true before memory is reserved.
+        return decoder.decode(msgpack.decode(data, type=Raw))
+    except (DecodeError, RecursionError, UnicodeError) as error:
+        raise WireError(f"{what}: {error}") from None
+
+
+def _service(row: _Row) -> Service:
+    instance, name, port, address, tags, meta, weight, checks = row
+    text = "".join((instance, name, *tags, *meta, *meta.values(), *checks))
+    if not text.isprintable():
+        raise WireError(f"the instance {instance[:40]!r} has text that is not printable")
+    if address and not is_service_address(address):
+        raise WireError(f"the instance {instance[:40]!r} has the address {address[:80]!r}")
+    if len(text) + len(tags) + len(checks) <= _SHARED_MAX:
+        instance, name, tags, checks = map(_one_copy, (instance, name, tags, checks))
+    return Service(
+        id=instance, name=name, port=port, address=address, tags=tags, meta=meta, weight=weight,
+        checks=checks,
+    )  # fmt: skip
+
+
+@lru_cache(maxsize=1024)
+def _one_copy(value: Hashable) -> Any:
+    return value

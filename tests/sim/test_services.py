@@ -1,0 +1,248 @@
+"""Definitions of services reach every member, whoever has to be asked for them."""
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from serfd.config.settings import Config
+from serfd.errors import CommandError
+from serfd.events import HEALTHS, SERVICES_TAG, MemberEvent, Service, Status, Trust
+from serfd.serf import service_fetches, service_store
+from serfd.sim.cluster import Cluster
+from serfd.wire import service_messages as wire
+from serfd.wire.swim_messages import Ack, encode
+from tests.sim.clusters import make
+
+WEB = Service(id="web", name="web", port=80, tags=("a", "é"), meta={"v": "1"}, checks=("c",))
+API = Service(id="api-2", name="api", port=9002, address="api.example", weight=7)
+
+
+@pytest.fixture(autouse=True)
+def silent_nodes():
+    """These tests read the log."""
+
+
+def publish(cluster, key, *services):
+    process = cluster.processes[key]
+    issued = cluster.issue(process, process.node.publish_services(cluster.now, services))
+    cluster.pass_time(0)
+    return issued
+
+
+def seen(cluster, name, by):
+    return cluster.processes[by].node.member(name).services
+
+
+def spread(cluster, key, *services, limit=1.0):
+    publish(cluster, key, *services)
+    keys = [each.key for each in cluster.running]
+    cluster.run_until(lambda: all(seen(cluster, key, by) == services for by in keys), limit)
+
+
+def served(cluster):
+    return [
+        each.node.metrics.counters.get("services.fetches.served", 0) for each in cluster.running
+    ]
+
+
+def only_acks(process):
+    """Let a node treat fetches as Serf and serfd 0.2.0 do."""
+    exchanges = process.machine._exchanges
+    exchanges._answer_fetch = lambda it, _: exchanges._write(
+        it.stream, encode(Ack(0)), calling=False
+    )
+    process.node.layer.services.fetches.due = lambda: None
+
+
+def hangs_up(process, monkeypatch):
+    monkeypatch.setattr(process.machine._exchanges, "_answer_fetch", lambda *_: None)
+
+
+def newcomer(cluster, via="n0"):
+    cluster.config = replace(cluster.config, retry_join=("somewhere",))
+    node = cluster.start("new").node
+    cluster.join("new", via)
+    return node
+
+
+def test_the_largest_definitions_reach_everybody_with_each_health():
+    cluster = make(3, 1, keys=[bytes(16)])
+    many = [replace(WEB, id=f"w{n}", tags=("x" * 230,), health=HEALTHS[n % 4]) for n in range(256)]
+    spread(cluster, "n0", *many)
+    assert len(wire.encode_definitions(many)) > 64_000
+    spread(cluster, "n0")
+    assert cluster.processes["n1"].node.member("n0").tags == {}
+
+
+@pytest.mark.parametrize(
+    ("config", "services", "why"),
+    [
+        (Config(), [replace(WEB, id=str(n)) for n in range(257)], "at most 256 instances"),
+        (Config(), [replace(WEB, tags=("x" * 65_536,))], "at most 65,536"),
+        (Config(), [WEB, WEB], "same id"),
+        (Config(tags={"a": "x" * 480}), [WEB], "shorten them by 6 bytes"),
+        (Config(protocol=2), [WEB], "protocol 2"),
+    ],
+)
+def test_a_refusal_names_the_cause_and_changes_nothing(config, services, why):
+    cluster = Cluster(1, 1, config=config)
+    result = publish(cluster, "n0", *services).result
+    assert isinstance(result, CommandError)
+    assert why in str(result)
+    assert seen(cluster, "n0", "n0") == ()
+
+
+def test_tags_can_neither_remove_nor_crowd_out_the_announcement():
+    cluster = make(2, 1)
+    spread(cluster, "n0", WEB)
+    assert cluster.processes["n0"].node.tags == {}
+    too_long = cluster.update_tags("n0", {"a": "x" * 480})
+    cluster.update_tags("n0", {SERVICES_TAG: "other"})
+    cluster.run(1)
+    assert isinstance(too_long.result, CommandError)
+    assert seen(cluster, "n0", "n1") == (WEB,)
+
+
+def test_health_identical_hosts_and_idle_time_need_no_fetch():
+    cluster = make(4, 1)
+    spread(cluster, "n0", WEB, API)
+    spread(cluster, "n1", WEB, API)
+    assert seen(cluster, "n0", "n3") is seen(cluster, "n1", "n3")
+    spread(cluster, "n1", WEB, replace(API, health="critical"))
+    cluster.run(60)
+    assert seen(cluster, "n0", "n3") == (WEB, API)
+    assert served(cluster) == [3, 0, 0, 0]
+
+
+def test_updates_show_the_services_before_and_after():
+    cluster, events = make(2, 1), []
+    cluster.processes["n1"].listeners.append(events.append)
+    spread(cluster, "n0", WEB)
+    spread(cluster, "n0", sick := replace(WEB, health="critical"))
+    updates = [each for each in events if isinstance(each, MemberEvent)]
+    assert [(each.before[0].services, each.members[0].services) for each in updates] == [
+        ((), ()), ((), (WEB,)), ((WEB,), (sick,)),
+    ]  # fmt: skip
+
+
+def test_the_previous_services_stay_until_the_new_ones_arrive(monkeypatch, caplog):
+    cluster = make(2, 1)
+    spread(cluster, "n0", WEB)
+    hangs_up(cluster.processes["n0"], monkeypatch)
+    publish(cluster, "n0", API)
+    cluster.pass_time(20)
+    assert seen(cluster, "n0", "n1") == (WEB,)
+    assert cluster.processes["n1"].node.trust
+    assert "Cannot fetch the services of" in caplog.text
+    monkeypatch.undo()
+    spread(cluster, "n0", API, limit=service_fetches.PAUSE_MAX)
+
+
+def test_a_newcomer_distrusts_its_view_until_any_member_has_sent_the_services(monkeypatch):
+    cluster = make(2, 1)
+    spread(cluster, "n0", WEB)
+    for process in cluster.running:
+        hangs_up(process, monkeypatch)
+    node = newcomer(cluster)
+    cluster.pass_time(20)
+    assert node.trust is Trust.FETCHING
+    monkeypatch.undo()
+    hangs_up(cluster.processes["n0"], monkeypatch)
+    cluster.run_until(lambda: node.trust, 60)
+    assert node.member("n0").services == (WEB,)
+
+
+@pytest.mark.parametrize("owner", ["is no serfd", "is unreachable for all", "dies"])
+def test_services_that_nobody_has_do_not_withhold_trust_for_ever(owner, monkeypatch):
+    cluster = make(2, 1)
+    if owner == "is no serfd":
+        only_acks(cluster.processes["n0"])
+    else:
+        hangs_up(cluster.processes["n0"], monkeypatch)
+    if owner != "is unreachable for all":
+        only_acks(cluster.processes["n1"])
+    publish(cluster, "n0", WEB)
+    node = newcomer(cluster)
+    cluster.pass_time(1)
+    assert node.trust is Trust.FETCHING
+    if owner == "dies":
+        cluster.kill("n0")
+    cluster.run_until(lambda: node.trust, 10)
+
+
+def test_a_member_that_changes_faster_than_a_fetch_takes_is_followed():
+    cluster = make(2, 1, latency=0.05)
+    for port in range(1, 101):
+        publish(cluster, "n0", replace(WEB, port=port))
+        cluster.run(0.04)
+    assert seen(cluster, "n0", "n1")[0].port > 80
+    spread(cluster, "n0", replace(WEB, port=100))
+
+
+def test_a_full_catalog_takes_more_once_there_is_room(monkeypatch, caplog):
+    monkeypatch.setattr(service_store, "MEMORY_MAX", 1000)
+    cluster = make(3, 1)
+    spread(cluster, "n0", WEB)
+    publish(cluster, "n1", API)
+    cluster.pass_time(5)
+    assert seen(cluster, "n1", "n2") == ()
+    assert "No room for the services of" in caplog.text
+    spread(cluster, "n0")
+    spread(cluster, "n1", API, limit=service_fetches.PAUSE_MAX)
+
+
+def test_a_verdict_after_the_farewell_does_not_bring_the_node_back():
+    cluster = make(2, 1)
+    spread(cluster, "n0", WEB)
+    cluster.leave("n0")
+    cluster.run_until(lambda: cluster.statuses("n0") == {Status.LEFT}, 5)
+    publish(cluster, "n0", API)
+    cluster.run(1)
+    assert cluster.statuses("n0") == {Status.LEFT}
+
+
+def test_damaged_answers_are_never_shown(monkeypatch):
+    cluster, rng = make(2, 1), Random(1)
+    services = cluster.processes["n0"].node.layer.services
+    honest = services.answer
+
+    def answer(request):
+        data = bytearray(honest(request))
+        if rng.random() < 0.6:
+            data[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
+        return bytes(data)
+
+    monkeypatch.setattr(services, "answer", answer)
+    for port in range(40):
+        spread(cluster, "n0", replace(WEB, port=port), limit=10)
+    assert served(cluster)[0] > 60
+
+
+def test_invalid_definitions_are_fetched_once_and_ignored(monkeypatch, caplog):
+    cluster = make(2, 1)
+    services = cluster.processes["n0"].node.layer.services
+    monkeypatch.setattr(services, "check", lambda it: (wire.encode_definitions(it), it))
+    publish(cluster, "n0", replace(WEB, name="web\nserver other"))
+    cluster.pass_time(10)
+    assert (seen(cluster, "n0", "n1"), served(cluster)) == ((), [1, 0])
+    assert "not printable" in caplog.text
+
+
+@pytest.mark.slow
+def test_in_a_large_cluster_the_members_share_the_work_and_fetch_in_batches():
+    cluster = make(48, 1)
+    cluster.pass_time(3)
+    spread(cluster, "n7", WEB)
+    assert max(served(cluster)) <= 16
+    old, new = cluster.running[::2], cluster.running[1::2]
+    for process in old:
+        only_acks(process)
+    for process in new:
+        publish(cluster, process.key, replace(API, id=process.key))
+    cluster.pass_time(4)
+    before, node = sum(served(cluster)), newcomer(cluster, via=old[0].key)
+    cluster.run_until(lambda: node.trust, 1)
+    assert sum(served(cluster)) - before <= 3
+    for reader in (node, *(each.node for each in new)):
+        assert [reader.member(it.key).services[0].id for it in new] == [it.key for it in new]
