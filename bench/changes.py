@@ -10,6 +10,7 @@ import socket
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -80,7 +81,7 @@ def watch(port: int, path: str, bodies: list[int]) -> None:
     connection, index = HTTPConnection("127.0.0.1", port), "0"
     with suppress(OSError, HTTPException):  # the daemon ends
         while True:
-            index, body = get(connection, f"{path}&wait=5m&index={index}")
+            index, body = get(connection, f"{path}&wait=10m&index={index}")
             bodies.append(len(body))
 
 
@@ -148,17 +149,18 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="shorter runs")
     seconds = 6 if parser.parse_args().quick else 20
     print("| what | reference | all plugins | ratio | goal |\n|---|---:|---:|---:|---|")
-    costs = {}
-    for size in (500, 5_000, 20_000):
-        base, costs[size] = measure(size, seconds, plugins=False), measure(size, seconds)
+    sizes = (500, 5_000, 20_000)
+    with ThreadPoolExecutor(8) as pool:  # most of the time passes until the gossip has ended
+        bases = pool.map(lambda size: measure(size, seconds, plugins=False), sizes)
+        wholes = pool.map(lambda size: measure(size, seconds, everybody=True), sizes[1:])
+        costs = few, _, many = list(pool.map(lambda size: measure(size, seconds), sizes))
+    for size, base, cost in zip(sizes, bases, costs, strict=True):
         what = f"an unrelated change among {size:,}, against only `metrics`"
-        row(what, 1e3 * base.change, 1e3 * costs[size].change, "ms", "≤ 2")
-    few, many = costs[500], costs[20_000]
+        row(what, 1e3 * base.change, 1e3 * cost.change, "ms", "≤ 2")
     row("the same among 20,000, against 500", 1e3 * few.change, 1e3 * many.change, "ms", "≤ 1.5")
     row("longest stall among 20,000", None, 1e3 * many.stall, "ms", "≤ 50 ms")
-    share = 100 * RATE * measure(5_000, seconds, everybody=True).change
+    share, stall = 100 * RATE * next(wholes).change, next(wholes).stall
     row("all of 5,000 in the files and a watched answer, of a core", None, share, "%", "≤ 20 %")
-    stall = measure(20_000, seconds, everybody=True).stall
     row("longest stall with all of 20,000 in them", None, 1e3 * stall, "ms", "≤ 50 ms")
 
 

@@ -107,6 +107,7 @@ class Responder:
         """Look a name up. Long answers are kept for clients that vary the case of their queries."""
         found = self._found.get((name, kind))
         if found is None:
+            self._changed()  # or a change that is undone at once would stay in the cache
             found = self._records.find(name, kind)
             if found.answers.records:
                 more = KEPT_OVERHEAD // 4 * len(found.answers.records)
@@ -123,19 +124,21 @@ class Responder:
         size += KEPT_OVERHEAD
         if self.kept_size + size > KEPT_SIZE_MAX:
             self._forget()
+            self._zone.used.add(None)  # for the answer that is cached next
         self.kept_size += size
 
     def _forget(self) -> None:
         self._answers.clear()
         self._found.clear()
+        self._zone.used.clear()
         self.kept_size = 0
 
     # The members.
 
-    def _changed(self, _: object) -> None:
-        self._zone.prepare()
-        pause = RENEWAL_PAUSE * min(self._zone.examined, 5 * HOSTS_MAX)
-        self._expires_at = min(self._expires_at, self._renewed_at + pause)
+    def _changed(self, _: object = None) -> None:
+        if self._zone.has_changed():
+            pause = RENEWAL_PAUSE * min(self._zone.examined, 5 * HOSTS_MAX)
+            self._expires_at = min(self._expires_at, self._renewed_at + pause)
 
     def _order(self, hosts: Sequence[Host]) -> Sequence[Host]:
         """Choose the members of an answer, and put them in order."""

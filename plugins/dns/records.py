@@ -77,6 +77,7 @@ class Records:
         end = reference(len(encode_labels(labels)))
         authority = record(end, Kind.SOA, self._options.ttl, self._soa(end))
         if not labels and kind in (Kind.SOA, Kind.ANY):
+            self._zone.used.add(None)  # for the serial
             return Found(Code.NOERROR, Section.of([authority]))
         if not labels and kind == Kind.NS:
             return self._name_server()

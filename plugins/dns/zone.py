@@ -78,11 +78,20 @@ class Zone:
         self._has_logged_name = False
         self.examined = 0
         """How many hosts were looked at; a measure of the work done."""
+        self.used: set[str | None] = set()
+        """The nodes and services that were looked up; None stands for all members."""
+        self._catalog = agent.catalog
 
-    def prepare(self) -> None:
-        """Build the usual indexes now, so that they grow with the cluster."""
-        self._alive.grouped(_other_names)
-        self._alive.grouped(self._agent.catalog.names_of)
+    def has_changed(self) -> bool:
+        """Whether anything in `used` has changed since the last call."""
+        before, self._catalog = self._catalog, self._agent.catalog
+        for keys_of in (_other_names, self._catalog.names_of):
+            self._alive.grouped(keys_of)  # so that the usual indexes grow with the cluster
+        changed = [each for both in self._alive.changes().values() for each in both if each]
+        return before is not self._catalog or any(
+            self.used & {None, each.name, *_other_names(each), *before.names_of(each)}
+            for each in (changed if self.used else ())
+        )
 
     def find(self, labels: Name) -> Group:
         """Return the hosts behind a name."""
@@ -92,6 +101,7 @@ class Zone:
 
     def at(self, address: str) -> Group:
         """Return the members at an address in hexadecimal digits, or else the instances."""
+        self.used.add(None)
         members = self._alive.grouped(_addresses).get(address, {}).values()
         found = [it for each in members for it in _hosts(each) if it.address.hex() == address]
         return [host for host in found if host.service is None] or found or None
@@ -132,6 +142,7 @@ class Zone:
             case [address, "addr"]:
                 return self.at(address)
             case ["_serf", "_tcp"]:
+                self.used.add(None)
                 members = self._alive.by_name.values()
                 return [Host(each, Service(id="", name="", port=each.port)) for each in members]
             case [one, tag] | [one, tag, "service"] if one[0] == tag[0] == "_":
@@ -144,7 +155,8 @@ class Zone:
                 if found is None and name[1:]:
                     found = self._service(name[-1], ".".join(name[:-1]))
                 return () if found is None and self._is_above_service(whole) else found
-        return None
+            case _:
+                return None
 
     def _node(self, name: str) -> Group:
         if (member := self._member(name)) is not None:
@@ -153,12 +165,14 @@ class Zone:
 
     def _member(self, name: str) -> Member | None:
         """Of names that differ only in case, the one in lower case is found."""
+        self.used.add(name)
         members = self._alive.by_name
         others = () if name in members else self._alive.grouped(_other_names).get(name, ())
         return members.get(min((each for each in others if each.lower() == name), default=name))
 
     def _service(self, name: str, tag: str = "") -> Group:
         catalog = self._agent.catalog
+        self.used.add(name)
         members = self._alive.grouped(catalog.names_of).get(name, {}).values()
         found = [
             Host(member, service)
@@ -174,11 +188,13 @@ class Zone:
 
     def _is_above_service(self, name: str) -> bool:
         catalog = self._agent.catalog
+        self.used.add(None)
         names = (*catalog.named, *self._alive.grouped(catalog.names_of))
         return any(each.endswith(f".{name}") for each in names)
 
     def _tagged(self, labels: Sequence[str]) -> Group:
         """`web.role` returns the members with the tag role=web; `role` only exists."""
+        self.used.add(None)
         index, backwards = self._alive.grouped(self._tags_of), labels[::-1]
         found = [index.get(tuple(backwards[at : at + 2]), {}) for at in range(0, len(labels), 2)]
         if len(found) > TAGS_MAX or not all(found):

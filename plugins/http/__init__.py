@@ -11,6 +11,7 @@ import grp
 import os
 import pwd
 import re
+import resource
 from collections.abc import Mapping, Sequence
 from typing import Literal, TypeAlias
 
@@ -165,7 +166,7 @@ class Plugin:
         service = Service(
             agent, access, Router(reads.routes), files, FAMILIES if settings.consul else ()
         )
-        self.server = HttpServer(agent, service.answer, LIMITS)
+        self.server = HttpServer(agent, service.answer, _affordable(LIMITS))
         mode, group = int(settings.socket_mode, 8), settings.socket_group
         for where in settings.listen:
             tls = None if where.startswith("unix:") else settings.tls
@@ -243,6 +244,14 @@ def rules(settings: Plugin.Settings) -> Rules:
         settings.origins,
         is_encrypted=settings.tls is not None,
     )
+
+
+def _affordable(limits: HttpLimits) -> HttpLimits:
+    """Raise the limit of open files if possible; half of it stays for gossip and the rest."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft < (wanted := min(hard, 2 * limits.connections)):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    return limits._replace(connections=wanted // 2)
 
 
 def _user(number: int) -> str:

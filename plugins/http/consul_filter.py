@@ -120,4 +120,5 @@ def _test(operator: str, text: str, example: Any) -> Test:
             return lambda found: text in found
         case "empty", str() | None | tuple() | list() | dict():
             return lambda found: not found
-    raise ValueError(f"`{operator}` with {text!r} does not fit the type of the field")
+        case _:
+            raise ValueError(f"`{operator}` with {text!r} does not fit the type of the field")

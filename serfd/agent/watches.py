@@ -84,7 +84,7 @@ class Watch:
         self._changes: Changes | None = None
         self._groups: dict[Keys, Groups] = {}
         self._version = 0
-        self._notify: Callable[[], Deferred[object]] | None = None
+        self._notify: Callable[[], Deferred[Any]] | None = None
         self._is_notifying = self._is_due = False
         self.close: Callable[[], None] = self.stop
         """Ends the calls of `on_change`."""
@@ -140,7 +140,7 @@ class Watch:
         self._is_behind |= select_again
         self._changed()
 
-    def start(self, notify: "Callable[[], Deferred[object]] | None") -> Callable[[], None]:
+    def start(self, notify: "Callable[[], Deferred[Any]] | None") -> Callable[[], None]:
         """Follow the members, and return `stop`. `notify` runs `on_change` in a later turn."""
         self._update()
         self._watches.open[self] = None

@@ -1,6 +1,7 @@
 """All outputs show the same instances, obey the trust rule, and answer as Consul does."""
 
 import json
+import resource
 
 import pytest
 
@@ -157,3 +158,12 @@ def test_the_answers_are_those_of_a_real_consul(serf_cluster):
     for method, path in (("GET", "kv/a/b"), ("PUT", "session/create"), ("GET", "health/connect/a")):
         assert ask(cluster, method, f"/v1/{path}").status == 501
     assert ask(cluster, "GET", "/v1/catalog/nodes?token=wrong").status == 401
+
+
+@pytest.mark.parametrize(("hard", "soft", "clients"), [(1024, 1024, 512), (9000, 2560, 1280)])
+def test_clients_get_at_most_half_of_the_open_files(serf_cluster, monkeypatch, hard, soft, clients):
+    limits = {resource.RLIMIT_NOFILE: (1024, hard)}
+    monkeypatch.setattr(resource, "getrlimit", limits.get)
+    monkeypatch.setattr(resource, "setrlimit", limits.__setitem__)
+    assert serf_cluster(1).load("http").server.limits.connections == clients
+    assert limits[resource.RLIMIT_NOFILE] == (soft, hard)
