@@ -16,7 +16,8 @@ import math
 import re
 from base64 import b64encode
 from collections import Counter, deque
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from itertools import compress, count
 from random import Random
@@ -28,6 +29,7 @@ from twisted.internet.task import deferLater
 
 from serfd.hooks import (
     Agent,
+    Backlog,
     HttpReply,
     HttpTarget,
     Member,
@@ -51,10 +53,11 @@ USED_OF_HOOK = 0.95
 SETTLED = Seconds(30.0)
 """A member is relied on to report once it has been alive for this long."""
 TAKEOVER = Seconds(120.0)
-"""Events that another member should report are kept for this long, in case that member fails; for
-`hook_timeout` if that is longer."""
-LEAVE_NOTICE = Seconds(5.0)
-"""A member that leaves may have stopped reporting this long before the others know."""
+"""Events that another member should report are kept at least this long, in case it fails."""
+CONFIRMATION = Seconds(5.0)
+"""A reporter is asked this long after an event whether it has finished, and then again."""
+QUESTIONS_RATE = 100
+"""Questions per second that a reporter gets at most; members of a large cluster ask less often."""
 SKIPPED_MAX = 16_384
 """Waiting events that are remembered as another member's; older ones are posted here too."""
 LEFT_TO_OTHERS_MAX = 1024
@@ -183,12 +186,24 @@ class Plugin:
         """The subjects in the mailbox that were another member's to report when they arrived."""
         self._not_before = -math.inf
         """Until when the receiver wants no request."""
-        self._failed_at = -math.inf
-        """When an attempt last failed."""
+        self._backlog: Backlog | None = None
+        self._will_ask = False
         self._is_candidate = Selection(tags=settings.once_tags)
         self._has_reported = False
         if settings.once:
             agent.follow(self._arrived)
+
+    @hookimpl
+    def start(self) -> None:
+        """Let the members that leave events to this one ask for its progress."""
+        if self._settings.once:
+            self._backlog = Backlog(self._agent, self._answered)
+
+    @hookimpl
+    def stop(self) -> None:
+        """Take no more answers."""
+        if self._backlog is not None:
+            self._backlog.close()
 
     @hookimpl
     async def member_join(self, members: Sequence[Member]) -> None:
@@ -253,13 +268,30 @@ class Plugin:
         else:
             report = self._report(event.name, event.members)
             if event.name in ("member-failed", "member-leave"):
-                self._take_over(event)
+                self._take_over(self._reporters.gone(event))
         if report is not None:
             own = self._reporters.own_part(report)
             self._has_reported |= own is not None
             self._skipped.update({*report.subjects()} - {*(own.subjects() if own else ())})
             while len(self._skipped) > SKIPPED_MAX:
                 del self._skipped[next(iter(self._skipped))]
+            self._ask_later()
+
+    def _ask_later(self) -> None:
+        if not self._will_ask and self._reporters.unconfirmed():
+            self._will_ask = True
+            spread = sum(self._agent.status_counts().values()) / QUESTIONS_RATE
+            self._agent.later(CONFIRMATION + self._random.uniform(0, spread), self._ask)
+
+    def _ask(self) -> None:
+        """Ask the reporters: one may restart, and lose its events, before anybody sees it fail."""
+        self._will_ask = False
+        if self._backlog is not None:
+            self._backlog.ask(self._reporters.unconfirmed())
+            self._ask_later()
+
+    def _answered(self, reporter: str, intact: float, is_idle: bool) -> None:  # noqa: FBT001
+        self._take_over(self._reporters.answered(reporter, intact, is_idle=is_idle))
 
     def _unskipped(self, report: Report) -> Report | None:
         """Return what was not left to another member; after a restart, that is all that waited."""
@@ -279,14 +311,10 @@ class Plugin:
         is_meeting = report.event == "member-join" and len(others) < len(members)
         return report._replace(what=others) if others and not is_meeting else None
 
-    def _take_over(self, gone: MemberEvent) -> None:
-        """Post what these members may not have, one by one, beside the current events."""
-        within = self._reporters.memory
-        has_backlog = self._agent.reactor.seconds() - self._failed_at < within
-        if gone.name == "member-leave" and not has_backlog:
-            within = LEAVE_NOTICE
+    def _take_over(self, own: Sequence[Report]) -> None:
+        """Post these reports one by one, beside the current events."""
+        self._ask_later()
         is_idle = not self._orphans
-        own = self._reporters.inherit(gone.members, within)
         room = LEFT_TO_OTHERS_MAX - len(self._orphans)
         self._orphans.extend(own[:room])
         if dropped := own[room:]:
@@ -303,6 +331,10 @@ class Plugin:
                 self._agent.later(0, self._report_orphan)
 
     async def _deliver(self, report: Report) -> None:
+        with nullcontext() if self._backlog is None else self._backlog.working():
+            await self._post(report)
+
+    async def _post(self, report: Report) -> None:
         """Post the report until it is accepted or refused, or the hook's time is over."""
         clock, metrics, log = self._agent.reactor, self._agent.metrics, self._agent.logger
         deadline = clock.seconds() + USED_OF_HOOK * self._agent.hook_timeout
@@ -316,7 +348,6 @@ class Plugin:
                 metrics.count("posted")
                 return
             metrics.count("failed")
-            self._failed_at = clock.seconds()
             if reply.is_retryable:
                 self._not_before = max(self._not_before, clock.seconds() + reply.pause)
             backoff = min(BACKOFF_MAX, BACKOFF_MIN * 2.0 ** min(attempts - 1, 10))
@@ -393,6 +424,18 @@ class Bucket:
         return wait
 
 
+class Left(Struct):
+    """A report that was left to another member."""
+
+    at: float
+    reporter: str
+    report: Report
+    besides: Collection[str]
+    """The members that cannot report it."""
+    is_confirmed: bool = False
+    """Whether the reporter has had nothing left to post since then."""
+
+
 class Reporters:
     """Decides which member reports an event: the one that owns it.
 
@@ -404,13 +447,7 @@ class Reporters:
     def __init__(self, agent: Agent, tags: Mapping[str, str]) -> None:
         self._agent = agent
         self._owners = Owners(agent, tags=tags, settle=SETTLED)
-        self._left: deque[tuple[float, str, Report]] = deque(maxlen=LEFT_TO_OTHERS_MAX)
-        """The time, the member responsible, and its report."""
-
-    @property
-    def memory(self) -> float:
-        """Seconds for which reports that were left to others are kept."""
-        return max(TAKEOVER, self._agent.hook_timeout)
+        self._left: deque[Left] = deque(maxlen=LEFT_TO_OTHERS_MAX)
 
     def own_part(self, report: Report, *, besides: Collection[str] = ()) -> Report | None:
         """Return the part that this node reports, if any; the rest is left to others."""
@@ -428,30 +465,52 @@ class Reporters:
         own = parts.pop(self._agent.name, None)
         parts.pop("", None)
         now = self._agent.reactor.seconds()
-        while self._left and self._left[0][0] < now - self.memory:
+        while self._left and self._left[0].is_confirmed and self._left[0].at < now - TAKEOVER:
             self._left.popleft()
-        self._left.extend((now, first, part) for first, part in parts.items())
+        self._left.extend(Left(now, first, part, besides) for first, part in parts.items())
         return own
 
-    def inherit(self, gone: Iterable[Member], within: float) -> list[Report]:
-        """Share out what was left to these members in the last seconds; return this node's part."""
-        agent, names = self._agent, {member.name for member in gone}
-        oldest = agent.reactor.seconds() - within
-        orphans = [report for at, first, report in self._left if first in names and at >= oldest]
+    def unconfirmed(self) -> list[str]:
+        """Return the members that may not have posted all that was left to them."""
+        return sorted({each.reporter for each in self._left if not each.is_confirmed})
+
+    def answered(self, reporter: str, intact: float, *, is_idle: bool) -> list[Report]:
+        """A reporter has lost nothing for `intact` seconds; return what this node takes over."""
+        lost_at = self._agent.wall_clock() - intact
+        own = self._inherit({reporter}, lambda it: not it.is_confirmed and it.report.time < lost_at)
+        arrived = self._agent.reactor.seconds() - CONFIRMATION
+        for each in self._left:
+            each.is_confirmed |= is_idle and each.reporter == reporter and each.at <= arrived
+        return own
+
+    def gone(self, event: MemberEvent) -> list[Report]:
+        """Members have failed or left; return what this node takes over."""
+        # A member that was about to fail may have been idle because it got no events.
+        has_failed = event.name == "member-failed"
+        doubtful = self._agent.reactor.seconds() - TAKEOVER if has_failed else math.inf
+        names = {member.name for member in event.members}
+        return self._inherit(names, lambda each: not each.is_confirmed or each.at >= doubtful)
+
+    def _inherit(self, reporters: Collection[str], is_lost: Callable[[Left], bool]) -> list[Report]:
+        """Share out the lost reports of these members; return this node's part."""
+        agent, orphans, kept = self._agent, list[Left](), list[Left]()
+        for each in self._left:
+            (orphans if each.reporter in reporters and is_lost(each) else kept).append(each)
         if not orphans:
             return []
-        self._left = deque((e for e in self._left if e[1] not in names), LEFT_TO_OTHERS_MAX)
-        earliest = min(report.time for report in orphans) - SETTLED
+        self._left = deque(kept, LEFT_TO_OTHERS_MAX)
+        earliest = min(each.report.time for each in orphans) - SETTLED
         joined = {
             member.name: member.since
             for member in agent.members()
             if member.since is not None and member.since > earliest and member.name != agent.name
         }
         own = []
-        for report in orphans:
+        for each in orphans:
             # A member that joined after an event has never seen it.
-            late = {name for name, since in joined.items() if since > report.time - SETTLED}
-            if (part := self.own_part(report, besides=late)) is not None:
+            late = {name for name, since in joined.items() if since > each.report.time - SETTLED}
+            besides = {*late, *each.besides, each.reporter}
+            if (part := self.own_part(each.report, besides=besides)) is not None:
                 own.append(part)
         return own
 

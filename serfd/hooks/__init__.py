@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from serfd.http.client import HttpPost, HttpReply, HttpTarget
     from serfd.http.messages import HttpAnswer, HttpPeer, HttpRequest, HttpStream, problem
     from serfd.http.server import HttpLimits, HttpServer, pages
+    from serfd.toolkit.backlog import Backlog
     from serfd.toolkit.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
     from serfd.toolkit.owners import Owners, quorum_size
     from serfd.toolkit.prometheus_targets import prometheus_group, prometheus_instances
@@ -126,6 +127,7 @@ __all__ = [
     "HttpTarget",
     "HttpPost",
     "HttpReply",
+    "Backlog",
     "Owners",
     "quorum_size",
     "OwnedSettings",
@@ -171,6 +173,7 @@ _HOMES = {
     "prometheus_instances": "toolkit.prometheus_targets",
     "prometheus_group": "toolkit.prometheus_targets",
     "why_not_ready": "toolkit.readiness",
+    "Backlog": "toolkit.backlog",
     "Owners": "toolkit.owners",
     "quorum_size": "toolkit.owners",
     "OwnedSettings": "toolkit.holder",

@@ -18,7 +18,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
 
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
@@ -106,7 +106,7 @@ class CoroutineCaller(DirectCaller):
     """Calls the plugin's own functions, which are coroutines, in place of the host."""
 
     def call(self, function: Callable[[], Any]) -> "Deferred[object]":
-        return Deferred.fromCoroutine(function())
+        return maybeDeferred(function)
 
 
 class Hosted:
@@ -720,6 +720,8 @@ def test_if_a_reporter_fails_soon_the_next_one_reports_its_events(later, is_repo
     assert receiver.posts() == []
     cluster.pass_time(later)
     for name in alive:
+        cluster.nodes[name].plugin._answered(reporter, 1000, True)
+    for name in alive:
         cluster.receive(name, "member-failed", *failed_members(reporter))
     reported = [each["name"] for post in receiver.posts() for each in post["members"]]
     assert sorted(reported) == sorted([reporter, *[lost] * is_reported])
@@ -742,15 +744,9 @@ def test_events_taken_over_from_a_failed_reporter_keep_their_times(receiver):
     assert all(datetime.fromisoformat(post["time"]) < before for post in taken)
 
 
-@pytest.mark.parametrize(
-    ("event", "status", "taken"),
-    [("member-failed", 204, True), ("member-leave", 400, True), ("member-leave", 204, False)],
-)
-def test_what_a_member_may_not_have_posted_is_not_left_to_a_newcomer(
-    event, status, taken, receiver
-):
+@pytest.mark.parametrize("event", ["member-failed", "member-leave"])
+def test_what_a_member_may_not_have_posted_is_not_left_to_a_newcomer(event, receiver):
     cluster = Cluster(f"http://{receiver.address}", "n1", "n2")
-    receiver.answer = (status, {})
     for number in range(20):
         cluster.nodes["n1"].user("deploy", b"%d" % number)
     cluster.receive("n1", "member-join", replace(member("n3"), since=datetime.now(UTC).timestamp()))
@@ -758,7 +754,7 @@ def test_what_a_member_may_not_have_posted_is_not_left_to_a_newcomer(
     cluster.receive("n1", event, *failed_members("n2"))
     cluster.pass_time(10)
     posted = sorted(int(post["text"]) for post in receiver.posts() if "text" in post)
-    assert (posted == list(range(20))) is taken
+    assert posted == list(range(20))
 
 
 # In a cluster
@@ -784,6 +780,32 @@ def test_events_that_wait_are_not_left_to_a_member_that_joins(restarts, serf_clu
         cluster.restart("n1")
     cluster.run(30)
     assert [int(post["name"]) for post in receiver.posts()] == list(range(12))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize("fault", ["restart", "reload", "leave"])
+def test_a_reporter_that_is_never_seen_to_fail_loses_nothing(
+    fault, is_down, serf_cluster, receiver
+):
+    cluster = serf_cluster(2)
+    url = f"http://{receiver.address}"
+    settings = {"url": url, "events": ["user"], "once": True, "hook_timeout": "10m"}
+    cluster.load("webhook", on=["n1", "n2"], **settings)
+    receiver.answers = [(503, {"Retry-After": "200"})] * 2 * is_down
+    for number in range(8):
+        cluster.simulation.user_event("n1", str(number), b"", coalesce=False)
+    cluster.simulation.pass_time(130)
+    if is_down:
+        assert {post["node"] for post in receiver.posts()} == {"n1", "n2"}
+    with cluster.errors_allowed():
+        if fault == "reload":
+            cluster.reload(**settings, rate=5.0)
+        else:
+            getattr(cluster, fault)("n1")
+        cluster.run(100)
+    posted = sorted(int(post["name"]) for post in receiver.posts())
+    assert (sorted(set(posted)) if is_down else posted) == list(range(8))
 
 
 def test_a_durable_plugin_posts_unsent_events_after_a_restart(serf_cluster, receiver):
