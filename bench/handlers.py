@@ -4,12 +4,16 @@ import json
 import os
 import statistics
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from cluster import Agent, agents, both, row, say, until
+
+from serfd.client.connection import Connection
+from serfd.client.errors import SerfError
 
 SCRIPT = """#!/bin/sh
 cat >> "$1"
@@ -81,6 +85,21 @@ class Plugin:
         return deferLater(self._agent.reactor, 10, lambda: None)
 '''
 
+UNRULY = """
+import os, re, time
+from serfd.hooks import hookimpl
+
+@hookimpl
+def user_event(agent):
+    while True: {}
+"""
+FAULTS = {
+    "spins": "re.match('(a+)+$', 'a' * 99 + 'b')",
+    "sleeps": "time.sleep(600)",
+    "crashes": "os.kill(os.getpid(), 11)",
+    "floods": "agent.metrics.count('calls')",
+}
+
 
 def script(quick: bool) -> None:
     """CPU time of an agent and of its script, for an event that the script writes to a file."""
@@ -113,13 +132,27 @@ def _script_cpu(kind: str) -> float:
 def plugins(quick: bool) -> None:
     """Events per second to a plugin and to a script, and the effect of a slow second plugin."""
     rounds = 2 if quick else 5
-    scripts, told = [], []
+    scripts, told, apart = [], [], []
     for _ in range(rounds):
         scripts.append(_scripts_rate())
         told.append(_plugin_rate())
+        apart.append(_plugin_rate(own_process=True))
         say(f"  events per second: script {scripts[-1]:.0f}, plugin {told[-1]:.0f}")
     serf, serfd = statistics.median(scripts), statistics.median(told)
     row("events per second into a handler", serf, serfd, "1/s", "≥ 50")
+    row(
+        "events per second into a plugin's own process",
+        serf,
+        statistics.median(apart),
+        "1/s",
+        "≥ 10",
+    )
+    delay = statistics.median(_latencies(slow=False, own_process=True))
+    row("event to a plugin's own process, median", None, 1000 * delay, "ms", "≤ 1")
+    with _daemon(own_process=True, stamps=STAMPS) as (agent, _):
+        pages = Path(f"/proc/{agent.client.plugins()[0]['Pid']}/statm").read_text().split()[1]
+        memory = int(pages) * os.sysconf("SC_PAGESIZE") / 2**20
+        row("memory of a plugin's own process", None, memory, "MB", "≤ 32")
     alone, beside = [], []
     for _ in range(rounds):
         alone += _latencies(slow=False)
@@ -128,6 +161,37 @@ def plugins(quick: bool) -> None:
         before, after = (_quantile(taken, share) * 1000 for taken in (alone, beside))
         row(f"event to plugin, {name}, alone", None, before, "ms", "")
         row(f"event to plugin, {name}, beside a slow one", None, after, "ms", "")
+
+
+def unruly(quick: bool) -> None:
+    """Suspicions of a node whose plugins spin, sleep, crash and flood it from their processes."""
+    seconds = 40 if quick else 300
+    sources = {name: UNRULY.format(fault) for name, fault in FAULTS.items()}
+    with _daemon(own_process=True, **sources) as (agent, _), agents("serf", 2) as peers:
+        agent.join(peers[0])
+        until(lambda: all(peer.count() == 3 for peer in peers), "all have met")
+        logs = [_monitor(peer) for peer in peers]
+        for _ in range(seconds):
+            peers[0].client.event("work", coalesce=False)
+            time.sleep(1)
+        assert all(plugin["Restarts"] for plugin in agent.client.plugins())
+        assert all(any("work" in line for line in log) for log in logs)
+        suspicions = sum("Suspect" in line for log in logs for line in log)
+    row(f"suspicions in {seconds} s of unruly plugins", None, suspicions, "", "≤ 0")
+
+
+def _monitor(agent: Agent) -> list[str]:
+    """Return a list that gets the agent's log lines."""
+    lines: list[str] = []
+    client = Connection(agent.rpc)
+    client.start("monitor", {"LogLevel": "DEBUG"})
+
+    def read() -> None:
+        with client, suppress(SerfError):  # the agent has ended
+            lines.extend(record["Log"] for _, record in client.records())
+
+    threading.Thread(target=read, daemon=True).start()
+    return lines
 
 
 def _scripts_rate() -> float:
@@ -148,8 +212,8 @@ def _scripts_rate() -> float:
             return BACKLOG / ((last.stat().st_mtime_ns - first.stat().st_mtime_ns) / 1e9)
 
 
-def _plugin_rate() -> float:
-    with _daemon(counter=COUNTER) as (agent, files):
+def _plugin_rate(*, own_process: bool = False) -> float:
+    with _daemon(own_process=own_process, counter=COUNTER) as (agent, files):
         _send(agent)
         assert [a["Payload"] for a in agent.client.query("go") if a["Type"] == "response"]
         found = until(lambda: _read(files["counter"]), "the plugin received the last event")
@@ -158,9 +222,12 @@ def _plugin_rate() -> float:
         return count / took
 
 
-def _latencies(*, slow: bool) -> list[float]:
+def _latencies(*, slow: bool, own_process: bool = False) -> list[float]:
     """Seconds from just before each RPC request to the plugin's hook, one event at a time."""
-    with _daemon(stamps=STAMPS, **({"slow": SLOW} if slow else {})) as (agent, files):
+    with _daemon(own_process=own_process, stamps=STAMPS, **({"slow": SLOW} if slow else {})) as (
+        agent,
+        files,
+    ):
         for number in range(200):
             agent.client.event("tick", repr(time.monotonic()).encode(), coalesce=False)
             until(
@@ -176,12 +243,14 @@ def _send(agent: Agent) -> None:
 
 
 @contextmanager
-def _daemon(**sources: str) -> Iterator[tuple[Agent, dict[str, Path]]]:
+def _daemon(
+    *, own_process: bool = False, **sources: str
+) -> Iterator[tuple[Agent, dict[str, Path]]]:
     """A daemon with these plugins, each with a file to write to."""
     with tempfile.TemporaryDirectory() as folder:
         files = {name: Path(folder, f"{name}.txt") for name in sources}
         config = Path(folder, "serfd.toml")
-        lines = [f'plugin_dirs = ["{folder}"]']
+        lines = [f'plugin_dirs = ["{folder}"]', *["own_process = true"] * own_process]
         for name, source in sources.items():
             Path(folder, f"{name}.py").write_text(source)
             lines.append(f"[plugins.{name}]")

@@ -72,6 +72,7 @@ Enable it in serfd's configuration, then reload serfd:
     plugin_dirs = ["@DIR@"]
 
     [plugins.@NAME@]
+    own_process = true
 """
 
 

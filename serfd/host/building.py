@@ -43,6 +43,8 @@ class Hook(NamedTuple):
     function: Callable[..., object]
     arguments: tuple[str, ...]
     """The names of its arguments, a subset of those that serfd passes."""
+    options: Mapping[str, Any]
+    """Those of its `@hookimpl`."""
 
 
 class ModulePlugin:
@@ -152,8 +154,8 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         manager.check_pending()
     except PluginValidationError as error:
         raise ConfigError(f"plugin {found.name!r}: {error}") from None
-    functions = {
-        hook: impl.function
+    hooks = {
+        hook: Hook(impl.function, tuple(inspect.signature(impl.function).parameters), impl.opts)
         for hook in HOOKS
         for impl in getattr(manager.hook, hook).get_hookimpls()
     }
@@ -170,10 +172,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         agent=agent,
         definition=prepared.definition,
         plugin=plugin,
-        hooks={
-            hook: Hook(function, tuple(inspect.signature(function).parameters))
-            for hook, function in functions.items()
-        },
+        hooks=hooks,
         module=prepared.module,
         warnings=prepared.warnings,
     )

@@ -60,6 +60,7 @@ class HookCaller:
         self._settings = plugin.settings
         self.clock = runtime.clock
         self._watch = runtime.watch
+        self._is_measuring = False
         self._tally = tally
         self._changed = changed
         self._under_way: dict[Deferred[HookResult], Callable[[], None]] = {}
@@ -238,12 +239,14 @@ class HookCaller:
 
     def _measured(self, call: HookCall, function: Callable[..., object], *args: object) -> object:
         """Run a step and count its time; log it if it stalled the daemon."""
-        if self._watch is None:
+        if self._watch is None or self._is_measuring:
             return function(*args)
+        self._is_measuring = True
         began = self._watch.begin((self._name, call), self._agent.hook_timeout)
         try:
             return function(*args)
         finally:
+            self._is_measuring = False
             took, place = self._watch.end(began)
             self._tally.seconds += took
             if took > BLOCKING_MAX:

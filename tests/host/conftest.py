@@ -24,9 +24,11 @@ from serfd.events import (
     Status,
     UserEvent,
 )
+from serfd.host import loader
 from serfd.host.host import PluginHost
 from serfd.host.loader import LoadedPlugin, load
 from serfd.metrics import Metrics
+from serfd.testing.virtual_child import VirtualChild
 
 HEADER = """
 from collections.abc import Sequence
@@ -106,7 +108,8 @@ class StandInAgent(Agent):
 class Plugins:
     """Directories of plugins, and the configuration that enables them."""
 
-    def __init__(self, folder: Path, agent: StandInAgent) -> None:
+    def __init__(self, folder: Path, agent: StandInAgent, spawn=None) -> None:
+        self._spawn = spawn
         self.folder = folder
         self._agent = agent
         self.bundled = folder / "bundled"
@@ -148,7 +151,7 @@ class Plugins:
             plugins={**{name: {} for name in names}, **tables, **more_tables},
             event_handlers=list(handlers),
         )
-        return load(config, self._agent, held=held, bundled=self.bundled)
+        return load(config, self._agent, held=held, bundled=self.bundled, spawn=self._spawn)
 
     def error(
         self, *names: str, held: Sequence[LoadedPlugin] = (), **tables: dict[str, Any]
@@ -205,8 +208,25 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def plugins(tmp_path: Path, agent: StandInAgent) -> Plugins:
-    return Plugins(tmp_path, agent)
+def plugins(tmp_path: Path, agent: StandInAgent, request) -> Plugins:
+    def spawn(name, root, ended):
+        local = {each: getattr(agent, each) for each in ("seen", "gate", "gates", "block")}
+        return VirtualChild(request.getfixturevalue("host").runtime, local, root, ended)
+
+    return Plugins(tmp_path, agent, spawn)
+
+
+@pytest.fixture(params=[False, True], ids=["daemon", "child"])
+def both_modes(request, monkeypatch):
+    """Run a test a second time, with each plugin in a simulated process of its own."""
+    tables = loader._tables
+
+    def with_own_process(config):
+        return {name: {"own_process": True, **table} for name, table in tables(config).items()}
+
+    if request.param:
+        monkeypatch.setattr(loader, "_tables", with_own_process)
+    return request.param
 
 
 @pytest.fixture

@@ -7,6 +7,8 @@ from serfd.events import MemberEvent, Status
 from serfd.hooks import hookimpl
 from serfd.testing import HookFailed
 
+pytestmark = pytest.mark.usefixtures("both_modes")
+
 
 class Healthy:
     """Its node is critical until it has looked, which takes a while."""

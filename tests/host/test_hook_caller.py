@@ -7,6 +7,8 @@ import pytest
 from serfd.host.hook_calls import ERROR_MAX
 from tests.host.hosting import ANSWER, TROUBLE, start, stats, turns
 
+pytestmark = pytest.mark.usefixtures("both_modes")
+
 
 @pytest.mark.parametrize(
     "hook",
@@ -88,6 +90,7 @@ def test_a_hook_that_hangs_is_cancelled_after_hook_timeout_and_logged(
         "async def member_join(self):\n    self.agent.block(0.25)\n    raise ValueError",
     ],
 )
+@pytest.mark.parametrize("both_modes", [False], indirect=True)
 def test_a_hook_that_blocks_the_reactor_is_logged(hook, agent, clock, host, plugins, caplog):
     plugins.write("bad", "@hookimpl\n" + hook)
     start(host, plugins, "bad")
@@ -177,6 +180,7 @@ def test_an_invalid_answer_is_an_error_of_the_plugin(
     assert stats(host, "bad").errors == 1
 
 
+@pytest.mark.parametrize("both_modes", [False], indirect=True)
 def test_a_hook_that_does_not_return_is_logged_while_it_holds_up_the_daemon(
     agent, clock, host, plugins, caplog, monkeypatch
 ):

@@ -19,6 +19,8 @@ from tests.host.hosting import (
     write_recorders,
 )
 
+pytestmark = pytest.mark.usefixtures("both_modes")
+
 
 def test_plugins_start_in_the_order_of_the_configuration_and_stop_in_reverse(agent, host, plugins):
     write_recorders(plugins, "b", "a", "c")

@@ -14,6 +14,8 @@ from serfd.testing import SerfCluster
 from tests.host.conftest import Install, Plugins, StandInAgent
 from tests.host.hosting import outcome, start, stats, turns
 
+pytestmark = pytest.mark.usefixtures("both_modes")
+
 NOTES = """
 class Settings(Struct, frozen=True):
     level: int = 1
@@ -125,6 +127,7 @@ def test_two_tables_of_one_module_have_their_own_settings_agent_and_numbers(
     ]
 
 
+@pytest.mark.parametrize("both_modes", [False], indirect=True)
 def test_a_reload_of_one_table_leaves_the_others_of_its_module_alone(
     agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
@@ -206,6 +209,7 @@ def test_a_hook_gets_the_old_settings_until_the_event_under_way_has_ended(
     assert [payload for _, payload in agent.responses] == [b"1", b"2"]
 
 
+@pytest.mark.parametrize("both_modes", [False], indirect=True)
 def test_new_code_replaces_the_module(
     agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:

@@ -13,6 +13,8 @@ from serfd.hooks import Agent, TlsFiles, hookimpl
 from serfd.testing import SerfCluster
 from tests.certificates import Authority
 
+pytestmark = pytest.mark.usefixtures("both_modes")
+
 WHERE = "127.0.0.1:9999"
 
 

@@ -6,6 +6,8 @@ import pytest
 
 from tests.host.conftest import HEADER
 
+pytestmark = pytest.mark.usefixtures("both_modes")
+
 
 @pytest.fixture
 def run(serf_cluster, tmp_path):

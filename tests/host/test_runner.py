@@ -8,6 +8,8 @@ from serfd.agent.mailbox import MAILBOX_SIZE
 from serfd.events import MemberEventKind
 from tests.host.hosting import outcome, start, stats, turns, write_recorders
 
+pytestmark = pytest.mark.usefixtures("both_modes")
+
 
 def test_events_wait_for_the_start_and_then_come_in_order_one_at_a_time(
     agent, clock, host, plugins

@@ -14,7 +14,7 @@ from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.events import Trust
 from serfd.host.building import LoadedPlugin, Prepared, build, first_tags_of, prepare
-from serfd.host.checking import HostKeys, hook_options, typed_settings
+from serfd.host.checking import HostKeys, typed_settings
 from serfd.host.child.bridge import Bridge
 from serfd.host.child.replica import Replica
 from serfd.host.finding import Places, PluginFile
@@ -117,7 +117,7 @@ class PluginServer:
         agent = PluginAgent(cast(Agent, self._node), name, state_root)
         agent.metrics = _ChildMetrics(self._node.metrics, name)
         self.plugin = plugin = build(self._prepared, agent)
-        hooks = {name: hook_options(hook.function) for name, hook in plugin.hooks.items()}
+        hooks = {name: hook.options for name, hook in plugin.hooks.items()}
         return hooks, list(plugin.warnings), agent.service_rules
 
     def attach(self, host: Any, hook_timeout: Seconds) -> None:

@@ -94,7 +94,7 @@ class Child:
             agent=agent,
             definition=_Marks,
             plugin=marks,
-            hooks={hook: Hook(function, ()) for hook, function in vars(marks).items()},
+            hooks={hook: Hook(mark, (), options[hook]) for hook, mark in vars(marks).items()},
             module=None,
             warnings=warnings,
             child=self,

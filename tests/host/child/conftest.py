@@ -1,0 +1,3 @@
+from tests.system.conftest import agents
+
+__all__ = ["agents"]

@@ -1,0 +1,144 @@
+"""Real children that misbehave, and their daemon."""
+
+import os
+import signal
+import socket
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+
+from tests.system.processes import free_port, until
+from tests.system.test_plugins import send_events
+
+pytestmark = pytest.mark.daemon
+
+UNRULY = """
+import os, re, subprocess, time
+from serfd.hooks import HttpAnswer, hookimpl
+
+def spin_in_c(): re.match("(a+)+$", "a" * 99 + "b")
+def sleep(): time.sleep(600)
+def crash(): os.kill(os.getpid(), 11)
+def grow(): hoard = b"x" * 90_000_000; time.sleep(600)
+def fork(): open("grandchild", "w").write(str(subprocess.Popen(["sleep", "99"]).pid)); spin_in_c()
+
+diary = open("diary", "a")
+
+@hookimpl
+def user_event(event, agent):
+    if event.name in globals() and not os.path.exists("tried"):
+        open("tried", "w").close()
+        globals()[event.name]()
+    diary.write(event.name)
+    agent.logger.info("handled %s", event.name)
+
+@hookimpl
+def http_request(agent):
+    return HttpAnswer(200, "text/plain", b"", stream=lambda to: agent.later(0, to.write, b"more"))
+"""
+
+
+@pytest.fixture
+def start(agents, tmp_path):
+    def start(more="", others=(), **table):
+        (tmp_path / "unruly.py").write_text(UNRULY + more)
+        plugins = {"unruly": table, **dict(others)}
+        config = {"own_process": True, "plugin_dirs": [str(tmp_path)], "plugins": plugins}
+        agent = agents.start("serfd", "n1", config=config)
+        until("it runs", lambda: stats(agent)["State"] == "running")
+        return agent
+
+    return start
+
+
+def stats(agent, place=0):
+    with agent.client() as client:
+        return client.plugins()[place]
+
+
+def has_ended(pid):
+    try:
+        return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return True
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("fault", "table", "why"),
+    [
+        ("spin_in_c", {"hook_timeout": "1s"}, "blocked for 1 s"),
+        ("sleep", {"hook_timeout": "1s"}, "blocked for 1 s"),
+        ("crash", {}, "signal 11"),
+        ("grow", {"memory_limit": "80MB"}, "memory_limit"),
+    ],
+)
+def test_a_child_is_replaced_and_gets_its_events_in_order(start, fault, table, why):
+    agent = start(**table)
+    first, files = stats(agent)["Pid"], len(os.listdir(f"/proc/{agent.pid}/fd"))
+    send_events(agent, fault, "after")
+    agent.wait_for_log("handled after")
+    log, now = agent.log(), stats(agent)
+    assert log.index(f" in {fault}\n") < log.index(f"handled {fault}") < log.index("handled after")
+    assert why in now["LastError"]
+    assert f"user_event('{fault}')" in now["LastError"]
+    assert (now["Restarts"], now["Lost"], now["Stalls"]) == (1, 0, 0)
+    assert not Path(f"/proc/{first}").exists()
+    until("no file leaks", lambda: len(os.listdir(f"/proc/{agent.pid}/fd")) <= files)
+
+
+def test_a_spinning_child_and_its_children_end_when_the_daemon_is_killed(start, tmp_path):
+    agent = start()
+    send_events(agent, "fork")
+    file = tmp_path / "grandchild"
+    pids = stats(agent)["Pid"], until("it has forked", lambda: file.exists() and file.read_text())
+    agent.kill()
+    until("both have ended", lambda: all(map(has_ended, pids)))
+
+
+def test_a_reload_keeps_the_port_and_the_daemon_answers_during_a_slow_import(start, tmp_path):
+    port = free_port()
+    listens = f"""
+@hookimpl
+def start(agent):
+    if os.path.exists("go"):
+        agent.logger.info("not listening yet")
+        while not os.path.exists("sent"): time.sleep(0.01)
+    port = agent.listen_udp("127.0.0.1:{port}", lambda *datagram: port.send(*datagram))
+"""
+    agent = start(listens)
+    slow = 'print("importing")\nwhile not os.path.exists("go"): time.sleep(0.01)'
+    (tmp_path / "unruly.py").write_text(UNRULY + listens + slow)
+    agent.signal(signal.SIGHUP)
+    agent.wait_for_log("importing")
+    send_events(agent, "meanwhile")
+    agent.wait_for_log("handled meanwhile")
+    (tmp_path / "go").touch()
+    agent.wait_for_log("not listening yet")
+    assert (tmp_path / "diary").read_text() == "meanwhile", "the old process has flushed its files"
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(30)
+        client.sendto(b"early", ("127.0.0.1", port))
+        (tmp_path / "sent").touch()
+        assert client.recv(9) == b"early"
+    assert "[ERR]" not in agent.log()
+
+
+def test_a_file_that_crashes_at_its_import_changes_nothing(start, tmp_path):
+    agent = start()
+    before = stats(agent)
+    (tmp_path / "unruly.py").write_text(UNRULY + "crash()")
+    agent.signal(signal.SIGHUP)
+    agent.wait_for_log("nothing is changed: plugin 'unruly': its process was ended by signal 11")
+    assert stats(agent) == before
+
+
+def test_a_streamed_response_ends_with_the_child(start):
+    address = f"127.0.0.1:{free_port()}"
+    agent = start(others={"http": {"listen": [address]}})
+    assert not stats(agent, 1)["OwnProcess"]
+    with urlopen(f"http://{address}/v1/unruly/x", timeout=30) as response:
+        assert response.read(4) == b"more"
+        send_events(agent, "crash")
+        assert response.read() == b""
