@@ -92,21 +92,21 @@ class GuestLoop(asyncio.SelectorEventLoop):
     def is_running(self) -> bool:
         return super().is_running() or not (self._is_stock or self.is_closed())
 
-    def call_soon(
+    def call_soon(  # type: ignore[override]
         self, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
         due = self._callback(callback, args, context)
         self._schedule(due)
         return due.handle
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
         due = self._callback(callback, args, context)
         self._from_thread(partial(self._schedule, due))
         return due.handle
 
-    def call_at(
+    def call_at(  # type: ignore[override]
         self, when: float, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
         context = copy_context() if context is None else context
@@ -124,7 +124,7 @@ class GuestLoop(asyncio.SelectorEventLoop):
             owner.adopt(task)
         return task
 
-    def add_signal_handler(self, sig: Any, callback: Any, *args: Any) -> None:
+    def add_signal_handler(self, sig: Any, callback: Any, *args: Any) -> None:  # type: ignore[override]
         raise NotImplementedError("serfd handles the signals; use the hooks reload and stop")
 
     def close(self) -> None:
@@ -192,7 +192,7 @@ class GuestLoop(asyncio.SelectorEventLoop):
         if callback.handle.cancelled():
             return
         loop, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
-        if (task := loop and asyncio.current_task(loop)) is not None:
+        if (task := asyncio.current_task(loop) if loop else None) is not None:
             asyncio._leave_task(task.get_loop(), task)
         outer, self._afterwards = self._afterwards, []
         asyncio._set_running_loop(self)

@@ -338,7 +338,7 @@ def _http_answer(result: HookResult) -> "HttpAnswer | None":
             return answer
         case Outcome.TIMED_OUT:
             return problem(504, "the plugin did not answer in time")
-        case Outcome.FAILED:
+        case Outcome.FAILED | Outcome.CRASHED:
             return problem(503, "the plugin is not running or has failed: see serfd's log")
 
 

@@ -96,6 +96,9 @@ class ServerOwner(typing.Protocol):
     @property
     def metrics(self) -> _Counters: ...
 
+    @property
+    def as_task(self) -> "Callable[[Any], Deferred[Any]]": ...
+
     def failed(self, what: str, /) -> None: ...
 
 
@@ -359,7 +362,7 @@ class HttpConnection(Protocol):
 
     def _await(self, answer: Awaitable[HttpAnswer], head: Head) -> None:
         self._set_alarm(None)
-        running = answer if isinstance(answer, Deferred) else Deferred.fromCoroutine(answer)  # type: ignore[arg-type]
+        running = answer if isinstance(answer, Deferred) else self._server.agent.as_task(answer)
         self._gone = running.cancel
         _ = running.addCallbacks(
             lambda answer: self._send(answer, head), lambda why: self._failed(head, why)

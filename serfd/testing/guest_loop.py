@@ -26,7 +26,7 @@ class VirtualLoop(GuestLoop):
         self._patient_until = 0.0
         super().__init__(reactor)
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
         if executor is not None:
             func, args = executor.submit(func, *args).result, ()
         return self._in_thread(func, *args).asFuture(self)

@@ -109,7 +109,6 @@ class Bridge:
             self._working.popitem()[1].cancel()
         while self._awaited:
             self._awaited.popitem()[1].errback(ChildGone(why))
-        self._lent.clear()
 
     # Calls from this end.
 

@@ -185,7 +185,9 @@ class _ToldTally(Tally):
         self, tell: Callable[..., None], runtime: Runtime, report: Callable[[], None]
     ) -> None:
         self._tell = tell
-        self._report_soon = partial(runtime.clock.callLater, 0, lambda: self.calls and report())
+        self._report_soon = partial(
+            runtime.clock.callLater, 0, lambda: report() if self.calls else None
+        )
         self.calls = 0
 
     def called(self, times: int = 1) -> None:
