@@ -41,6 +41,7 @@ from cluster import (
 )
 from crowds import merge, storm
 from events import event, events, query
+from failures import fail_after, fail_after_simulated, failover
 from floor import floor
 from footprint import connections, ctl, start, stats
 from handlers import plugins, script
@@ -232,6 +233,7 @@ BENCHMARKS = {
     function.__name__.replace("_", "-"): function
     for function in (
         idle, ctl, start, stats, connections, join, storm, merge, kill, leave, exchange, simulator,
+        fail_after, fail_after_simulated, failover,
         events, event, query, members_rpc, subscribers, slow_handler,
         script, plugins, floor,
     )

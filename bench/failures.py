@@ -1,0 +1,197 @@
+"""`fail_after = "1s"`: how soon a failure is known and an address moves, and what it costs."""
+
+import logging
+import math
+import os
+import random
+import signal
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+from cluster import BIN, Agent, Streams, agents, row, say, until
+
+from serfd.config.settings import Config
+from serfd.sim.cluster import Cluster
+
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+
+ADDRESS = "10.9.0.100"
+SERFD = """
+node_name = "lb{number}"
+bind = "10.9.0.{number}"
+retry_join = ["10.9.0.1", "10.9.0.2", "10.9.0.3"]
+retry_interval = "1s"
+fail_after = "1s"
+[plugins.vip.addresses."10.9.0.100/24"]
+interface = "eth0"
+prefer = ["lb1"]
+settle = "2s"
+{setting}
+"""
+KEEPALIVED = """
+vrrp_instance bench {{
+    interface eth0
+    virtual_router_id 9
+    priority {priority}
+    {setting}
+    virtual_ipaddress {{
+        10.9.0.100/24
+    }}
+}}
+"""
+
+
+def fail_after(quick: bool) -> None:
+    """One of 10 agents, with `fail_after = "1s"`, is killed: time until all others report it."""
+    with tempfile.NamedTemporaryFile("w", suffix=".toml") as config:
+        print('fail_after = "1s"', file=config, flush=True)
+        serf = list(_kills("serf", 3 if quick else 7))
+        serfd = list(_kills("serfd", 10 if quick else 100, f"-config-file={config.name}"))
+    what = "`fail_after` 1 s, kill to failed on all of 10"
+    row(f"{what}, median", statistics.median(serf), statistics.median(serfd), "s", "≤ 0.2")
+    row(f"{what}, p99 of {len(serfd)}", None, _p99(serfd), "s", "≤ 1 s")
+
+
+def _kills(kind: str, trials: int, *options: str) -> Iterator[float]:
+    with agents(kind, 9) as made:
+        for trial in range(trials):
+            with (
+                Agent(kind, f"v{trial}", *options) as victim,
+                Streams(made, "member-failed") as seen,
+            ):
+                victim.join(made[0])
+                time.sleep(random.uniform(1, 1.3))  # to any moment between two heartbeats
+                assert not any(seen.told), "a false failure"
+                start = time.monotonic()
+                victim.end()
+                until(lambda: all(seen.told), "all report the failure", every=0.05)
+                yield max(told[0].at for told in seen.told) - start
+
+
+def fail_after_simulated(quick: bool) -> None:
+    """The same among up to 3,000 simulated members; false failures; idle packets."""
+    logging.disable(logging.WARNING)
+    what = "`fail_after` 1 s, simulated"
+    extra = _idle_packets(is_watched=True) - _idle_packets(is_watched=False)
+    row(f"{what}: extra idle packets a second", None, extra, "packets", "≤ 12 packets")
+    seeds = 100 if quick else 1000
+    false = sum(map(_false_failures, range(seeds)))
+    row(f"{what}: false failures in {seeds:,} seeds", None, false, "members", "≤ 0 members")
+    trials = 10 if quick else 100
+    for size in (10, 100, 1000, 3000):
+        each = 1 if size < 1000 else 10
+        took = [one for seed in range(trials // each) for one in _crashes(size, seed, each)]
+        row(f"{what}: failed on 99 % of {size:,}, p99 of {trials}", None, _p99(took), "s", "≤ 1 s")
+    logging.disable(logging.NOTSET)
+
+
+def _idle_packets(*, is_watched: bool) -> float:
+    cluster = Cluster(10, 1)
+    if is_watched:
+        cluster.processes["n0"].machine.heartbeats.start(1.0)
+    cluster.run(10)
+    before = cluster.packets
+    cluster.run(100)
+    return (cluster.packets - before) / 100
+
+
+def _false_failures(seed: int) -> int:
+    """Ten pauses of up to 0.5 s of the member, and of a watcher; 10 % loss; one slow watcher."""
+    rng = random.Random(seed)
+    cluster = Cluster(rng.randint(3, 8), seed, config=Config(disable_coordinates=True))
+    heartbeats = cluster.processes["n0"].machine.heartbeats
+    heartbeats.start(1.0)
+    cluster.run(2)
+    watchers = [peer.name for peer in heartbeats.watchers]
+    with cluster.lossy(0.1), cluster.slow(watchers[0], rng.uniform(0.02, 0.5)):
+        for _ in range(10):
+            cluster.pause("n0", min(0.5, rng.uniform(0.2, 0.8)))
+            cluster.pass_time(rng.uniform(0, 0.5))
+            cluster.pause(rng.choice(watchers), rng.uniform(0, 0.5))
+            cluster.pass_time(rng.uniform(0.6, 1))
+    return len({one.about for one in cluster.happened("member-failed")})
+
+
+def _crashes(size: int, seed: int, count: int) -> Iterator[float]:
+    from scripts.large_cluster import LargeCluster
+
+    rng = random.Random(seed)
+    victims = [f"n{number}" for number in range(count)]
+    cluster = LargeCluster(size, seed, Config(disable_coordinates=True), changing=victims)
+    for name in victims:
+        cluster.processes[name].machine.heartbeats.start(1.0)
+    cluster.pass_time(2)
+    for name in victims:
+        cluster.pass_time(rng.uniform(0, 0.3))
+        start = cluster.now
+        cluster.kill(name)
+        while len(seen := cluster.happened("member-failed", about=name)) < 0.99 * len(
+            cluster.running
+        ):
+            cluster.pass_time(0.05)
+        yield seen[math.ceil(0.99 * len(cluster.running)) - 1].time - start
+
+
+def _p99(values: Sequence[float]) -> float:
+    return sorted(values)[math.ceil(0.99 * len(values)) - 1]
+
+
+def failover(quick: bool) -> None:
+    """The holder of an address is cut off: time until a client reaches it again. Needs root."""
+    if os.geteuid():
+        say("  skipped: only root can create the networks")
+        return
+    runs = 2 if quick else 5
+    for what, template, setting, goal in (
+        ("vip, `fail_after` 1 s", SERFD, "", "≤ 1.3 s"),
+        ("vip, `fail_after` 1 s, majority", SERFD, 'quorum = "majority of 3"', "≤ 1.3 s"),
+        ("keepalived, defaults", KEEPALIVED, "", ""),
+        ("keepalived, tuned to 1 s", KEEPALIVED, "version 3\nadvert_int 0.27", ""),
+    ):
+        took = [_outage(template, setting) for _ in range(runs)]
+        say(f"  {what}: {' '.join(f'{one:.2f}' for one in took)}")
+        row(f"address unreachable, worst of {runs} cuts: {what}", None, max(took), "s", goal)
+
+
+def _outage(template: str, setting: str) -> float:
+    from tests.system.hosts import Switch
+
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        switch = stack.enter_context(closing(Switch()))
+        switch.connect(4)
+        *servers, client = switch.hosts
+        for number, host in enumerate(servers, 1):
+            path = folder / f"{number}.toml"
+            path.write_text(template.format(number=number, priority=110 - number, setting=setting))
+            command = [str(BIN / "serfd"), f"-config-file={path}"]
+            if template is KEEPALIVED:
+                command = ["keepalived", "-nPG", f"-f{path}", f"-p{path}.pid", f"-r{path}.vrrp"]
+            process = subprocess.Popen([*host.prefix, *command], stderr=subprocess.DEVNULL)
+            stack.callback(process.wait)
+            stack.callback(process.send_signal, signal.SIGTERM)
+        until(lambda: servers[0].has(ADDRESS), "the first host has the address", every=0.1)
+        time.sleep(random.uniform(8, 9))  # until all have settled
+        assert servers[0].has(ADDRESS)
+        assert client.call(_answers)
+        switch.part(1)
+        start = time.monotonic()
+        until(lambda: client.call(_answers), "the address answers again", every=0)
+        return time.monotonic() - start
+
+
+def _answers() -> bool:
+    """Whether a kernel refuses a connection to the address."""
+    with suppress(OSError):
+        try:
+            socket.create_connection((ADDRESS, 9), timeout=0.02).close()
+        except ConnectionRefusedError:
+            return True
+    return False
