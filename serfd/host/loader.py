@@ -1,6 +1,5 @@
 """Loads plugins: finds, checks and builds those that the configuration enables."""
 
-import os
 import sys
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import ExitStack
@@ -87,7 +86,7 @@ class _Loader:
         self._agent = agent
         self._bundled = bundled or Path(bundled_plugins())
         self._places = Places(config.plugin_dirs, self._bundled)
-        self._state_root = _state_root(config)
+        self._state_root = Path(config.state_dir) if config.state_dir else None
         self._spawn = spawn
         self._blocking = blocking
         self._undo = ExitStack()
@@ -186,12 +185,3 @@ def _tables(config: Config) -> dict[str, dict[str, Any]]:
     if SCRIPT_PLUGIN in config.plugins:
         return {**config.plugins, SCRIPT_PLUGIN: script}
     return {SCRIPT_PLUGIN: script, **config.plugins}
-
-
-def _state_root(config: Config) -> Path | None:
-    """Return the parent of the plugins' directories.
-
-    systemd may name several directories with colons between them; the first one counts.
-    """
-    text = config.state_dir or os.environ.get("STATE_DIRECTORY", "").partition(":")[0]
-    return Path(text) if text else None

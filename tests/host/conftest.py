@@ -113,6 +113,7 @@ class Plugins:
         self.folder = folder
         self._agent = agent
         self.bundled = folder / "bundled"
+        self.state_dir = ""
         self.own = folder / "own"
         self.bundled.mkdir()
         self.own.mkdir()
@@ -150,6 +151,7 @@ class Plugins:
             plugin_dirs=[str(self.own)],
             plugins={**{name: {} for name in names}, **tables, **more_tables},
             event_handlers=list(handlers),
+            state_dir=self.state_dir,
         )
         return load(config, self._agent, held=held, bundled=self.bundled, spawn=self._spawn)
 

@@ -164,12 +164,11 @@ def test_invalid_handlers_in_the_table_are_an_error_even_beside_event_handlers(p
         plugins.load(handlers=["a"], script={"handlers": "b"})
 
 
-def test_a_durable_plugin_needs_a_state_dir(plugins, monkeypatch):
+def test_a_durable_plugin_needs_a_state_dir(plugins):
     plugins.write("a", "@hookimpl\ndef start(self): ...")
-    monkeypatch.delenv("STATE_DIRECTORY", raising=False)
     with pytest.raises(ConfigError, match=r"'durable' in \[plugins.a\] needs .* set state_dir"):
         plugins.load(a={"durable": True})
-    monkeypatch.setenv("STATE_DIRECTORY", "/var/lib/serfd:/var/lib/other")
+    plugins.state_dir = "/var/lib/serfd"
     (loaded,) = plugins.load(a={"durable": True})
     assert loaded.durable
     assert loaded.agent._state_root == Path("/var/lib/serfd")

@@ -378,9 +378,9 @@ def test_user_events_and_membership_events_come_in_one_order(agent, clock, host,
 
 
 def test_a_durable_plugin_gets_no_event_after_its_time_to_drain_is_over(
-    agent, clock, host, plugins, monkeypatch, tmp_path
+    agent, clock, host, plugins, tmp_path
 ):
-    monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path))
+    plugins.state_dir = str(tmp_path)
     plugins.write(
         "slow",
         """
