@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from .values import Coordinate as Coordinate
     from .values import Dropped as Dropped
     from .values import Event as Event
+    from .values import Instance as Instance
     from .values import Keys as Keys
     from .values import Member as Member
     from .values import MemberEvent as MemberEvent
@@ -53,7 +54,8 @@ _HOMES = {
         "MonitorExists QueryClosed ReservedName TooLong UnknownLogLevel UnsupportedCommand"
     ),
     "values": (
-        "Answer Coordinate Dropped Event Keys Member MemberEvent Plugin Query Reconnected UserEvent"
+        "Answer Coordinate Dropped Event Instance Keys Member MemberEvent Plugin Query "
+        "Reconnected UserEvent"
     ),
 }
 """The names above, by the module that defines them."""

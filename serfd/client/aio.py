@@ -80,6 +80,7 @@ class Client(Session):
     force_leave = _command(commands.force_leave)
     tags = _command(commands.tags)
     plugins = _command(commands.plugins)
+    services = _command(commands.services)
     register = _command(commands.register)
     deregister = _command(commands.deregister)
     report = _command(commands.report)

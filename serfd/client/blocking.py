@@ -184,6 +184,7 @@ class Client:
     force_leave = _command(commands.force_leave)
     tags = _command(commands.tags)
     plugins = _command(commands.plugins)
+    services = _command(commands.services)
     register = _command(commands.register)
     deregister = _command(commands.deregister)
     report = _command(commands.report)

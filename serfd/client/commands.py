@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from typing import Any, Generic, TypeVar
 
-    from .values import Coordinate, Keys, Member, Plugin
+    from .values import Coordinate, Instance, Keys, Member, Plugin
 
     Raw = TypeVar("Raw")
     Result = TypeVar("Result", covariant=True)
@@ -213,6 +213,18 @@ def plugins() -> Request[list[dict[str, Any]], list[Plugin]]:
     return Request("plugins", None, lambda body: _list(body, "Plugins"), _plugins)
 
 
+def services(
+    name: str = "", *, healthy: bool = False, stale: bool = False
+) -> Request[list[dict[str, Any]], list[Instance]]:
+    """Return the instances of a service, or of all, sorted by node. Only serfd can.
+
+    With `healthy`, only those that clients should use. An agent that distrusts its view refuses,
+    unless `stale` asks for whatever it sees.
+    """
+    body = {"Healthy": healthy, "Name": name, "Stale": stale}
+    return Request("services", body, lambda reply: _list(reply, "Instances"), _instances)
+
+
 def register(instance: str, **table: Any) -> Request[None, None]:
     """Register an instance of a service on the agent's node, or replace it. Only serfd can.
 
@@ -288,6 +300,12 @@ def _members(found: list[dict[str, Any]]) -> list[Member]:
     from .values import Member
 
     return [Member(fields) for fields in found]
+
+
+def _instances(found: list[dict[str, Any]]) -> list[Instance]:
+    from .values import Instance
+
+    return [Instance(fields) for fields in found]
 
 
 def _keys(found: dict[str, Any]) -> Keys:

@@ -188,6 +188,7 @@ class Connection:
     force_leave = _command(commands.force_leave)
     tags = _command(commands.tags)
     plugins = _command(commands.plugins)
+    services = _command(commands.services)
     maintenance = _command(commands.maintenance)
     stats = _command(commands.stats)
     event = _command(commands.event)

@@ -18,7 +18,7 @@ IPC_VERSION = 1
 REPLIES_WITH_BODY = frozenset(
     (
         "get-coordinate", "install-key", "join", "list-keys", "members", "members-filtered",
-        "plugins", "remove-key", "stats", "use-key",
+        "plugins", "remove-key", "services", "stats", "use-key",
     )
 )  # fmt: skip
 """Commands whose reply has a body, even if it reports an error; every other command is answered by

@@ -50,6 +50,34 @@ class Member(Value):
         """The version of Serf's protocol that it speaks."""
 
 
+class Instance(Value):
+    """A service on a member."""
+
+    __slots__ = ("address", "health", "id", "meta", "name", "node", "port", "tags", "weight")
+
+    def __init__(self, fields: Mapping[str, Any]) -> None:
+        """Read an entry of the reply to `services`."""
+        self.name: str = fields["Name"]
+        self.id: str = fields["ID"]
+        """Unique on its node."""
+        self.node: str = fields["Node"]
+        self.address: str = fields["Address"]
+        """An IP address or a host name, without the port."""
+        self.port: int = fields["Port"]
+        """0 if it has none."""
+        self.tags: list[str] = fields["Tags"]
+        self.meta: dict[str, str] = fields["Meta"]
+        self.weight: int = fields["Weight"]
+        self.health: str = fields["Health"]
+        """`passing`, `warning`, `critical` or `maint`: the worse of its own and its node's."""
+
+    @property
+    def endpoint(self) -> str:
+        """Address and port as in a URL: `10.0.0.7:8080`, `[fd00::7]:8080`."""
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{host}:{self.port}" if self.port else host
+
+
 class MemberEvent(Value):
     """Members have joined, left, failed, changed or been forgotten."""
 

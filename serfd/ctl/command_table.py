@@ -357,6 +357,19 @@ COMMANDS = {
             error_prefix="Error running job: ",
         ),
         Command(
+            "services",
+            "services.services",
+            "Lists the instances of services and their health",
+            arguments="[NAME]",
+            example="serfctl services -healthy web",
+            options=(
+                Option("healthy", help="only those that clients should use", flag=True),
+                Option("stale", help="answer even if the agent distrusts its view", flag=True),
+                _FORMAT,
+                *AGENT_OPTIONS,
+            ),
+        ),
+        Command(
             "status",
             "agent.status",
             "Shows the agent's state on one screen",

@@ -15,6 +15,7 @@ _HEADINGS = ("NAME", "ADDRESS", "STATUS", "TAGS", "PROTOCOL", "RANGE")
 _BOLD, _PLAIN = "\x1b[1m", "\x1b[0m"
 _COLOURS = {
     "alive": "\x1b[32m", "leaving": "\x1b[33m", "left": "\x1b[2m", "failed": "\x1b[31m",
+    "passing": "\x1b[32m", "warning": "\x1b[33m", "maint": "\x1b[2m", "critical": "\x1b[31m",
 }  # fmt: skip
 
 

@@ -7,7 +7,8 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import PluginStats
 from serfd.agent.registry import Registry
-from serfd.events import Event, Member, Query, QueryAnswer, QueryDone
+from serfd.agent.watches import Watches
+from serfd.events import Event, Member, Query, QueryAnswer, QueryDone, Trust
 from serfd.metrics import Metrics
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
@@ -28,6 +29,12 @@ class AgentPort(Protocol):
 
     @property
     def registry(self) -> Registry: ...
+
+    @property
+    def watches(self) -> Watches: ...
+
+    @property
+    def trust(self) -> Trust: ...
 
     def members(self) -> list[Member]: ...
 

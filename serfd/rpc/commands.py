@@ -16,8 +16,9 @@ from typing import Any, Concatenate, Final, NamedTuple, Protocol, TypeAlias
 import msgspec
 from twisted.internet.defer import Deferred
 
+from serfd.agent.catalog import LISTED, Catalog
 from serfd.agent.selection import Selection
-from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION
+from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, Status
 from serfd.logs.formats import LEVELS
@@ -33,8 +34,10 @@ from serfd.rpc.messages import (
     answer_body,
     boolean,
     coordinate_body,
+    instances_body,
     keys_body,
     octets,
+    packed_instance,
     string,
     string_map,
     strings,
@@ -280,6 +283,27 @@ def plugins(session: Session) -> Body:
     }
 
 
+async def services(session: Session, name: str, healthy: bool, stale: bool) -> Body:  # noqa: FBT001 -- a row's field
+    """List the instances of a service, or of all."""
+    agent = session.agent
+    if not (agent.trust or stale):
+        raise CommandError(f"the list may be incomplete (stale shows it): {agent.trust.reason}")
+    catalog, work, size = Catalog(agent.watches.rules), MEMBERS_PER_TURN, 0
+    packed: list[bytes] = []
+    for member in sorted(filter(LISTED, agent.members()), key=lambda each: each.name):
+        if work >= MEMBERS_PER_TURN:
+            work = 0
+            await session.next_turn()
+        work += 1 + len(member.services)
+        for each in catalog.instances([member], name):
+            if each.is_healthy or not healthy:
+                packed.append(packed_instance(each))
+                size += len(packed[-1])
+        if size >= REPLY_SIZE_MAX:
+            raise CommandError(f"the list takes over {REPLY_SIZE_MAX >> 20} MiB: name a service")
+    return instances_body(packed)
+
+
 async def register(session: Session, instance: str, table: bytes) -> None:
     """Register an instance; its table is JSON, because it nests deeper than a request may."""
     with _registry_errors():
@@ -385,6 +409,7 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "stop": RpcCommand(stop, (("Stop", U64),)),
     "stats": RpcCommand(stats),
     "plugins": RpcCommand(plugins),
+    "services": RpcCommand(services, (("Name", string), ("Healthy", boolean), ("Stale", boolean))),
     "register": RpcCommand(register, (("ID", string), ("Table", octets))),
     "deregister": RpcCommand(deregister, (("ID", string),)),
     "report": RpcCommand(report, (("ID", string), ("Status", string), ("Note", string))),

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgpack
 
 from serfd.errors import SerfdError
-from serfd.events import Member, MemberEvent, Query, QueryAnswer, UserEvent
+from serfd.events import Instance, Member, MemberEvent, Query, QueryAnswer, UserEvent
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import LIST, KeyResult
 
@@ -175,6 +175,24 @@ class PackedMembers:
         body, ends = self.body, self._ends
         some = [body[ends[i] : ends[i + 1]] for i in chosen]
         return b"".join((_members_head(len(some)), *some))
+
+
+def packed_instance(instance: Instance) -> bytes:
+    """Encode an entry of `instances_body`."""
+    service = instance.service
+    return pack(
+        {
+            "Address": instance.host, "Health": instance.health, "ID": service.id,
+            "Meta": dict(service.meta), "Name": service.name, "Node": instance.member.name,
+            "Port": service.port, "Tags": service.tags, "Weight": service.weight,
+        }
+    )  # fmt: skip
+
+
+def instances_body(packed: Sequence[bytes]) -> bytes:
+    """Encode the reply to `services`."""
+    head = pack({"Instances": None})[:-1] + msgpack.Packer().pack_array_header(len(packed))
+    return b"".join((head, *packed))
 
 
 def event_body(event: MemberEvent | UserEvent) -> bytes:

@@ -27,6 +27,8 @@ EVENT_EVERY = 15.0
 QUERY_EVERY = 30.0
 FADING = 2.0
 """Seconds without a fault after which the run counts as quiet."""
+SERVICES_EVERY = 4.0
+"""Seconds between changes of services, on average; only even seeds have them."""
 SEALED_EVERY = 4
 """Every fourth seed runs with encryption and long names, which is slower."""
 OLD_SHARE = 0.25
@@ -98,6 +100,8 @@ def play(
             cluster.after(rng.uniform(0, seconds), traffic.send_event)
         for _ in range(int(seconds / QUERY_EVERY)):
             cluster.after(rng.uniform(0, seconds), traffic.ask)
+        for _ in range(0 if seed % 2 else int(seconds / SERVICES_EVERY)):
+            cluster.after(rng.uniform(0, seconds), traffic.change_services)
         cluster.run(max([seconds, *(_end(fault, cluster.config) for fault in faults)]))
         limit = seconds + FADING
         cluster.run_until(lambda: cluster.quiet_for >= FADING, limit=limit)

@@ -1,10 +1,10 @@
-"""User events and queries during a run with faults, and the account of what became of them."""
+"""User events, queries and services during a run with faults, and what became of them."""
 
 from functools import partial
 from itertools import product
 from random import Random
 
-from serfd.events import Event, Query, QueryAnswer
+from serfd.events import HEALTHS, Event, Query, QueryAnswer, Service
 from serfd.serf.query_values import QueryParams
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
@@ -31,6 +31,17 @@ class Traffic:
             name = f"event {len(self._sent)}"
             self._sent[name] = self._cluster.now
             self._cluster.user_event(sender.key, name)
+
+    def change_services(self) -> None:
+        """Let a random node publish services: none, some that others have too, or its very own."""
+        if owner := self._choose(None):
+            rng, cluster = self._rng, self._cluster
+            port = rng.choice((80, rng.randrange(65_536)))
+            services = [
+                Service(id=f"s{number}", name=f"s{number}", port=port, health=rng.choice(HEALTHS))
+                for number in range(rng.choice((0, 2, 2, 20)))
+            ]
+            cluster.issue(owner, owner.node.publish_services(cluster.now, services))
 
     def ask(self, key: str | None = None) -> IssuedCommand | None:
         """Let this node, or a random one, ask all members, if it has joined. Return the query."""

@@ -1,0 +1,56 @@
+"""The command `services`."""
+
+from __future__ import annotations
+
+import sys
+
+from serfd.client.values import Instance
+from serfd.ctl.invocation import Misuse, complain, connect, render, wants_json
+from serfd.ctl.output import columns, json_text
+from serfd.ctl.terminal import table, wants_colour
+from serfd.text import escape_line
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from typing import Any
+
+    from serfd.options import Parsed
+
+_HEADINGS = ("SERVICE", "NODE", "HEALTH", "ADDRESS", "ID", "TAGS")
+
+
+def services(given: Parsed) -> str:
+    """List the instances of all services, or of one."""
+    as_json = wants_json(given)
+    if len(given.arguments) > 1:
+        raise Misuse("At most one service can be named.")
+    name, healthy = "".join(given.arguments), given.flag("healthy")
+    with connect(given) as client:
+        found = client.services(name, healthy=healthy, stale=given.flag("stale"))
+    if not (found or as_json):
+        of = f" of {escape_line(name)}" if name else ""
+        complain(f"serfctl services: there are no {'healthy ' * healthy}instances{of}")
+        return ""
+    return render(_json if as_json else _text, found)
+
+
+def _sorted(found: Sequence[Mapping[str, Any]]) -> list[Instance]:
+    return sorted(map(Instance, found), key=lambda each: (each.name.lower(), each.node, each.id))
+
+
+def _json(found: Sequence[Mapping[str, Any]]) -> str:
+    fields = Instance.__slots__
+    return json_text({"instances": [{f: getattr(it, f) for f in fields} for it in _sorted(found)]})
+
+
+def _text(found: Sequence[Mapping[str, Any]]) -> str:
+    rows = [
+        tuple(
+            map(escape_line, (it.name, it.node, it.health, it.endpoint, it.id, ",".join(it.tags)))
+        )
+        for it in _sorted(found)
+    ]
+    if sys.stdout.isatty():
+        return table([_HEADINGS, *rows], coloured=wants_colour())
+    return columns(rows)
