@@ -8,6 +8,8 @@ from serfd.agent.mailbox import Lost, Pending
 from serfd.events import Member, MemberEvent, Query, UserEvent
 from serfd.metrics import Metrics
 
+SLICE = 0.005
+"""Seconds for which a plugin may handle waiting events before other work has its turn."""
 ERROR_MAX = 300
 """The most characters of an error that `serfctl plugins` shows."""
 

@@ -4,6 +4,7 @@ Events wait in a mailbox and are delivered one at a time. Queries and timers do 
 """
 
 import logging
+from collections import deque
 from collections.abc import Mapping, Set
 from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
@@ -19,6 +20,7 @@ from serfd.host.building import LoadedPlugin
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
     LEAVING,
+    SLICE,
     START,
     STOP,
     HookCall,
@@ -34,8 +36,8 @@ from serfd.metrics import Metrics
 if TYPE_CHECKING:
     from serfd.host.child.caller import ChildCaller
 
-SLICE = Seconds(0.005)
-"""A plugin may handle waiting events for this long before other plugins have their turn."""
+AHEAD_MAX = 63
+"""The most events that a child gets ahead of their turn, which saves it a round trip for each."""
 
 FAILURES_MAX = 3
 """After this many failed calls in a row, a plugin rests before the next call."""
@@ -171,6 +173,10 @@ class PluginRunner:
         """New settings; they come before the next event."""
         self._handling: Delivery | SettingsChange | None = None
         """What the plugin is handling; the next event waits for its end."""
+        self._ahead: deque[Delivery] = deque()
+        """The events that a child may handle right after that one."""
+        self._advances = 0
+        """How many of them it got to last time."""
         self._starts = FailureStreak(START_FAILURES_MAX)
         self._events = FailureStreak(FAILURES_MAX)
         self._queries = FailureStreak(FAILURES_MAX)
@@ -217,7 +223,7 @@ class PluginRunner:
             timeouts=self._tally.timeouts,
             merged=self._mailbox.merged,
             lost=self._mailbox.lost + self._dropped + self._set_aside,
-            waiting=len(self._mailbox),
+            waiting=len(self._mailbox) + len(self._ahead),
             seconds=self._tally.seconds,
             last_error=self._tally.last_error,
             stalls=self._tally.stalls,
@@ -457,25 +463,51 @@ class PluginRunner:
         """Deliver events for one SLICE; return False if a hook is still under way."""
         until = self.clock.seconds() + SLICE
         while self._mailbox:
-            self._handling = delivery = self._mailbox.take()
-            result = self._caller.begin(call_for(delivery.pending), self._hook_timeout)
+            result = self._begin_next()
             if not self._mailbox:
                 self._lost_since_empty = 0
             if isinstance(result, Deferred):
-                _ = result.addCallback(self._delivered, delivery)
+                _ = result.addCallback(self._delivered)
                 return False
-            self._handled(result, delivery)
+            self._handled(result)
             if self._events.rest or self.clock.seconds() >= until:
                 break
         return True
 
-    def _delivered(self, result: HookResult, delivery: Delivery) -> None:
-        self._handled(result, delivery)
+    def _begin_next(self) -> HookResult | Deferred[HookResult]:
+        mailbox, caller = self._mailbox, self._caller
+        self._handling = delivery = mailbox.take()
+        call = call_for(delivery.pending)
+        # A durable plugin's event must have left the journal before the next one begins.
+        if isinstance(caller, HookCaller) or self.plugin.durable or self._state not in RUNNING:
+            return caller.begin(call, self._hook_timeout)
+        # The last event stays, so that changes can still be merged into it.
+        count, self._advances = min(2 * self._advances + 1, AHEAD_MAX, len(mailbox) - 1), 0
+        self._ahead.extend(mailbox.take() for _ in range(count))
+        ahead = [each.pending for each in self._ahead]
+        return caller.begin(call, self._hook_timeout, ahead, self._advance)
+
+    def _advance(self) -> HookCall:
+        """The child has handled an event, and begins the next one."""
+        self._record(self._events, HookResult(Outcome.DONE))
+        self._crashes_in_event = 0
+        self._advances += 1
+        self._handling = self._ahead.popleft()
+        return call_for(self._handling.pending)
+
+    def _take_back(self) -> None:
+        while self._ahead:
+            self._ahead.pop().put_back()
+
+    def _delivered(self, result: HookResult) -> None:
+        self._handled(result)
         self._schedule()
         self._check_drained()
 
-    def _handled(self, result: HookResult, delivery: Delivery) -> None:
-        self._handling = None
+    def _handled(self, result: HookResult) -> None:
+        delivery, self._handling = self._handling, None
+        assert isinstance(delivery, Delivery)
+        self._take_back()
         if result.outcome is Outcome.CRASHED:
             self._crashes_in_event += 1
             if self._crashes_in_event < CRASHES_MAX:
@@ -525,6 +557,7 @@ class PluginRunner:
         """
         drained, self._drained = self._drained, None
         self._cancel_turn()
+        self._take_back()
         if self.plugin.durable and isinstance(self._handling, Delivery):
             self._handling.put_back()
         waiting = len(self._mailbox)

@@ -174,3 +174,14 @@ def test_scripts_and_plugins_can_write_only_serfds_own_files(one: Machine) -> No
     one.until("grep '^hello in /var/lib/serfd$' /var/lib/serfd/event")
     one.until("grep '^hello$' /var/lib/serfd/notebook/last")
     one.fails("ls /srv/shared/x")
+
+
+def test_a_plugin_runs_in_its_own_process_which_ends_with_the_daemon(one: Machine) -> None:
+    one.write("/etc/serfd/plugins.d/notebook.py", NOTEBOOK)
+    table = '[plugins.notebook]\nown_process = true\nmemory_limit = "200MB"\n'
+    one.configure(f'plugin_dirs = ["/etc/serfd/plugins.d"]\n{table}')
+    one.run("systemctl start serfd; systemctl reload serfd; serfctl event hello")
+    one.until("grep '^hello$' /var/lib/serfd/notebook/last")
+    (pid,) = re.findall(r"pid (\d+)", one.run("serfctl plugins"))
+    one.run(f"kill -STOP {pid}; systemctl kill --kill-who=main --signal=KILL serfd")
+    one.until(f"test ! -e /proc/{pid}")

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count
+from types import CoroutineType
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -158,6 +159,10 @@ class Bridge:
         if kind == _GET:
             return (_METHOD, None) if callable(found) else (_VALUE, found)
         result = found(*args, **kwargs)
+        if result is None:
+            return _VALUE, None
+        if isinstance(result, CoroutineType):
+            result = Deferred.fromCoroutine(result)
         if isinstance(result, Deferred) and kind != _TELL:
             return self._follow(ticket, result)
         if callable(result) and any(type(each) is Remote for each in (*args, *kwargs.values())):

@@ -1,13 +1,14 @@
 """`ChildCaller`: takes the place of `HookCaller` for a plugin in its own process."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
+from serfd.agent.mailbox import Pending
 from serfd.host.building import LoadedPlugin
 from serfd.host.child.bridge import ChildGone, Remote
 from serfd.host.child.process import ChildProcess
@@ -23,7 +24,6 @@ EXIT_TIME = 5.0
 _AWAITED = frozenset({"query", "query_heard", "http_request", "leaving", "stop"})
 """Others wait for these hooks, so their results come in time even if the child blocks. The rest
 end when the child says so or is killed, because an event must then be delivered again."""
-_DONE = HookResult(Outcome.DONE)
 
 log = logging.getLogger("serfd.hooks.child")
 
@@ -49,6 +49,7 @@ class ChildCaller:
         self._crashed = crashed
         self._under_way: dict[Deferred[HookResult], HookCall] = {}
         self._child_is_busy = self._is_attached = self._is_unsure = False
+        self._series: tuple[Deferred[HookResult], Callable[[], HookCall]]
         self._lent: dict[Bound, Place] = {}
         self._streams: dict[object, HttpStream] = {}
         self._exited: Deferred[None] | None = None
@@ -62,17 +63,28 @@ class ChildCaller:
         """Whether a call is under way, or may be."""
         return bool(self._under_way) or self._child_is_busy or self._is_unsure
 
-    def begin(self, call: HookCall, limit: float) -> HookResult | Deferred[HookResult]:
-        """Call a hook."""
+    def begin(
+        self,
+        call: HookCall,
+        limit: float,
+        ahead: Sequence[Pending] = (),
+        advance: Callable[[], HookCall] | None = None,
+    ) -> HookResult | Deferred[HookResult]:
+        """Call a hook. While calls succeed quickly, the child goes on to the events `ahead`.
+
+        `advance` is called when it begins one of them; the result is that of the last call.
+        """
         result: Deferred[HookResult] = Deferred()
+        if advance is not None:
+            self._series = result, advance
         if call is START and not self._child.is_alive:
             self._under_way[result] = call
             asked = Deferred.fromCoroutine(self._restart(limit))
         elif call.hook in self._plugin.hooks:
             self._under_way[result] = call
-            asked = self._ask(call, limit)
+            asked = self._ask(call, limit, ahead)
         else:
-            return _DONE
+            return HookResult(Outcome.DONE)
         asked = asked.addCallbacks(self._answered, partial(self._not_answered, call))
         asked = asked.addCallback(partial(self._finish, result))
         if call.hook in _AWAITED and not result.called:
@@ -132,6 +144,13 @@ class ChildCaller:
         self._child_is_busy = is_busy
         self._changed()
 
+    def advanced(self) -> None:
+        """Note that the next of the events ahead begins."""
+        result, advance = self._series
+        if result in self._under_way:
+            self._under_way[result] = call = advance()
+            self._tally.called(call.hook in self._plugin.hooks)
+
     def lend_socket(self, key: str, place: Place) -> Callable[[], None]:
         """Bind a socket and send it to the child; return the function that closes it."""
         opener, process = self._runtime.opener, self._child.process
@@ -159,9 +178,11 @@ class ChildCaller:
         if self._is_attached:
             self._child.tell(method, *args, **kwargs)
 
-    def _ask(self, call: HookCall, limit: float) -> "Deferred[Any]":
+    def _ask(self, call: HookCall, limit: float, ahead: Sequence[Pending] = ()) -> "Deferred[Any]":
         self._tally.called(call.hook in self._plugin.hooks)
-        return self._child.ask("call", *call, float(limit))
+        return self._child.ask(
+            "call", call, float(limit), list(ahead), self._runtime.clock.seconds()
+        )
 
     async def _restart(self, limit: float) -> Any:
         self._tally.restarts += 1
@@ -170,14 +191,14 @@ class ChildCaller:
         self._attach()
         return await self._ask(START, limit)
 
-    def _answered(self, answer: tuple[HookResult | None, bool]) -> HookResult:
+    def _answered(self, answer: tuple[HookResult, bool]) -> HookResult:
         result, self._child_is_busy = answer
         self._child.heard()
-        if result is not None and (stream := getattr(result.answer, "stream", None)) is not None:
+        if (stream := getattr(result.answer, "stream", None)) is not None:
             return result._replace(
                 answer=result.answer._replace(stream=partial(self._open, stream))
             )
-        return result or _DONE
+        return result
 
     def _not_answered(self, call: HookCall, failure: Failure) -> HookResult:
         if failure.check(ChildGone):

@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
 from serfd.agent.catalog import ServiceRule
+from serfd.agent.mailbox import Pending
 from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.events import Trust
@@ -19,9 +20,12 @@ from serfd.host.child.bridge import Bridge
 from serfd.host.child.replica import Replica
 from serfd.host.finding import Places, PluginFile
 from serfd.host.hook_caller import HookCaller, Runtime
-from serfd.host.hook_calls import HookCall, HookResult, Outcome, Tally
+from serfd.host.hook_calls import SLICE, HookCall, Outcome, Tally, call_for
 from serfd.host.plugin_agent import PluginAgent, PluginMetrics
 from serfd.metrics import Metrics
+
+_AHEAD_TIME = 0.1
+"""Seconds after which events that were sent ahead are left alone: a reload may take them back."""
 
 
 class RemoteAgent:
@@ -140,13 +144,20 @@ class PluginServer:
         """Use new settings."""
         self._caller.take_settings(self._with(table))
 
-    def call(self, hook: str, arguments: Mapping[str, object], about: str, limit: float) -> object:
-        """Call a hook; return its result (None: plain success), and whether calls remain."""
-        self._tally.calls -= hook in self.plugin.hooks  # the daemon has counted it
-        result = self._caller.begin(HookCall(hook, arguments, about), limit)
-        if isinstance(result, Deferred):
-            return result.addCallback(self._outcome)
-        return self._outcome(result)
+    async def call(
+        self, call: HookCall, limit: float, ahead: list[Pending], sent_at: float
+    ) -> object:
+        """See `ChildCaller.begin`. Return the last result, and whether other calls remain."""
+        seconds = self._runtime.clock.seconds
+        until = min(seconds() + SLICE, sent_at + _AHEAD_TIME)
+        while True:
+            self._tally.calls -= call.hook in self.plugin.hooks  # the daemon counts it
+            begun = self._caller.begin(call, limit)
+            result = await begun if isinstance(begun, Deferred) else begun
+            if not ahead or result.outcome is not Outcome.DONE or seconds() >= until:
+                return [result, self._caller.is_busy]
+            self.bridge.tell(self.host, "advanced")
+            call = call_for(ahead.pop(0))
 
     def serve(self, *, runs: bool) -> None:
         """Start or stop timers and subscriptions."""
@@ -169,9 +180,6 @@ class PluginServer:
     def _with(self, table: Mapping[str, Any]) -> LoadedPlugin:
         settings = typed_settings(self.plugin.name, self._prepared.definition, table)
         return replace(self.plugin, settings=settings)
-
-    def _outcome(self, result: HookResult) -> list[object]:
-        return [None if result == (Outcome.DONE, None) else result, self._caller.is_busy]
 
     def _report(self) -> None:
         calls, self._tally.calls = self._tally.calls, 0

@@ -145,7 +145,7 @@ class Child:
         wait = min(self.block_max / 4, MEMORY_INTERVAL if limit else LOOK_INTERVAL)
         self._next_look = self._node.reactor.callLater(wait, self._look, wait)
         if (memory := self.process.memory()) is None:
-            self.process.end()
+            self._node.reactor.callLater(STACK_TIME, self.process.end)  # after its last messages
         elif 0 < limit < memory:
             self.kill(f"used {memory / 1e6:.0f} MB, more than its memory_limit")
         elif self._silence is None:

@@ -5,6 +5,7 @@ with pickle, a message can name no function, and no class other than serfd's val
 """
 
 import dataclasses
+from collections import Counter
 from collections.abc import Callable, Mapping, MappingView, Sequence
 from datetime import date, datetime, time
 from enum import Enum
@@ -34,6 +35,7 @@ _BUILT_IN: Mapping[type, _Form] = {
     tuple: _Form(iter, lambda *items: items),
     frozenset: _Form(iter, lambda *items: frozenset(items)),
     set: _Form(iter, lambda *items: set(items)),
+    Counter: _Form(lambda counts: [dict(counts)], Counter),
     PurePath: _Form(lambda path: [str(path)], Path),
     datetime: _Form(lambda when: [when.isoformat()], datetime.fromisoformat),
     date: _Form(lambda when: [when.isoformat()], date.fromisoformat),

@@ -23,7 +23,7 @@ USES = {
     "tags tags_room": lambda a: (dict(a.tags), a.tags_room({"a": "b"})),
     "me member": lambda a: (a.me.status, dict(a.me.tags), a.member("n1") == a.me, a.member("x")),
     "members": lambda a: [each.name for each in a.members(tags={"role": "web"})],
-    "members_version status_counts": lambda a: (a.members_version, dict(a.status_counts())),
+    "members_version status_counts": lambda a: (a.members_version, a.status_counts()),
     "trust is_isolated awaits_others": lambda a: (a.trust, a.is_isolated, a.awaits_others),
     "on_trust_change": lambda a: heard(a.on_trust_change),
     "fail_after": lambda a: a.fail_after,

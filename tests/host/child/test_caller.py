@@ -30,6 +30,7 @@ def fragile(serf_cluster, tmp_path):
                 agent.follow(lambda event: None)()
             if event.name == "poison":
                 daemon.plugins[0].child.process.end()
+                raise SystemExit
 
     cluster = serf_cluster(2, state_dir=tmp_path)
     cluster.load(Fragile, own_process=True)
@@ -53,6 +54,18 @@ def test_an_event_that_ends_three_processes_is_set_aside(fragile, tmp_path):
     kept = json.loads((tmp_path / "fragile/set-aside.jsonl").read_text())["event"]
     assert (kept["name"], kept["payload"]) == ("poison", "eA==")
     assert (len(daemon.agent._listeners), len(daemon.agent.watches.open)) == subscriptions
+
+
+@pytest.mark.parametrize("place", [0, 1, 4, 11])
+def test_a_crash_amid_a_backlog_repeats_only_its_own_event(fragile, place):
+    cluster, _, seen = fragile
+    before, after = [f"a{n}" for n in range(place)], [f"b{n}" for n in range(6)]
+    with cluster.errors_allowed():
+        with cluster.hold():
+            for name in (*before, "poison", *after):
+                cluster.user_event(name)
+        cluster.run(10)
+    assert [name for name, _ in seen if name != "start"] == [*before, *["poison"] * 3, *after]
 
 
 def test_neither_end_keeps_what_the_other_has_dropped(fragile):
