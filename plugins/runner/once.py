@@ -56,6 +56,8 @@ class OnceJob:
         self._asked_at = -math.inf
         """When the voters were last asked whether a turn may begin."""
         self._was_held = False
+        self._served_at = now()
+        """Until when some member could run the job."""
         self._cancel: Callable[[], None] = lambda: None
         self.owners = Owners(agent, tags=job.tags, quorum=job.quorum, allowance=0)
         self._lease = self.owners.lease(name, self._lease_changed)
@@ -85,6 +87,8 @@ class OnceJob:
     def _check_turns(self) -> None:
         job, lease, now = self._job, self._lease, self._now()
         self._raise_mark(0)
+        oldest = now - max(job.catch_up, PUNCTUAL)
+        self._report_unserved(now, oldest)
         turn = job.next_time(lease.mark or now)
         if not lease.is_held:
             self._wake_in(CLOCK_CHECK)
@@ -98,7 +102,7 @@ class OnceJob:
             self._wake_in(1)
         elif not (self._may_act() and self._is_confirmed()):
             self._wake_in(1)
-        elif turn < (oldest := now - max(job.catch_up, PUNCTUAL)):
+        elif turn < oldest:
             self._skip(turn, oldest, "catch_up has passed")
             self._wake_in(0)
         else:
@@ -106,6 +110,13 @@ class OnceJob:
             self._dealt_with(turn)
             self._begin(turn)
             self._wake_in(0)
+
+    def _report_unserved(self, now: float, oldest: float) -> None:
+        """Report the turns that expire while, for all that this node knows, nobody can run them."""
+        if self._may_act() and self.owners.owner(self._name) is not None:
+            self._served_at = now
+        elif (turn := self._job.next_time(max(self._served_at, self._lease.mark))) < oldest:
+            self._skip(turn, oldest, self._agent.trust.reason or "too few of its members are alive")
 
     def _is_confirmed(self) -> bool:
         """Whether others have just answered: a holder that is cut off leaves the turn to them."""

@@ -402,6 +402,13 @@ def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatc
     assert cluster.metrics.counters["plugins.ledger.missed"] == 2
 
 
+def test_turns_that_nobody_may_run_are_counted(serf_cluster):
+    cluster = serf_cluster(1)
+    load(cluster, every="50s", once=True, quorum=2, catch_up="0s")
+    cluster.run(185)
+    assert (runs(cluster), cluster.metrics.counters["plugins.runner.missed"]) == (0, 3)
+
+
 def test_a_job_for_the_boot_does_not_run_again_when_serfd_restarts(serf_cluster):
     cluster = serf_cluster(1)
     (first,) = load(cluster, cron="@reboot")

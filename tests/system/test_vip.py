@@ -156,7 +156,7 @@ def test_in_a_partition_the_smaller_part_has_the_address_only_without_a_quorum(
     else:
         switch.part(1)
     until("the larger part has it", lambda: holders(nodes[1:]))
-    until_is("whether the smaller part has it", nodes[0].has, not quorum)
+    until_is("whether the smaller part has it", nodes[0].has, not (quorum or is_link_down))
     client, link = nodes[2].host, nodes[0].link()
     client.call(contact, ADDRESS)
     nodes[0].host.ip("link set eth0 up")
