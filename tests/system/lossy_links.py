@@ -1,6 +1,6 @@
 """Hosts joined by the simulator's network: real packets, lost and delayed as it decides.
 
-Each host has a TUN device. What it sends there arrives in this process, which hands it to the
+Each host has a TAP device. What it sends there arrives in this process, which hands it to the
 device of the host that it is addressed to, or drops it. The kernel needs no traffic control.
 """
 
@@ -22,9 +22,9 @@ from tests.system.hosts import INTERFACE, Host
 
 _SET_INTERFACE = 0x400454CA
 """TUNSETIFF, see linux/if_tun.h."""
-_PLAIN_PACKETS = 0x1001
-"""IFF_TUN | IFF_NO_PI."""
-_PACKET_MAX = 1500
+_PLAIN_FRAMES = 0x1002
+"""IFF_TAP | IFF_NO_PI."""
+_FRAME_MAX = 1514
 _LOOK_INTERVAL = 0.1
 """Seconds within which the thread notices that it must stop."""
 
@@ -51,10 +51,10 @@ class LossyLinks(threading.Thread):
                 self._devices[device] = name
                 self._by_last_byte[number] = name, device
                 host.ip(f"addr add 10.9.0.{number}/24 dev {INTERFACE}")
-                host.ip(f"link set {INTERFACE} mtu {_PACKET_MAX} up")
+                host.ip(f"link set {INTERFACE} address 02:00:00:00:00:{number:02x} up")
         except (OSError, subprocess.CalledProcessError) as error:
             self.close()
-            pytest.skip(f"the kernel cannot create a TUN device: {error}")
+            pytest.skip(f"the kernel cannot create a TAP device: {error}")
 
     def run(self) -> None:
         with select.epoll() as poller:
@@ -63,7 +63,7 @@ class LossyLinks(threading.Thread):
             while not self._is_over.is_set():
                 due = self._on_the_way[0][0] if self._on_the_way else float("inf")
                 for device, _ in poller.poll(min(max(due - time.monotonic(), 0.0), _LOOK_INTERVAL)):
-                    self._take(os.read(device, _PACKET_MAX), self._devices[device])
+                    self._take(os.read(device, _FRAME_MAX), self._devices[device])
                 self._deliver()
 
     def close(self) -> None:
@@ -75,14 +75,13 @@ class LossyLinks(threading.Thread):
         for device in self._devices:
             os.close(device)
 
-    def _take(self, packet: bytes, source: str) -> None:
-        target, device = self._by_last_byte.get(packet[19], ("", 0))
-        is_ipv4 = packet[0] >> 4 == 4
-        if not is_ipv4 or not device:
-            return
-        if self._network.passes(source, target) and not self._network.loses():
-            due = time.monotonic() + self._network.delay(source, target)
-            heappush(self._on_the_way, (due, next(self._numbers), device, packet))
+    def _take(self, frame: bytes, source: str) -> None:
+        network, is_broadcast = self._network, frame[0] & 1
+        for number, (target, device) in self._by_last_byte.items():
+            is_meant = target != source if is_broadcast else number == frame[5]
+            if is_meant and network.passes(source, target) and not network.loses():
+                due = time.monotonic() + network.delay(source, target)
+                heappush(self._on_the_way, (due, next(self._numbers), device, frame))
 
     def _deliver(self) -> None:
         while self._on_the_way and self._on_the_way[0][0] <= time.monotonic():
@@ -91,7 +90,7 @@ class LossyLinks(threading.Thread):
 
 
 def _new_device() -> int:
-    """Create a TUN device in the network of this thread."""
+    """Create a TAP device in the network of this thread."""
     device = os.open("/dev/net/tun", os.O_RDWR | os.O_CLOEXEC)
-    fcntl.ioctl(device, _SET_INTERFACE, struct.pack("16sH22x", INTERFACE.encode(), _PLAIN_PACKETS))
+    fcntl.ioctl(device, _SET_INTERFACE, struct.pack("16sH22x", INTERFACE.encode(), _PLAIN_FRAMES))
     return device

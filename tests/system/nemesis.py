@@ -4,11 +4,10 @@
 
 Each agent has a host of its own. The simulator draws the faults, and its network loses and delays
 the packets; so a seed repeats the faults, though not their effects. Afterwards all members must
-agree, and every event must be accounted for.
+agree, every event must be accounted for, and the load balancers must have done their job.
 """
 
 import argparse
-import math
 import random
 import re
 import shutil
@@ -19,9 +18,10 @@ from base64 import b64encode
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from heapq import heappop, heappush
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,7 +31,11 @@ from serfd.events import MemberEventKind
 from serfd.sim.faults import Fault, Kind, Network, draw_faults
 from serfd.sim.process import STARTS, End, Happening
 from serfd.sim.story import Story
+from serfd.sim.truth import Shares, Truth
 from tests.programs import require
+from tests.sweep.audits import Audit, Complaint
+from tests.system.balancers import CLIENT, Balancers
+from tests.system.deliveries import account
 from tests.system.hosts import Host
 from tests.system.lossy_links import LossyLinks
 from tests.system.processes import SERFD, AgentProcess, toml, until
@@ -45,7 +49,11 @@ KINDS = (
 )  # fmt: skip
 """Every member comes back, or a long run would soon be one of fewer members. It comes back at its
 old address, because Serf does not accept a failed member at a new one."""
-FAULT_EVERY = 8.0
+ROUND, STORMY = 150, 60.0
+"""Faults come in the first seconds of each round. Without the rest, they would excuse anything."""
+LONE_CRASH = 95.0, 50.0
+"""When in a round one member crashes while all others are well, and for how many seconds."""
+FAULT_EVERY = 10.0
 """Seconds between two faults of the simulator, on average."""
 ERRAND_EVERY = 15.0
 """Seconds between two reloads, key rotations or full disks, on average."""
@@ -53,14 +61,7 @@ EVENT_EVERY = 0.5
 AGREEMENT_MAX = 180.0
 """Seconds from the end of the last fault until all members must agree."""
 WRONG_MAX = 3.0
-"""Failures reported of members with which nothing was wrong, per member and hour."""
-SETTLED = 30.0
-"""Seconds after its start from which a node counts: before it has joined, it receives no events,
-and others may regard those that it sends as old."""
-CUT_OFF_MAX = 150.0
-"""Seconds that an event may take to a node that stays up: partitions last up to 90 s."""
-REPEATED = 4.0
-"""A node that is killed may get the events of its last 3 s again; one more for delays."""
+"""Failures reported with no fault between reporter and member, per member and hour."""
 DISK = "256k"
 FAULTS_SHOWN = 3
 EVENTS_MAX = 180.0
@@ -75,24 +76,28 @@ class Sent(NamedTuple):
     sender: str
 
 
-class Complaint(NamedTuple):
-    """Something that must not happen."""
-
-    at: float
-    what: str
+def draw_rounds(seed: int, names: list[str], seconds: float) -> Iterator[Fault]:
+    """Yield the faults of a run."""
+    rng = random.Random(f"{seed} faults")
+    for number, start in enumerate(range(0, int(seconds), ROUND)):
+        stormy = min(STORMY, seconds - start)
+        for fault in draw_faults(rng, names, seconds=stormy, every=FAULT_EVERY, kinds=KINDS):
+            yield replace(fault, at=start + fault.at)
+        if start + ROUND <= seconds:
+            # In turn a backend, and the balancer that has the address.
+            victim = names[0] if number % 2 else rng.choice(names[3:])
+            yield Fault(start + LONE_CRASH[0], Kind.BOUNCE, (victim,), LONE_CRASH[1])
 
 
 class Node:
     """An agent on a host."""
 
-    def __init__(self, kind: Program, number: int, host: Host, folder: Path, key: str) -> None:
+    def __init__(
+        self, kind: Program, number: int, host: Host, folder: Path, key: str, plugins: dict
+    ) -> None:
         self.kind, self.name, self.host = kind, f"{kind}-{number}", host
         self.is_busy = False
         """Whether it is paused, down, or about to leave."""
-        self.lives: list[list[float]] = []
-        """When it started and ended each time."""
-        self.leaves: list[float] = []
-        """When it left. A leave resets the clocks in the snapshot, so events can come again."""
         self._bind = f"10.9.0.{number}:7946"
         self.disk = folder / f"{self.name}.disk"
         self.disk.mkdir()
@@ -100,16 +105,23 @@ class Node:
         keys = folder / f"{self.name}.keyring"
         keys.write_text(f'["{key}"]')
         keys.chmod(0o600)
-        others = [f"10.9.0.{i}" for i in range(1, sum(PROGRAMS.values()) + 1) if i != number]
+        listed = [
+            f"10.9.0.{i}"
+            for i in range(1, sum(PROGRAMS.values()) + 1)
+            if i != number or kind == "serfd"
+        ]
         options = [
             f"-keyring-file={keys}",
             f"-snapshot={self.disk / 'snapshot'}",
             "-retry-interval=1s",
-            *(f"-retry-join={address}" for address in others),
+            f"-tag=role={'balancer' if plugins else 'web'}",
+            *(f"-retry-join={address}" for address in listed),
         ]
         if kind == "serfd":
             config = folder / f"{self.name}.toml"
-            config.write_text(toml({"plugin_dirs": [str(folder)], "plugins": {"ledger": {}}}))
+            config.write_text(
+                toml({"plugin_dirs": [str(folder)], "plugins": {"ledger": {}, **plugins}})
+            )
             options.append(f"-config-file={config}")
         program = [SERFD] if kind == "serfd" else [require("serf"), "agent"]
         self.agent = AgentProcess(
@@ -129,20 +141,19 @@ class Node:
 
         return self.host.call(call)
 
-    def was_up(self, since: float, until: float) -> bool:
-        return any(start <= since and until <= end for start, end in self.lives)
-
 
 class Nemesis:
     """A cluster, its faults, and everything that happened."""
 
     def __init__(self, folder: Path, seed: int) -> None:
-        require("serf")  # Before anything is started that would have to be ended.
+        # Before anything is started that would have to be ended.
+        require("serf")
+        require("haproxy")
         self.folder = folder
         self.history: list[Happening] = []
         self.sent: dict[str, Sent] = {}
         self.nodes: dict[str, Node] = {}
-        self.agreed_in = self.complete_in = 0.0
+        self.began_at = self.agreed_in = self.complete_in = 0.0
         self._random = random.Random(f"{seed} errands")
         self._agenda: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = count()
@@ -155,13 +166,17 @@ class Nemesis:
         )
         kinds = [kind for kind, size in PROGRAMS.items() for _ in range(size)]
         names = [f"{kind}-{number}" for number, kind in enumerate(kinds, 1)]
-        self._links = LossyLinks(self._network, names)
+        self._links = LossyLinks(self._network, [*names, CLIENT])
+        self.balancers = Balancers(self._links.hosts, folder, self._start)
         shutil.copy(Path(__file__).with_name("ledger.py"), folder)
         key = self._new_key()
         for number, (name, kind) in enumerate(zip(names, kinds, strict=True), 1):
-            self.nodes[name] = Node(kind, number, self._links.hosts[name], folder, key)
+            self.nodes[name] = Node(
+                kind, number, self._links.hosts[name], folder, key, self.balancers.plugins(name)
+            )
 
     def close(self) -> None:
+        self.balancers.close()
         for node in self.nodes.values():
             if node.agent.is_running:
                 node.agent.kill()
@@ -180,19 +195,16 @@ class Nemesis:
     def run(self, seconds: float) -> None:
         """Start the cluster, inflict faults for this long, and wait until all agree again."""
         self._links.start()
+        self.balancers.start()
         for node in self.nodes.values():
             self._start_node(node)
         self._await_agreement(120.0)
         self._note("", "all agree")
-        begin = self.now
+        until("the balancers serve", lambda: self.balancers.is_ready)
+        self.balancers.watch()
+        begin = self.began_at = self.now
         self._over_at = begin + seconds
-        for fault in draw_faults(
-            random.Random(f"{self._seed} faults"),
-            [*self.nodes],
-            seconds=seconds,
-            every=FAULT_EVERY,
-            kinds=KINDS,
-        ):
+        for fault in draw_rounds(self._seed, [*self.nodes], seconds):
             self._at(begin + fault.at, partial(self._inflict, fault))
         at = begin
         while (at := at + self._random.expovariate(1 / ERRAND_EVERY)) < self._over_at:
@@ -208,12 +220,13 @@ class Nemesis:
         self._await_agreement(AGREEMENT_MAX)
         self.agreed_in = self.now - quiet
         self._note("", "all agree")
+        until("the balancers serve again", lambda: self.balancers.is_ready, limit=AGREEMENT_MAX)
 
     def await_events(self) -> None:
         """Wait until no delivery is missing without an excuse, or for `EVENTS_MAX` seconds."""
         start = self.now
         with suppress(AssertionError):
-            until("all events arrive", lambda: not self.account()[1], limit=EVENTS_MAX)
+            until("all events arrive", lambda: not self.account(Shares())[1], limit=EVENTS_MAX)
         self.complete_in = self.now - start
 
     def final_events(self) -> list[Complaint]:
@@ -268,14 +281,11 @@ class Nemesis:
     def _start_node(self, node: Node) -> None:
         node.start()
         until(f"{node.name} answers", lambda: node.host.call(node.agent.answers))
-        # At first, all start together.
-        node.lives.append([self.now if node.lives else -math.inf, math.inf])
         node.is_busy = False
         self._note(node.name, STARTS)
 
     def _end(self, node: Node, how: str) -> None:
         node.is_busy = True
-        node.lives[-1][1] = self.now
         self._note(node.name, how)
 
     def _inflict(self, fault: Fault) -> None:
@@ -288,7 +298,6 @@ class Nemesis:
                 self._after(fault.lasts, lambda: self._start_node(node))
             case Kind.RETURN, Node():
                 self._end(node, "leaves")
-                node.leaves.append(self.now)
                 node.agent.signal(signal.SIGINT)
                 self._after(fault.lasts, lambda: self._return(node))
             case Kind.PAUSE, Node():
@@ -403,43 +412,18 @@ class Nemesis:
             for happening in self.seen(node)
             if happening.what in kinds
         ]
+        for span in chain(*self.balancers.holdings()):
+            seen.append(Happening(span.since, span.who, "takes", span.what))
+            seen.append(Happening(span.until, span.who, "releases", span.what))
         return Story.of(sorted([*self.history, *seen]))
 
-    def account(self) -> tuple[Counter[str], list[Complaint]]:
-        """Sort the deliveries to serfd nodes into kinds; return their numbers and the faults."""
-        kinds: Counter[str] = Counter()
-        faults = []
-        holders = {event: [self.nodes[sent.sender]] for event, sent in self.sent.items()}
-        for node in self.nodes.values():
-            for _, name in self.events_of(node):
-                holders.get(name, []).append(node)
+    def account(self, shares: Shares) -> tuple[Counter[str], list[Complaint]]:
+        """Account for the deliveries to serfd nodes."""
+        got = {node.name: defaultdict(list) for node in self.serfd_nodes}
         for node in self.serfd_nodes:
-            got: defaultdict[str, list[float]] = defaultdict(list)
             for at, name in self.events_of(node):
-                got[name].append(at)
-            for event, (at, sender) in self.sent.items():
-                arrived = got[event]
-                if len(arrived) == 1:
-                    kinds["delivered"] += 1
-                elif any(a < end < a + REPEATED for _, end in node.lives for a in arrived):
-                    kinds["delivered again after a crash"] += 1
-                elif arrived and any(arrived[0] < left < arrived[-1] for left in node.leaves):
-                    kinds["delivered again after a leave"] += 1
-                elif arrived:
-                    kinds["delivered twice"] += 1
-                    moments = " and ".join(f"{moment:.1f}" for moment in arrived)
-                    what = f"{event} of {sender} reached {node.name} at {moments}"
-                    faults.append(Complaint(at, what))
-                elif not node.was_up(at - SETTLED, at + CUT_OFF_MAX):
-                    kinds["missing after a restart of the receiver"] += 1
-                elif not self.nodes[sender].was_up(at - SETTLED, at + SETTLED):
-                    kinds["missing after a restart of the sender"] += 1
-                elif not any(one.was_up(at, at + CUT_OFF_MAX) for one in holders[event]):
-                    kinds["missing after a restart of all nodes that had it"] += 1
-                else:
-                    kinds["missing"] += 1
-                    faults.append(Complaint(at, f"{event} of {sender} never reached {node.name}"))
-        return kinds, faults
+                got[node.name][name].append(at)
+        return account(Truth(self.history), self.sent, got, shares)
 
     def errors(self) -> Iterator[Complaint]:
         """Yield the errors in serfd's logs that no fault explains."""
@@ -491,9 +475,14 @@ def run(folder: Path, seconds: float, seed: int) -> Report:
             faults += nemesis.final_events()
         except AssertionError as error:
             faults.append(Complaint(nemesis.now, str(error)))
+        audit = Audit(Truth(nemesis.history), nemesis.now)
     finally:
         nemesis.close()
-    deliveries, unaccounted = nemesis.account()
+    shares, begin = audit.shares, round(nemesis.began_at)
+    deliveries, unaccounted = nemesis.account(shares)
+    faults += nemesis.balancers.audit(audit)
+    audit.truth.count_excuses(shares, nemesis.nodes, range(begin, begin + int(seconds)))
+    faults += [Complaint(0.0, f"too few cases were judged: {check}") for check in shares.too_low]
     story = nemesis.story()
     (folder / "timeline.txt").write_text("".join(f"{t:8.1f} {x}\n" for t, x in story.lines))
     wrong, hours = story.wrong.get("failure", 0), len(nemesis.nodes) * seconds / 3600
@@ -505,6 +494,7 @@ def run(folder: Path, seconds: float, seed: int) -> Report:
         f"{nemesis.complete_in:.1f} s later; failures reported: "
         f"{story.accusations.get('failure', 0)}, of healthy members {wrong}; deliveries: "
         + ", ".join(f"{number} {kind}" for kind, number in sorted(deliveries.items()))
+        + f"; {nemesis.balancers}\n{shares}"
     )
     return Report(seed, summary, story.lines, [*faults, *unaccounted, *nemesis.errors()])
 

@@ -12,8 +12,8 @@ from tests.system.processes import Agents, all_see_exactly, run
 pytestmark = [pytest.mark.daemon, pytest.mark.interop]
 
 SECONDS = 40.0
-SEED = 15
-"""Nodes leave, are paused, deaf, killed and cut off; packets are lost."""
+SEED = 4124
+"""The holder of the address is cut off, and leaves later; others are slow, mute and killed."""
 
 
 def test_a_mixed_cluster_recovers_from_faults_and_accounts_for_all_events(tmp_path: Path) -> None:
