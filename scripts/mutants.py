@@ -2,8 +2,8 @@
 
     python -m scripts.mutants [NAME ...]
 
-scripts/mutants.toml lists the rules. Each is broken in a copy of the tree, in which simulated
-clusters run until a check fails. A mutant that survives is a rule that the checks do not see.
+mutants.toml and sweep_mutants.toml list the rules. Each is broken in a copy of the tree, in which
+simulated clusters run until a check fails. A mutant that survives is a rule that no check sees.
 """
 
 import argparse
@@ -23,6 +23,9 @@ from scripts.mutate import ROOT, Tree, Trees
 LIST = ROOT / "scripts" / "mutants.toml"
 RUNS = {"drill": ("--trial", "drill", "--seeds", "20"), "random faults": ("--seeds", "180")}
 """The simulated clusters in which a mutant may hide: arguments of `python -m serfd.sim`."""
+SWEEP_LIST = LIST.with_name("sweep_mutants.toml")
+"""The rules for plugins, which only the sweep can see."""
+SWEEP_SEEDS = 1000
 WHY_MAX = 150
 """Characters shown of the fault that a check has found."""
 TIME_MAX = 1200.0
@@ -40,6 +43,10 @@ class Mutant:
     """Relative to the root of the tree."""
     old: str
     new: str
+    complaint: str = ""
+    """For a rule of the sweep: a word of the complaint that must catch it."""
+    seed: int = 1
+    """The seed at which the sweep begins: one that has caught it before."""
 
     def source(self) -> bytes:
         """Return the changed module. Raises ValueError unless `old` occurs once in it."""
@@ -48,21 +55,24 @@ class Mutant:
         if count != 1:
             raise ValueError(
                 f"{self.name}: {self.old.strip()!r} occurs {count} times in {self.module}, "
-                f"expected once: adapt {LIST.relative_to(ROOT)}"
+                f"expected once: adapt {(SWEEP_LIST if self.complaint else LIST).relative_to(ROOT)}"
             )
         return source.replace(self.old, self.new).encode()
 
 
 def mutants() -> list[Mutant]:
-    """Read the list."""
+    """Read the lists."""
     return [
-        Mutant(name, entry["rule"], Path(entry["module"]), entry["old"], entry["new"])
-        for name, entry in tomllib.loads(LIST.read_text()).items()
+        Mutant(name, **{**entry, "module": Path(entry["module"])})
+        for file in (LIST, SWEEP_LIST)
+        for name, entry in tomllib.loads(file.read_text()).items()
     ]
 
 
 def catch(tree: Tree, mutant: Mutant, runs: Mapping[str, Sequence[str]] = RUNS) -> str | None:
     """Return where and how a mutant was caught, or None if it survived."""
+    if mutant.complaint:
+        return _catch_in_sweep(tree, mutant)
     with tree.changed(mutant.module, mutant.source()):
         for name, arguments in runs.items():
             try:
@@ -77,6 +87,21 @@ def catch(tree: Tree, mutant: Mutant, runs: Mapping[str, Sequence[str]] = RUNS) 
                 raise SystemExit(f"the simulator does not start\n{done.stdout}")
             why = fault[1] if fault else done.stdout.strip().rpartition("\n")[2]
             return f"{name} {passed + 1}: {textwrap.shorten(why, WHY_MAX)}"
+    return None
+
+
+def _catch_in_sweep(tree: Tree, mutant: Mutant) -> str | None:
+    """Only a seed that passes with the rule and fails without it counts."""
+    sweep = "tests.sweep", "--until-failure", "--jobs=1", f"--about={mutant.complaint}"
+    first, last = mutant.seed, mutant.seed + SWEEP_SEEDS
+    while first <= last:
+        with tree.changed(mutant.module, mutant.source()):
+            output = tree.run(*sweep, f"--seeds={first}-{last}").stdout
+        if (fault := re.search(r"^seed (\d+) FAILED: ([^;\n]*)", output, re.M)) is None:
+            break
+        if tree.run(*sweep, f"--seeds={fault[1]}-{fault[1]}").returncode == 0:
+            return f"sweep {fault[1]}: {fault[2]}"
+        first = int(fault[1]) + 1
     return None
 
 

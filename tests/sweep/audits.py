@@ -141,9 +141,13 @@ class Audit:
             is_silent = not machines and (is_orderly or at not in missed)
             if judges("turns of a job: run, or logged", witnesses) and is_silent:
                 yield Complaint(at, "lost turn: nobody runs it")
-            unheard = truth.ailing(at - AFTERMATH, at + REACTION, SILENT - ORDERLY | {Kind.SLOW})
-            is_twice = judges("turns of a job: not twice", not unheard & set(machines))
-            if (is_twice and len(machines) > 1) or len(set(machines)) < len(machines):
+            # Without a quorum, each side of a partition runs it; a single machine is no side.
+            is_split = any(one.who[1:] for one in faults if one.kind is Kind.PARTITION)
+            absent = truth.ailing(at - AFTERMATH, at + AFTERMATH, SILENT) & set(candidates)
+            is_single = judges(
+                "turns of a job: not twice", is_orderly or not (is_split or len(absent) > 1)
+            )
+            if (is_single and len(machines) > 1) or len(set(machines)) < len(machines):
                 yield Complaint(at, f"repeated turn: {' and '.join(machines)} run it")
 
     def overlaps(self, runs):

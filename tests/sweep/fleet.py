@@ -129,6 +129,8 @@ class Fleet(Cluster):
             self.pass_time(self._rng.uniform(0, 1 / len(self.machines)))
             if name in self.plan.late:
                 self.record.note(name, "leaves", "(it joins later)")
+                self.interpreter.stop(super().start(name), End.LEFT)  # it has an address
+                self.interpreter.snapshots.pop(name, None)
             else:
                 self.start(name)
 
@@ -179,7 +181,7 @@ class Fleet(Cluster):
     def restart(self, key, **_):
         if self.machines[key].daemon is None:
             self.record.note(key, STARTS)
-            self.start(key, address_of=self.processes.get(key))
+            self.start(key, address_of=self.processes[key])
 
     def kill(self, key):
         self._end(key, End.CRASHED)
@@ -202,6 +204,7 @@ class Fleet(Cluster):
             if leaves:
                 await machine.daemon.agent.leave()
             await machine.daemon.host.stop()
+            await machine.daemon.agent.registry.stop()
             self.after(0, self._end, key, End.LEFT if leaves else End.STOPPED)
             self.after(back_after, self.restart, key)
 

@@ -16,7 +16,7 @@ class File:
 
     def tables(self, folder):
         target = str(folder / "backends")
-        return {self._plugin: {"target": target, "tags": {"role": "web"}, **self._settings}}
+        return {self._plugin: {"target": target, "tags": {"pool": "web"}, **self._settings}}
 
     def read(self, machine):
         try:
@@ -27,18 +27,24 @@ class File:
 
 class Http:
     def __init__(self, path):
-        self._request = f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
+        self._path = path
 
     def tables(self, folder):
         return {"http": {"ui": False, "consul": {}}}
 
     def read(self, machine):
+        if (body := self._get(machine, self._path)) is not None:
+            return _names(body)
+        assert self._get(machine, "/ready") is None, f"{machine.name} is ready, but lists nothing"
+        return None
+
+    def _get(self, machine, path):
         client = machine.daemon.ports.connect("127.0.0.1:7380", CLIENT, machine.settle)
-        client.send(self._request)
+        client.send(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
         head, _, body = client.received.partition(b"\r\n\r\n")
         client.close()
         assert head[9:12] in (b"200", b"503"), client.received
-        return _names(body) if head[9:12] == b"200" else None
+        return body if head[9:12] == b"200" else None
 
 
 class Dns:
@@ -68,5 +74,5 @@ OUTPUTS = {
     "prometheus_sd": File("prometheus_sd", port=80),
     "dns": Dns(),
     "consul": Http("/v1/health/service/web?passing"),
-    "targets": Http("/v1/prometheus/targets?port=80&tag=role:web"),
+    "targets": Http("/v1/prometheus/targets?port=80&tag=pool:web"),
 }

@@ -70,8 +70,8 @@ class Plan:
         self.steps = [] if self.half else sorted(self._draw_steps(rng), key=lambda step: step.at)
         self.fast = rng.choice((self.candidates, names[:1])) if rng.random() < 0.06 else []
         """The machines with `fail_after`."""
-        if self.fast:  # their allowance is shorter
-            self.takes["lost"] = 0.05
+        self.declares = rng.random() < 0.4
+        """Whether backends declare their service, which others then fetch, or have a role."""
 
     def __str__(self):
         return "\n".join(f"{key}: {value}" for key, value in vars(self).items() if key != "steps")
@@ -115,8 +115,13 @@ class Plan:
     def settings(self, name, folder, edits):
         """Return a machine's configuration; `edits` counts the changes of each plugin's table."""
         tags = {"db": "yes"} if name in self.candidates else {}
+        more = {"fail_after": "1s"} if name in self.fast else {}
         if name in self.backends:
-            tags |= {"role": "web", "port": "80"}
+            tags["pool"] = "web"
+            if self.declares:
+                more["services"] = {"web": {"port": 80, "meta": {"slot": name[1:]}}}
+            else:
+                tags |= {"role": "web", "port": "80"}
         plugins = OUTPUTS[self.outputs[name]].tables(folder)
         if name in self.acting:
             plugins |= self._acting(edits)
@@ -124,8 +129,7 @@ class Plan:
             plugins["health"] = {"checks": {"web": {"command": ["check"], "interval": "10m"}}}
         return {
             "node_name": name, "tags": tags, "retry_join": self.join, "retry_interval": "5s",
-            "state_dir": str(folder), "enable_compression": False, "plugins": plugins,
-            **({"fail_after": "1s"} if name in self.fast else {}),
+            "state_dir": str(folder), "enable_compression": False, "plugins": plugins, **more,
         }  # fmt: skip
 
     def _acting(self, edits):

@@ -6,6 +6,7 @@ import traceback
 from collections import Counter
 from datetime import datetime
 from hashlib import sha256
+from itertools import combinations
 from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -15,15 +16,15 @@ from serfd.logs.formats import details_of
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
-from serfd.sim.truth import AFTERMATH, Shares, Spell, Truth
+from serfd.sim.truth import AFTERMATH, CUTS, Shares, Spell, Truth
 from serfd.testing.virtual_daemon import EPOCH
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
 from tests.sweep.plan import TURN, WARM_UP
 from tests.sweep.stand_ins import stand_ins
 
-SETTLING_MAX = 360.0
-"""Seconds after the story until all must be well: a node looks at its join list every 300 s."""
+SETTLING_MAX = 180.0
+"""Seconds after the story until all must be well."""
 RESTORED = 60.0
 """Seconds in which a generated file comes back without a reload."""
 _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
@@ -78,8 +79,9 @@ class Run:
 
     def _new_audit(self, shares=None):
         truth = Truth(self.fleet.history)
-        if self.plan.half:
-            truth.spells.append(Spell(Kind.PARTITION, tuple(self.plan.half), 0.0, self._met_at))
+        if half := self.plan.half:
+            for side in half, self.plan.names[len(half) :]:
+                truth.spells.append(Spell(Kind.PARTITION, tuple(side), 0.0, self._met_at))
         return Audit(truth, self.fleet.now, shares)
 
     @property
@@ -165,6 +167,17 @@ class Run:
                     is_due = is_known and max(_met_at(process), _met_at(sender)) + REACTION < at
                     if judges("events are handled", is_due) and name not in heard[process]:
                         yield Complaint(at, f"lost event: {process.key} never handles {name}")
+        for old, new in combinations(fleet.started, 2):
+            if old.key == new.key:
+                # Without its own record, a node has only the word of the member that it joins.
+                stops = truth.ailing(old.ended_at, new.started_at, {Kind.CRASH, Kind.LEAVE})
+                has_record = self.plan.snapshots and old.key not in stops
+                for name in sorted(heard[old]):
+                    sent_at, joined_at = fleet.sent[name][0], _met_at(new)
+                    others = truth.ailing(sent_at, joined_at) - {old.key}
+                    is_due = has_record or not (others or truth.during(sent_at, joined_at, CUTS))
+                    if judges("events are not handled again", is_due) and name in heard[new]:
+                        yield Complaint(new.started_at, f"repeated event: {name} on {new.key}")
         for gone in fleet.ended(End.CRASHED):
             saw = any(_met_at(one, gone.key) < gone.ended_at for one in reporters)
             if judges("crashes are posted", saw) and not posts[gone.key]:

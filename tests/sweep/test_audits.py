@@ -1,0 +1,90 @@
+"""Each audit complains about a record that is wrong, and only a fault that explains it exempts."""
+
+import pytest
+
+from serfd.sim.process import Happening
+from serfd.sim.truth import Shares, Truth
+from tests.sweep.audits import Audit, Span
+from tests.system.deliveries import account
+
+ABC = ["a", "b", "c"]
+
+
+def truth(*history):
+    return Truth(Happening(*each, "") for each in history)
+
+
+def kinds(complaints):
+    return {what.partition(":")[0] for _, what in complaints}
+
+
+@pytest.mark.parametrize(
+    ("history", "is_wrong"),
+    [
+        ([], True),
+        ([(40, "a", "are cut off")], True),
+        ([(40, "c", "crashed")], True),
+        ([(40, "a", "is paused"), (45, "a", "goes on")], True),
+        ([(40, "a", "is paused"), (50, "a", "goes on")], False),
+        ([(40, "a", "crashed")], False),
+        ([(40, "a", "shuts down"), (41, "a", "stopped")], True),
+    ],
+)
+def test_two_holders_are_exempt_only_while_one_is_frozen_or_dead(history, is_wrong):
+    spans = [Span("a", "db", 0, 52), Span("b", "db", 50)]
+    found = Audit(truth(*history), 100).two_holders(spans, has_quorum=True, programs=2)
+    assert kinds(found) == ({"two holders"} if is_wrong else set())
+
+
+def test_a_healthy_majority_needs_a_holder_that_is_not_dead():
+    spans, crash = [Span("a", "db", 0)], (10, "a", "crashed")
+    assert kinds(Audit(truth(crash), 100).no_holder(spans, ABC, 2)) == {"no holder"}
+    assert not kinds(Audit(truth(crash, (20, "b", "leaves")), 100).no_holder(spans, ABC, 2))
+
+
+@pytest.mark.parametrize(
+    ("history", "listed", "expected"),
+    [
+        ([], {"b", "c"}, set()),
+        ([], None, {"no answer"}),
+        ([(30, "a", "are cut off")], None, set()),
+        ([(30, "a", "are cut off")], {"b"}, {"missing backend"}),
+        ([(30, "a b", "are cut off")], {"b"}, set()),
+        ([(30, "c", "crashed")], {"b", "c"}, {"dead backend"}),
+    ],
+)
+def test_a_list_has_the_healthy_backends_and_no_dead_one(history, listed, expected):
+    listings = [(20, {"a": {"b", "c"}}), (90, {"a": listed})]
+    assert kinds(Audit(truth(*history), 100).backends(listings, ["b", "c"], ABC)) == expected
+
+
+def test_a_turn_may_be_logged_as_missed_only_after_a_fault():
+    calm, crash = Audit(truth(), 100), Audit(truth((19, "a", "crashed")), 100)
+    assert kinds(calm.turns({20: [], 30: ["a", "b"]}, {20}, ABC)) == {"lost turn", "repeated turn"}
+    assert kinds(crash.turns({20: []}, set(), ABC)) == {"lost turn"}
+    assert not kinds(crash.turns({20: []}, {20}, ABC))
+
+
+@pytest.mark.parametrize(
+    ("history", "is_wrong"),
+    [
+        ([], True),
+        ([(30, "b", "crashed")], True),
+        ([(5, "c", "are cut off"), (30, "b", "crashed")], True),
+        ([(5, "a", "are cut off")], True),
+        ([(5, "a", "are cut off"), (30, "b", "crashed")], False),
+        ([(9, "b", "crashed")], False),
+    ],
+)
+def test_an_event_that_is_removed_from_a_ledger_is_noticed(history, is_wrong):
+    sent = {"deploy": (10, "a")}
+    assert not account(truth(*history), sent, {"b": {"deploy": [10.1]}}, Shares())[1]
+    assert len(account(truth(*history), sent, {"b": {}}, Shares())[1]) == is_wrong
+
+
+def test_a_check_that_judges_less_than_half_fails():
+    shares = Shares()
+    truth((0, "a", "is deaf")).count_excuses(shares, ABC, range(10))
+    assert (shares.judged.total(), shares.cases.total(), len(shares.too_low)) == (20, 60, 1)
+    truth().count_excuses(shares, ABC, range(4))
+    assert not shares.too_low
