@@ -102,7 +102,7 @@ def test_a_plugins_folder_may_have_litter_but_no_dangling_link(tmp_path):
     ("text", "cause"),
     [
         ("#" * (user_files.SIZE_MAX + 1), "longer than"),
-        ("a = " + "[" * 1000, "too deeply"),
+        ("a = " + "[{a = " * 20, "too deeply"),
         ("'=' . " * 1000 + "a = 1", "too deeply"),
         ("[[a]]\n" * toml.TABLES_MAX, "tables and lists"),
     ],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import accumulate
 
 import tomli
 
@@ -71,7 +72,8 @@ def _check_outline(text: str) -> None:
     """Refuse what the parser would spend seconds on: a dotted key costs the square of its parts."""
     outline = re.sub(_STRING_OR_COMMENT, "", text)
     marks = re.sub(r"[^][{}.,=\n]+", "", outline)
-    if "." * (DEPTH_MAX + 1) in marks or "[" * (DEPTH_MAX + 1) in marks:
+    depths = accumulate(1 if mark in "[{" else -1 for mark in marks if mark in "[]{}")
+    if "." * (DEPTH_MAX + 1) in marks or any(depth > DEPTH_MAX for depth in depths):
         raise ValueError(_TOO_DEEP)
     if sum(map(marks.count, ".[{")) > TABLES_MAX:
         raise ValueError(f"not a configuration: it has more than {TABLES_MAX} tables and lists")
