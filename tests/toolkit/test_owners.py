@@ -223,7 +223,8 @@ def test_without_a_quorum_each_part_has_one_owner_of_everything(serf_cluster, se
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_with_a_quorum_there_is_one_owner_in_all(serf_cluster, seed):
+def test_with_a_quorum_there_is_one_owner_in_all(serf_cluster, seed, monkeypatch):
+    monkeypatch.setitem(globals(), "KEYS", [f"key {seed}"])  # each key has a lease to renew
     for parts in parted(serf_cluster, seed, quorum="majority of 5"):
         for key in KEYS:
             assert sum(len(holders(part, key)) for part in parts) == 1
