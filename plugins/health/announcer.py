@@ -61,7 +61,7 @@ class Announcer:
         self, worst: Health, unwell: Mapping[str, Health], before: Mapping[str, str]
     ) -> dict[str, str]:
         """Return the tags to announce: the worst checks first, as long as there is room."""
-        tags = {TAG: worst.text}
+        tags: dict[str, str] = {TAG: worst.text}
         for name in sorted(unwell, key=lambda name: (-unwell[name], name)):
             more = {**tags, _CHECK_PREFIX + name: unwell[name].text}
             if self._agent.tags_room(more, delete=[*before]) < 0:
