@@ -137,7 +137,7 @@ def serfctl() -> str:
     return _SERFCTL % (
         "\n\n".join(_commands()),
         _options(AGENT_OPTIONS),
-        _definitions((f"`{name}`", _prose(text)) for name, text in variables),
+        _definitions((f"`{name}`", prose(text)) for name, text in variables),
     )
 
 
@@ -150,11 +150,11 @@ def settings(example: str) -> str:
         if group := _GROUP.fullmatch(lines[0]):
             parts.append(f"## {group[1].partition(':')[0]}")
         elif lines[-1].startswith("["):
-            parts.append(f"### {lines[-1]}\n\n{_prose(comment)}")
+            parts.append(f"### {lines[-1]}\n\n{prose(comment)}")
         elif keys := [f"`{key[1]}`" for line in lines if (key := _SETTING.fullmatch(line))]:
-            parts.append(_definitions([(" or ".join(keys), _prose(comment))]))
+            parts.append(_definitions([(" or ".join(keys), prose(comment))]))
         else:
-            parts.append(_prose(comment))
+            parts.append(prose(comment))
     return "\n\n".join(parts)
 
 
@@ -169,7 +169,7 @@ def _commands() -> Iterator[str]:
         words = ("serfctl", command.name, "[options]" if command.options else "", command.arguments)
         yield f"### {command.name}"
         yield f"`{' '.join(filter(None, words))}`"
-        yield _prose(f"{command.summary}.\n{command.about}".strip())
+        yield prose(f"{command.summary}.\n{command.about}".strip())
         yield f"```sh\n{command.example}\n```"
         if own:
             yield _options(own)
@@ -177,7 +177,7 @@ def _commands() -> Iterator[str]:
 
 def _options(options: Iterable[Option]) -> str:
     return _definitions(
-        (f"`-{option.name} {option.value}".rstrip() + "`", _prose(explain(option)))
+        (f"`-{option.name} {option.value}".rstrip() + "`", prose(explain(option)))
         for option in options
     )
 
@@ -187,7 +187,7 @@ def _definitions(items: Iterable[tuple[str, str]]) -> str:
     return "\n\n".join(f"{term}\n: " + text.replace("\n", "\n  ") for term, text in items)
 
 
-def _prose(text: str) -> str:
+def prose(text: str) -> str:
     """Return plain text as Markdown; indented lines are an example."""
     parts = []
     for part in re.split(r"((?:^ .*\n?)+)", text, flags=re.MULTILINE):

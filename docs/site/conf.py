@@ -13,13 +13,14 @@ from pygments.lexers.special import TextLexer
 from sphinx.highlighting import lexers
 
 import serfd
-from scripts import reference_pages
+from scripts import api_reference, reference_pages
 
 ROOT = Path(__file__).parents[2]
 HOME = "docs/README"
 REFERENCE = {
     "serfd/daemon/main": lambda text: reference_pages.serfd(),
     "serfd/ctl/command_table": lambda text: reference_pages.serfctl(),
+    "serfd/hooks/__init__": lambda text: api_reference.plugin_api(),
     "conf/serfd": reference_pages.settings,
 }
 

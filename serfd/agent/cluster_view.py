@@ -224,7 +224,10 @@ class ClusterAgent(ClusterView):
     def update_tags(
         self, tags: Mapping[str, str], *, delete: Sequence[str] = ()
     ) -> "Deferred[None]":
-        """Delete some tags of this node, then set others."""
+        """Delete some tags of this node, then set others; fires when that has been gossiped.
+
+        Without `tags_file`, a restart brings back the tags of the configuration.
+        """
         return self._agent.update_tags(tags, delete=delete)
 
     def user_event(

@@ -66,7 +66,8 @@ class PluginAgent(ClusterAgent):
         self.plugin = plugin
         """The plugin's name in the configuration: `notebook` for `[plugins.notebook]`."""
         self.logger = logging.getLogger(f"serfd.plugins.{plugin}")
-        """A logger with the plugin's name, whose lines go where serfd's own go."""
+        """A logger with the plugin's name, whose lines go where serfd's own go. Line breaks are
+        escaped; pass longer text as `extra={"details": text}`."""
         self.metrics = PluginMetrics(agent.metrics, plugin)
         """The plugin's own metrics, among those of the daemon."""
         self.hook_timeout = Seconds(0.0)
@@ -265,6 +266,12 @@ class PluginAgent(ClusterAgent):
         """Twisted's reactor, for plugins that connect to other programs."""
         return self._agent.reactor
 
+    ask_plugin: "Callable[[str, HttpRequest], Deferred[HttpAnswer | None]]"
+    """Passes a request to the `http_request` hook of the named plugin; no rights are checked."""
+
+    as_task: "Callable[[Any], Deferred[Any]]" = staticmethod(Deferred.fromCoroutine)
+    """Starts a coroutine as `Deferred.fromCoroutine` does, but so that it may use asyncio."""
+
     # For the plugin's host, and for other parts of `serfd.hooks`.
 
     def follow(self, listener: Callable[[Event], None]) -> Callable[[], None]:
@@ -298,12 +305,6 @@ class PluginAgent(ClusterAgent):
     def _call_back(self, function: Callable[[Watch], object], watch: Watch) -> "Deferred[object]":
         assert self._caller is not None
         return self._caller.call(wraps(function)(lambda: function(watch)))
-
-    ask_plugin: "Callable[[str, HttpRequest], Deferred[HttpAnswer | None]]"
-    """Passes a request to the hook `http_request` of the plugin of this name, for `http`."""
-
-    as_task: "Callable[[Any], Deferred[Any]]" = staticmethod(Deferred.fromCoroutine)
-    """Starts a coroutine as `Deferred.fromCoroutine` does, but so that it may use asyncio."""
 
     def use_ports(self, ports: "PluginPorts") -> None:
         """Listen through `ports` from now on."""

@@ -1,7 +1,7 @@
 """The hooks. This file is the plugin API.
 
 An implementation takes any subset of a hook's arguments. It is a plain function, a coroutine
-(`async def`, awaiting Deferreds) or returns a Deferred.
+(`async def`, awaiting Deferreds and asyncio objects) or returns a Deferred.
 
 Every hook can take `agent`, the node as the plugin sees it, and `settings`, an instance of the
 plugin's own class `Settings`.

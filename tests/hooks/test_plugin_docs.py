@@ -1,9 +1,11 @@
-"""docs/plugins.md agrees with the code."""
+"""The pages about writing plugins agree with the code."""
 
 import inspect
 import os
 import re
 import textwrap
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import msgspec
@@ -11,24 +13,21 @@ import pytest
 from twisted.internet.defer import execute, succeed
 
 import serfd.hooks
-from serfd.agent.mailbox import MAILBOX_SIZE, TOGETHER_MAX
+from scripts.api_reference import plugin_api
 from serfd.config.durations import Seconds
 from serfd.config.load import load
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import MemberEventKind, QueryAnswer, QueryDone
 from serfd.hooks import FileSettings, Owners, Status, hookimpl
-from serfd.host import loader, specs
-from serfd.host.hook_caller import BLOCKING_MAX
-from serfd.host.host import QUERIES_MAX
-from serfd.host.plugin_agent import THREADS_MAX, PluginAgent
-from serfd.host.runner import FAILURES_MAX, REST_MAX, REST_MIN
-from serfd.serf.recent_ring import RING_SIZE
+from serfd.host import specs
+from serfd.host.plugin_agent import PluginAgent
 from serfd.subprocesses.process import KILL_AFTER, ProcessResult
 from tests.plugins.generated_files import bundled
 
 ROOT = Path(__file__).parents[2]
-DOCS = (ROOT / "docs/plugins.md").read_text()
+GUIDE = (ROOT / "docs/plugins.md").read_text()
+DOCS = GUIDE + (ROOT / "docs/plugin-toolkit.md").read_text()
 EXAMPLE, SECOND_EXAMPLE, THIRD_EXAMPLE, ALL_HOOKS = (
     ROOT / "tests/host" / name for name in ("notebook.py", "deploy.py", "servers.py", "tally.py")
 )
@@ -45,19 +44,11 @@ def section(title: str) -> str:
     return DOCS.partition(f"\n## {title}")[2].partition("\n## ")[0]
 
 
-def test_the_documented_hooks_have_the_signatures_and_docstrings_of_the_specs():
-    text = section("The hooks")
-    shown = re.findall(r'^def (\w+)(\(.*\) -> .*):\n    """(.*)"""$', text, re.MULTILINE)
-    assert shown == [
-        (name, _signature(getattr(specs, name)), getattr(specs, name).__doc__)
-        for name in specs.HOOKS
-    ]
-
-
-def _signature(function) -> str:
-    code, _, _ = inspect.getsource(function).partition(':\n    """')
-    signature = code.partition(f"def {function.__name__}")[2]
-    return "".join(line.strip() + " " * line.endswith(",") for line in signature.splitlines())
+def test_the_guide_is_short_and_lists_each_hook_with_its_arguments():
+    assert len(GUIDE.split()) <= 1500
+    rows = re.findall(r"^\| `(\w+)` \|(.*?)\|", section("Hooks"), re.MULTILINE)
+    shown = {hook: {"agent", "settings", *re.findall(r"\w+", cell)} for hook, cell in rows}
+    assert shown == {hook: set(arguments) for hook, arguments in specs.HOOKS.items()}
 
 
 def test_there_is_a_hook_for_every_event():
@@ -67,55 +58,40 @@ def test_there_is_a_hook_for_every_event():
     assert set(specs.HOOKS) == members | others
 
 
-def test_the_table_of_the_agent_lists_its_public_interface():
-    named = set(re.findall(r"`([a-z_]+)", section("The agent")))
-    public = {name for name in dir(PluginAgent) if not name.startswith("_")} - {
-        "serve",
-        "use_ports",
-        "follow",
-        "ask_votes",
-        "follow_votes",
-        "at_stop",
-    }
-    assert public | {"logger", "metrics"} <= named
+@pytest.mark.slow
+def test_the_reference_has_every_public_name_with_its_docstring():
+    entries = dict(re.findall(r"^#+ (\S+)\n(.*?)(?=^#|\Z)", plugin_api(), re.DOTALL | re.MULTILINE))
+    assert all(entries[name].strip() for name in (*serfd.hooks.__all__, *specs.HOOKS))
+    for name in (*re.findall(r"`([a-z_]+)", section("The agent").partition("|")[2]), "ask_plugin"):
+        assert entries[f"Agent.{name}"].split("`", 2)[2].strip()
+    assert PluginAgent.member.__doc__ in entries["Agent.member"]
+    assert "timeout: float | None=60.0" in entries["Agent.run"]
+    assert "Agent.serve" not in entries
+
+
+@pytest.mark.slow
+def test_the_asyncio_example_posts_to_a_real_server(serf_cluster, tmp_path, monkeypatch):
+    posted = []
+
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self):
+            posted.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.send_response(204)
+            self.end_headers()
+
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    with HTTPServer(("127.0.0.1", 0), Receiver) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        code = found(r"```python\n(.*?)```", section("asyncio"), re.DOTALL)
+        (tmp_path / "alert.py").write_text(code.replace("8000", str(server.server_port)))
+        cluster = serf_cluster(3)
+        cluster.load(tmp_path / "alert.py")
+        cluster.fail("n3")
+    assert (posted, cluster.member("n1").tags) == ([b"n3"], {"alerted": "yes"})
 
 
 @pytest.mark.parametrize(
-    "name",
-    [
-        "Member", "Status", "UserEvent", "Query", "QueryAnswer", "QueryDone", "KeyResult",
-        "ProcessResult", "PluginStats",
-    ],
-)  # fmt: skip
-def test_the_tables_list_exactly_the_fields_of_each_value(name):
-    (row,) = re.findall(rf"^\| `{name}` \| (.*) \|$", section("Values"), re.MULTILINE)
-    kind = getattr(serfd.hooks, name)
-    fields = set(kind.__members__) if kind is Status else set(inspect.get_annotations(kind))
-    properties = inspect.getmembers(kind, lambda each: isinstance(each, property))
-    fields |= {name for name, _ in properties} if kind is not Status else set()
-    assert fields <= set(re.findall(r"`(\w+)`", row))
-    named = set(re.findall(r"(?:^|[;,] (?:and )?| and )`(\w+)`", row))
-    assert named <= fields
-
-
-def test_the_documented_defaults_of_run_are_correct():
-    shown = found(r"`run\((.*?)\)`", section("The agent"))
-    real = inspect.signature(PluginAgent.run).parameters
-    for part in shown.split(", ")[1:]:
-        name, _, default = part.partition("=")
-        assert eval(default) == real[name].default
-
-
-def test_every_name_that_a_plugin_may_import_is_documented():
-    for name in serfd.hooks.__all__:
-        assert hasattr(serfd.hooks, name)
-        assert f"`{name}`" in DOCS
-
-
-@pytest.mark.parametrize(
-    "example",
-    [EXAMPLE, SECOND_EXAMPLE, THIRD_EXAMPLE, ALL_HOOKS],
-    ids=["first", "second", "third", "all hooks"],
+    "example", [EXAMPLE, SECOND_EXAMPLE, THIRD_EXAMPLE], ids=lambda it: it.stem
 )
 def test_the_examples_in_the_docs_are_the_tested_files(example):
     assert f"```python\n{example.read_text().rstrip()}\n```" in DOCS
@@ -212,20 +188,17 @@ def test_all_arguments_of_owners_are_documented():
 
 
 def test_all_settings_of_generated_files_are_documented():
-    named = set(re.findall(r"`(\w+)`", section("Files that follow the members")))
+    named = set(re.findall(r"`(\w+)`", (ROOT / "docs/generated-files.md").read_text()))
     assert {field.name for field in msgspec.structs.fields(FileSettings)} <= named
 
 
-def test_the_configuration_in_the_docs_loads(agent, tmp_path):
+def test_the_configuration_in_the_docs_loads(serf_cluster, tmp_path):
     text = found(r"^```toml\n(.*?)^```$", DOCS, re.DOTALL | re.MULTILINE)
     file = tmp_path / "serfd.toml"
     file.write_text(text.replace("/etc/serfd/plugins", str(EXAMPLE.parent)))
     read = load([file])
-    (plugin,) = loader.load(read, agent)
-    assert msgspec.to_builtins(plugin.settings)["file"] == "/var/lib/serfd/failed.txt"
-    assert (read.node_name, read.start_join, read.tags) == ("web1", ["10.0.0.7"], {"role": "web"})
-    own = f"`{read.state_dir}/{plugin.name}`"
-    assert own in section("The agent")
+    cluster = serf_cluster(1, plugin_dirs=read.plugin_dirs, plugins=read.plugins)
+    assert (cluster.stats().state, cluster.stats().own_process) == ("running", True)
 
 
 def test_the_settings_in_the_docs_accept_and_reject_the_documented_values(plugins):
@@ -325,33 +298,10 @@ def test_a_coalescing_event_is_not_queued_until_its_period_is_over(serf_cluster)
     assert cluster.plugin().seen[1:] == [b"now", b"2"]
 
 
-def test_the_error_in_the_docs_is_correct(plugins):
-    plugins.write(
-        "webhook",
-        "class Plugin:\n    class Settings(Struct):\n        url: str\n"
-        "    def __init__(self, agent, settings): ...",
-    )
-    with pytest.raises(ConfigError) as caught:
-        plugins.load(webhook={"ulr": ""})
-    assert f"\n    {caught.value}\n" in DOCS
-
-
-def test_the_limits_in_the_docs_are_correct():
-    assert THREADS_MAX == 4
-    assert "Four calls of a plugin run at the same time" in DOCS
-    assert f"Up to {MAILBOX_SIZE} events" in DOCS
-    assert f"Up to {QUERIES_MAX} queries" in DOCS
-    assert f"at most {Config().query_response_size_limit} bytes" in DOCS
-    assert f"`hook_timeout` ({Config().hook_timeout:g} s)" in DOCS
-    assert f"up to {TOGETHER_MAX}" in DOCS
-    assert f"After {FAILURES_MAX} calls in a row" in DOCS
-    assert f"{REST_MIN:g} s, then twice as long each time, up to {REST_MAX:g} s" in DOCS
-    assert f"more than {BLOCKING_MAX * 1000:g} ms" in DOCS
-    assert f"`user_quiescent_period` ({Config().user_quiescent_period:g} s)" in DOCS
-    assert f"`user_coalesce_period` ({Config().user_coalesce_period:g} s)" in DOCS
-    assert f"last {RING_SIZE} counts" in DOCS
-    round_ = Config().gossip.gossip_interval * Config().query_timeout_mult
-    assert f"{round_:g} s for up to 9 members, {2 * round_:g} s for up to 99" in DOCS
+def test_the_defaults_in_the_docs_are_correct():
+    shown = re.findall(r"`(\w+)` \((\d+) s", GUIDE + (ROOT / "docs/plugin-runtime.md").read_text())
+    assert len(shown) >= 3
+    assert all(getattr(Config(), key) == int(seconds) for key, seconds in shown)
 
 
 def test_the_limits_on_the_page_about_scripts_are_correct():

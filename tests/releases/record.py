@@ -42,7 +42,13 @@ def record_surface():
 
 def record_examples():
     examples = []
-    for page in ("README.md", "docs/tutorial.md", "docs/plugins.md", "docs/testing-plugins.md"):
+    for page in (
+        "README.md",
+        "docs/tutorial.md",
+        "docs/plugins.md",
+        "docs/plugin-toolkit.md",
+        "docs/testing-plugins.md",
+    ):
         text = (ROOT / page).read_text() if (ROOT / page).exists() else ""
         for code in re.findall(r"^```python\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
             if "def test_" in code or "from serfd.hooks import" in code:

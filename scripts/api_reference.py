@@ -1,0 +1,97 @@
+"""Write the plugin API as Markdown, from its signatures and docstrings.
+
+It reads the source, because attributes have no docstrings at run time.
+"""
+
+import ast
+import inspect
+import re
+import sys
+from collections.abc import Iterator
+from functools import cache
+from itertools import zip_longest
+
+import serfd.hooks
+from scripts.reference_pages import prose
+from serfd.agent.registry import Registry
+from serfd.host import specs
+from serfd.host.plugin_agent import PluginMetrics
+from serfd.net.ports import OpenPort
+from serfd.testing import SerfCluster
+
+_INTERNAL = re.compile(r"    # For (the |`)")
+"""A class's members below such a comment are for serfd itself."""
+_NOT_CONSTRUCTED = ("Agent", "Answers", "Watch", "Registry", "PluginMetrics")
+
+
+def plugin_api() -> str:
+    """Return the page."""
+    parts = ["# Plugin API", "## Hooks", prose((specs.__doc__ or "").partition("\n\n")[2])]
+    for name, signature, text in _members(_tree(specs.__name__).body):
+        if name in specs.HOOKS:
+            parts += [f"### {name}", signature, text]
+    public = {name: getattr(serfd.hooks, name) for name in serfd.hooks.__all__}
+    public |= {each.__name__: each for each in (Registry, PluginMetrics, OpenPort, SerfCluster)}
+    for name in sorted(public, key=lambda name: (name != "Agent", name)):
+        parts += [f"## {name}", *_describe(name, public[name])]
+    return "\n\n".join(filter(None, parts)) + "\n"
+
+
+def _describe(name: str, value: object) -> Iterator[str]:
+    if not isinstance(value, type):
+        yield from next(
+            entry
+            for home, module in list(sys.modules.items())
+            if home.startswith("serfd.") and vars(module).get(name) is value
+            for found, *entry in _members(_tree(home).body)
+            if found == name
+        )
+        return
+    own = [base for base in value.__mro__ if base.__module__.startswith("serfd.")]
+    yield prose(inspect.getdoc(value) or "") if own else f"From {value.__module__}."
+    members = {found: entry for base in own[::-1] for found, *entry in _members(_body(base))}
+    constructor = members.pop("__init__", ())
+    if name not in _NOT_CONSTRUCTED:
+        yield from (each.replace("__init__", name) for each in constructor)
+    for member, entry in members.items():
+        yield from (f"### {name}.{member}", *entry)
+
+
+@cache
+def _tree(module: str) -> ast.Module:
+    return ast.parse(inspect.getsource(sys.modules[module]))
+
+
+def _body(kind: type) -> list[ast.stmt]:
+    lines = inspect.getsource(kind).splitlines()
+    end = next((n for n, line in enumerate(lines) if _INTERNAL.match(line)), None)
+    (definition,) = ast.parse("\n".join(lines[:end])).body
+    assert isinstance(definition, ast.ClassDef)
+    return definition.body
+
+
+def _members(body: list[ast.stmt], *, in_init: bool = False) -> Iterator[tuple[str, str, str]]:
+    """Yield the name, signature and description of all that is public."""
+    for node, following in zip_longest(body, body[1:]):
+        match node:
+            case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) if not in_init:
+                arguments = f"({re.sub(r'^(self|cls)(, )?', '', ast.unparse(node.args))}) ->"
+                is_property = any("property" in ast.unparse(it) for it in node.decorator_list)
+                result = ast.unparse(node.returns).strip("'") if node.returns else ""
+                code = f"{name}{':' if is_property else arguments} {result}"
+                code = "async " * isinstance(node, ast.AsyncFunctionDef) + code
+                text = ast.get_docstring(node)
+                if name == "__init__":
+                    yield from _members(node.body, in_init=True)
+            case ast.AnnAssign(target) | ast.Assign([target]):
+                name = ast.unparse(target).removeprefix("self.")
+                code = ast.unparse(node).removeprefix("self.")
+                text = ast.get_docstring(ast.Module([following], []))
+                if in_init and not text:
+                    continue
+                if in_init or len(code) > 90:
+                    code = code.partition(" = ")[0]
+            case _:
+                continue
+        if name == "__init__" or not name.startswith("_"):
+            yield name, f"`{code.removesuffix(' -> None')}`", prose(text or "")
