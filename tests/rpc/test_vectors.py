@@ -49,7 +49,8 @@ def test_every_command_of_the_vectors_is_served():
         if frame["from"] == "client" and frame["kind"] == "header"
     }
     # `bogus` is not a command; its vector shows the error.
-    assert named - {"bogus"} == set(COMMANDS) - {"plugins"}  # Serf has none
+    not_in_serf = {"plugins", "services", "register", "deregister", "report", "maintenance"}
+    assert named - {"bogus"} == set(COMMANDS) - not_in_serf
 
 
 class Exchange(NamedTuple):
