@@ -50,6 +50,8 @@ def sweep(options):
             shares.add(judged)
             kinds.update(complaints.keys())
             failed, cpu, done = failed + bool(complaints), cpu + seconds, done + 1
+            if done % 100 == 0:
+                print(f"up to seed {seed}: {failed} failed, {cpu:.0f} s of CPU", flush=True)
             if failed and options.until_failure:
                 break
     print(f"{shares}\n{done} seeds, {failed} failed, {cpu:.0f} s of CPU")
