@@ -27,6 +27,8 @@ URGENT_ROUNDS = 2
 """Rounds of gossip in which a new message goes out immediately. Every node that receives it does
 the same, so two rounds reach all but one node in a thousand; the remaining retransmits make up for
 lost packets."""
+RUSHED_ROUNDS = 4
+"""The same for a rumour that not even that one node should hear a gossip interval late."""
 BACKLOG_MAX = 48
 """With more messages waiting than about one round carries, the next round does not wait for the
 gossip interval."""
@@ -110,6 +112,7 @@ class Outbox:
         self._flood = Flood(table, timers, time)
         self._interval: float = config.gossip_interval
         self._gossiped_at = -math.inf
+        self._rushed = 0
         self._filled_beside: set[Address] = set()
         """The members that got messages beside a ping or an ack since the last round of gossip."""
 
@@ -190,6 +193,10 @@ class Outbox:
         others = self._table.present - 1
         return others <= min(TRACKED_MAX, self._transmits_max)
 
+    def rush(self) -> None:
+        """Send the next rounds of gossip immediately."""
+        self._rushed = RUSHED_ROUNDS
+
     def hurry(self) -> None:
         """Use up the retransmits faster, because a caller waits for this node to leave."""
         self._interval = min(self._interval, LEAVING_GOSSIP_INTERVAL)
@@ -218,6 +225,7 @@ class Outbox:
         urgent = URGENT_ROUNDS * min(self._config.gossip_nodes, max(1, len(table) - 1))
         hurry = (
             rumours + messages > BACKLOG_MAX
+            or self._rushed
             or self.rumours.has_news(urgent)
             or any(queue.has_news(urgent) for queue in self._turns)
         )
@@ -228,6 +236,7 @@ class Outbox:
     def round_started(self) -> None:
         """A round of gossip starts now."""
         self._gossiped_at = self._time.now
+        self._rushed = max(0, self._rushed - 1)
         self._filled_beside.clear()
 
     @property

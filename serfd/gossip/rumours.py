@@ -191,6 +191,8 @@ class Rumours:
                 else:
                     self._refute(incarnation, f"a death notice by {rumour.accuser}")
             case Gone(peer):
+                if peer.state is State.DEAD and peer.name not in self._suspicions:
+                    self._outbox.rush()  # Only watchers decide without a suspicion.
                 self._forget_suspicion(peer.name)
                 if source == self._local.address and self._contact.is_lost:
                     # Once the network is back, the rumour would fail a healthy member everywhere.

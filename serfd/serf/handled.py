@@ -7,10 +7,14 @@ which the list is complete, and then each message's time and digest: 8 bytes eac
 
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
-from hashlib import blake2b
 from itertools import islice
 
 from serfd.serf.recent_ring import RING_SIZE
+
+try:
+    from _blake2 import blake2b  # hashlib's own, without the 3 MB of OpenSSL that hashlib loads
+except ImportError:
+    from hashlib import blake2b
 
 MARKS_MAX = 2048
 """Marks that are kept. After a restart, all messages up to the time of a dropped one are old."""

@@ -8,6 +8,7 @@ import pytest
 from serfd.config.durations import Seconds
 from serfd.errors import CommandError
 from serfd.events import UserEvent
+from serfd.gossip.flood import RELAYED_MAX
 from serfd.gossip.outbox import MESSAGES_MAX
 from serfd.wire.serf_messages import (
     JoinIntent,
@@ -161,13 +162,13 @@ def test_a_broadcast_timeout_that_is_too_short_is_raised() -> None:
 @pytest.mark.slow
 def test_each_queue_of_serf_has_a_limit() -> None:
     one = OneNode("n2")
-    for start in range(1, MESSAGES_MAX + 100, 100):
+    for start in range(1, MESSAGES_MAX + RELAYED_MAX + 100, 100):
         numbers = range(start, start + 100)
         one.hear_serf(*[JoinIntent(n, f"stranger-{n}") for n in numbers])
         one.hear_serf(*[user_event(n) for n in numbers])
         one.hear_serf(*[query(ltime=n, id=n) for n in numbers])
     queues = [one.stat(name) for name in ("intent_queue", "event_queue", "query_queue")]
-    assert queues == [str(MESSAGES_MAX)] * 3
+    assert queues == [str(MESSAGES_MAX + more) for more in (0, RELAYED_MAX, 0)]
 
 
 def test_a_force_leave_into_a_full_queue_fails() -> None:

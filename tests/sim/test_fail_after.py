@@ -9,7 +9,7 @@ from serfd.config.load import load
 from serfd.errors import ConfigError
 from serfd.events import Status
 from serfd.gossip.watcher import FLAP_TIME, WATCHED_MAX
-from serfd.wire.swim_messages import Ping
+from serfd.wire.swim_messages import Dead, Ping
 from serfd.wire.watch_messages import Heartbeat, encode
 from tests.one_node import OneNode
 from tests.sim.clusters import make, seeds
@@ -173,3 +173,11 @@ def test_an_invalid_message_is_dropped(watch):
 def test_the_value_has_limits(value):
     with pytest.raises(ConfigError, match=r"fail_after .* expected 0\.5s to 60s"):
         load([], flags={"fail_after": value})
+
+
+def test_a_verdict_without_a_suspicion_is_passed_on_to_more_members_at_once():
+    one = OneNode(*(f"n{number}" for number in range(2, 30)))
+    one.run_until(0.9)
+    one.hear(Dead(1, "n2", "n3"))
+    one.run_until(0.95)
+    assert len(one.take(Dead)) == 12
