@@ -44,7 +44,7 @@ from events import event, events, query
 from failures import fail_after, fail_after_simulated, failover
 from floor import floor
 from footprint import connections, ctl, start, stats
-from handlers import plugins, script
+from handlers import plugins, script, unruly
 
 
 def idle(quick: bool) -> None:
@@ -235,7 +235,7 @@ BENCHMARKS = {
         idle, ctl, start, stats, connections, join, storm, merge, kill, leave, exchange, simulator,
         fail_after, fail_after_simulated, failover,
         events, event, query, members_rpc, subscribers, slow_handler,
-        script, plugins, floor,
+        script, plugins, unruly, floor,
     )
 }  # fmt: skip
 

@@ -103,6 +103,8 @@ class PluginStats(Struct, frozen=True):
     """How often the plugin blocked the daemon for more than 100 ms."""
     stalled_hook: str = ""
     """The hook or function that did so last."""
+    is_stalling: bool = False
+    """Whether that was within the last five minutes."""
     own_process: bool = False
     pid: int = 0
     """The plugin's own process; 0 if none is running."""
@@ -499,7 +501,7 @@ def _summary(plugin: PluginStats) -> str:
     return (
         f"{plugin.state}: {plugin.calls} calls, {errors} error{'s' if errors != 1 else ''}, "
         f"{plugin.lost} lost, {plugin.waiting} waiting"
-    ) + (f", {plugin.stalls} stalls, last in {plugin.stalled_hook}" if plugin.stalls else "")
+    ) + (f", {plugin.stalls} stalls, last in {plugin.stalled_hook}" if plugin.is_stalling else "")
 
 
 def _handlers(specs: Sequence[str]) -> dict[str, str]:

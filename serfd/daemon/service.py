@@ -183,7 +183,11 @@ class Service:
         )
         self._agent = agent = node.agent
         self._host = PluginHost(
-            agent, reactor, hook_timeout=config.hook_timeout, journal=open_journal
+            agent,
+            reactor,
+            hook_timeout=config.hook_timeout,
+            journal=open_journal,
+            feed_watchdog=systemd.feed_watchdog,
         )
         agent.plugins = self._host.stats
         agent.log, agent.reload = ring, self._reload

@@ -251,7 +251,7 @@ class HookCaller:
             self._tally.seconds += took
             if took > BLOCKING_MAX:
                 self._tally.stalls += 1
-                self._tally.stalled_hook = call.hook
+                self._tally.stalled_hook, self._tally.stalled_at = call.hook, self.clock.seconds()
                 log.warning(
                     "plugin %s: %s blocked the daemon for %d ms; set own_process = true, or use "
                     "agent.in_thread()%s",

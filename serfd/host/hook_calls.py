@@ -80,7 +80,7 @@ class Tally:
         self._calls_metric = f"plugin.calls.{plugin}"
         self._errors_metric = f"plugin.errors.{plugin}"
         self.calls = self.errors = self.timeouts = self.stalls = self.restarts = 0
-        self.seconds = 0.0
+        self.seconds = self.stalled_at = 0.0
         self.last_error = self.stalled_hook = ""
 
     def called(self, times: int = 1) -> None:

@@ -59,6 +59,7 @@ class PluginHost:
         journal: Callable[[LoadedPlugin], Journal] | None = None,
         opener: Opener | None = None,
         loop: GuestLoop | None = None,
+        feed_watchdog: Callable[[], None] = lambda: None,
     ) -> None:
         """Run no plugins yet.
 
@@ -70,11 +71,12 @@ class PluginHost:
             journal: opens the journal of a durable plugin's mailbox; raises ConfigError.
             opener: opens the plugins' ports; by default with `clock`.
             loop: the plugins' asyncio loop; by default on `clock`.
+            feed_watchdog: called now and then while a hook blocks that will be interrupted.
         """
         self._agent = agent
         self._clock = clock
         self._hook_timeout = hook_timeout
-        watch = StallWatch(BLOCKING_MAX, seconds, stuck=log_stuck)
+        watch = StallWatch(BLOCKING_MAX, seconds, stuck=log_stuck, will_recover=feed_watchdog)
         self._journal = journal
         self._opener = PortOpener(clock) if opener is None else opener
         self.runtime = Runtime(clock, loop or GuestLoop(clock), self._opener, watch)

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 AHEAD_MAX = 63
 """The most events that a child gets ahead of their turn, which saves it a round trip for each."""
+STALL_SHOWN = Seconds(300.0)
+"""A stall counts as a present problem for this long."""
 
 FAILURES_MAX = 3
 """After this many failed calls in a row, a plugin rests before the next call."""
@@ -212,7 +214,7 @@ class PluginRunner:
     def stats(self) -> PluginStats:
         """Return the plugin's numbers."""
         is_failing = max(self._events.length, self._queries.length) >= FAILURES_MAX
-        child = self.plugin.child
+        child, since_stall = self.plugin.child, self.clock.seconds() - self._tally.stalled_at
         return PluginStats(
             name=self.plugin.name,
             state="failing" if is_failing else SHOWN[self._state],
@@ -228,6 +230,7 @@ class PluginRunner:
             last_error=self._tally.last_error,
             stalls=self._tally.stalls,
             stalled_hook=self._tally.stalled_hook,
+            is_stalling=self._tally.stalls > 0 and since_stall < STALL_SHOWN,
             own_process=child is not None,
             pid=child.process.pid if child is not None and child.is_alive else 0,
             restarts=self._tally.restarts,

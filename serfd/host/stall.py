@@ -47,6 +47,7 @@ class StallWatch:
         *,
         stuck: Callable[[Any, float, str], None] | None = None,
         stuck_after: Seconds = STUCK,
+        will_recover: Callable[[], None] = lambda: None,
     ) -> None:
         """Watch no step yet.
 
@@ -56,10 +57,12 @@ class StallWatch:
             stuck: called within a step that does not end, with the `step` that `begin` got, its
                 seconds so far and its place. It runs inside the signal handler.
             stuck_after: when `stuck` is called first.
+            will_recover: called along with `stuck` until the step is due to be interrupted.
         """
         self._limit = limit
         self._seconds = seconds
         self._stuck = stuck
+        self._will_recover = will_recover
         self._stuck_after = stuck_after
         self._step: object = None
         self._began = 0.0
@@ -116,6 +119,8 @@ class StallWatch:
             self._next_report = self._stuck_after
         if took >= self._next_report:
             self._next_report = Seconds(2 * took)
+            if took < self._time_max:
+                self._will_recover()
             if self._stuck is not None:
                 self._stuck(self._step, took, _place(frame))
         if took >= self._time_max and (error := _safe_error(frame)) is not None:

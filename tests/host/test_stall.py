@@ -125,4 +125,21 @@ def test_a_hook_that_blocks_is_interrupted_but_not_in_serfd(agent, clock, plugin
     found = stats(host, "a")
     assert (found.timeouts, found.stalled_hook, agent.seen) == (1, "user_event", [])
     assert found.stalls
+    clock.advance(300)
+    assert (found.is_stalling, stats(host, "a").is_stalling) == (True, False)
     assert "own_process" in found.last_error
+
+
+@pytest.mark.parametrize(("time_max", "is_fed"), [(60, True), (0.01, False)])
+def test_the_watchdog_is_fed_only_until_the_step_is_due_to_be_interrupted(time_max, is_fed):
+    fed, reports = [], []
+    watch = StallWatch(
+        0.01,
+        stuck=lambda *report: reports.append(report),
+        stuck_after=0.02,
+        will_recover=lambda: fed.append(1),
+    )
+    began = watch.begin("step", time_max)
+    spin_until(lambda: reports)
+    watch.end(began)
+    assert bool(fed) is is_fed

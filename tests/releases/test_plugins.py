@@ -21,6 +21,9 @@ from serfd.hooks import (
     Struct,
     hookimpl,
 )
+from tests.host.conftest import both_modes
+
+__all__ = ["both_modes"]
 
 
 @pytest.fixture
@@ -66,6 +69,7 @@ def test_the_tests_of_the_manual_pass(examples, example, tmp_path):
     assert f"\n{code.count('def test_')} passed" in done.stdout, done.stdout + done.stderr
 
 
+@pytest.mark.usefixtures("both_modes")
 def test_the_examples_greet_count_and_deploy(example, serf_cluster, commands):
     cluster = serf_cluster(2)
     cluster.load(example("greeter", "greets"))
@@ -83,6 +87,7 @@ def test_the_examples_greet_count_and_deploy(example, serf_cluster, commands):
     assert b"deploy: 1 x, deploy-report: 1 x, failed: 1 x" in cluster.query("tally")["n1"]
 
 
+@pytest.mark.usefixtures("both_modes")
 def test_the_example_keeps_a_file(example, serf_cluster, tmp_path):
     cluster = serf_cluster(2)
     cluster.update_tags("n1", port="80")
@@ -96,6 +101,7 @@ def test_the_example_keeps_a_file(example, serf_cluster, tmp_path):
 
 
 @pytest.mark.parametrize("release", [Path(__file__).parent / "0.2.0"], ids=["0.2.0"])
+@pytest.mark.usefixtures("both_modes")
 def test_the_examples_listen_answer_and_own(example, serf_cluster, commands):
     cluster = serf_cluster(3)
     for name in cluster.names:

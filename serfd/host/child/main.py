@@ -42,9 +42,14 @@ def main() -> None:
     reactor = install()
     link = _Link(reactor, *(socket.socket(fileno=each) for each in sockets))
     reactor.addReader(link)
-    # A service manager may signal all processes; the daemon then stops this one in good order.
-    signal.signal(signal.SIGUSR2, lambda number, frame: None)
+    reactor.callWhenRunning(_leave_signals_to_daemon)
     reactor.run()
+
+
+def _leave_signals_to_daemon() -> None:
+    """A service manager may signal all processes; the daemon then stops this one in good order."""
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, lambda number, frame: None)
 
 
 class _Link:

@@ -8,7 +8,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.system.processes import free_port, until
+from tests.system.processes import SERFCTL, free_port, run, until
 from tests.system.test_plugins import send_events
 
 pytestmark = pytest.mark.daemon
@@ -142,3 +142,21 @@ def test_a_streamed_response_ends_with_the_child(start):
         assert response.read(4) == b"more"
         send_events(agent, "crash")
         assert response.read() == b""
+
+
+def test_a_signal_to_all_processes_stops_the_plugin_and_a_hanging_stop_is_ended(start):
+    agent = start("@hookimpl\ndef stop(): spin_in_c()", hook_timeout="1s")
+    for pid in (stats(agent)["Pid"], agent.pid):
+        os.kill(pid, signal.SIGTERM)
+    agent.wait_for_log("shutdown complete")
+    assert " in stop\n" in agent.log()
+
+
+def test_a_stall_in_the_daemon_is_named_by_serfctl(start):
+    agent = start(own_process=False, hook_timeout="200ms")
+    send_events(agent, "sleep", "after")
+    agent.wait_for_log("handled after")
+    for command in ("plugins", "status"):
+        shown = run(SERFCTL, command, f"-rpc-addr={agent.rpc_addr}").stdout
+        assert "user_event" in shown
+        assert "own_process" in shown
