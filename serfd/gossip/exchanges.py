@@ -2,6 +2,7 @@
 
 import logging
 import math
+from collections import deque
 from random import Random
 from typing import Protocol
 
@@ -34,6 +35,8 @@ EXCHANGE_DELAY = 1.0
 """Seconds, at most, until this node exchanges state once more (`merges.Growth` decides when)."""
 CATCH_UP_MEMBERS = 3
 """Members that are asked for their state after this process was suspended."""
+PARTNERS_KEPT = 4
+"""The latest partners of an exchange, which are avoided by one that passes news on."""
 READ_GAP = 0.001
 """Seconds from reading one slice of a stream to the next: one turn of the reactor."""
 KEY_UNKNOWN = "o installed keys could decrypt the message"
@@ -116,6 +119,8 @@ class Exchanges:
         self._places = StreamPlaces()
         self._streams: dict[StreamId, Exchange] = {}
         self._stream_count = 0
+        self._partners: deque[str] = deque(maxlen=PARTNERS_KEPT)
+        self._wants_new_partner = False
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """How many of each thing there are, and how many there may be."""
@@ -201,8 +206,9 @@ class Exchanges:
         """Exchange state with a member now, because a message may have been missed."""
         self._timers.set(Due.PUSH_PULL, self._time.now)
 
-    def schedule_exchange(self) -> None:
-        """Exchange state once more within a second."""
+    def schedule_exchange(self, *, with_another: bool = False) -> None:
+        """Exchange state once more within a second; `with_another` than the latest partners."""
+        self._wants_new_partner |= with_another
         due = self._timers.deadline(Due.PUSH_PULL)
         if due is not None:
             delay = EXCHANGE_DELAY * (1 + self._rng.random()) / 2
@@ -251,7 +257,10 @@ class Exchanges:
 
     def _exchange_with(self, count: int) -> None:
         """Exchange state with `count` random members."""
-        for peer in self._table.choose_alive(count, self._rng):
+        spare, self._wants_new_partner = PARTNERS_KEPT * self._wants_new_partner, False
+        chosen = self._table.choose_alive(count + spare, self._rng)
+        for peer in sorted(chosen, key=lambda peer: peer.name in self._partners)[:count]:
+            self._partners.append(peer.name)
             self._push_pull(peer.address, PushPull(None, member=peer.name))
 
     def _push_pull(self, to: Address, purpose: PushPull) -> None:

@@ -341,8 +341,8 @@ class Memberlist:
         self._exchanges.exchange_now()
 
     def exchange_soon(self) -> None:
-        """Exchange state with a member within a second."""
-        self._exchanges.schedule_exchange()
+        """Exchange state within a second, with a member that has not just had it."""
+        self._exchanges.schedule_exchange(with_another=True)
 
     def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
         """Send a request on a stream; the peer's delegate answers it in `answer_fetch`."""
