@@ -221,7 +221,7 @@ class Plugin:
 
     @hookimpl
     def start(self):
-        assert asyncio.sslproto.ssl is ssl
+        assert asyncio.sslproto.ssl.SSLContext is ssl.SSLContext
         with open({authority!r}) as file:
             trusted = trustRootFromCertificates([Certificate.loadPEM(file.read())])
         options = optionsForClientTLS("127.0.0.1", trusted)

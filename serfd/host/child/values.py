@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, MappingView, Sequence
 from datetime import date, datetime, time
 from enum import Enum
-from functools import cache, reduce
+from functools import cache, partial, reduce
 from importlib import import_module
 from pathlib import Path, PurePath
 from typing import Any, NamedTuple
@@ -113,7 +113,7 @@ def _named(name: bytes) -> _Form:
 def _form(kind: Any) -> _Form | None:
     package = kind.__module__.partition(".")[0]
     if issubclass(kind, BaseException) and package in _ERROR_HOMES:
-        return _Form(_error_fields, kind)
+        return _Form(_error_fields, partial(_error, kind))
     if package != "serfd":
         return _BUILT_IN.get(kind)
     if issubclass(kind, Enum):
@@ -140,6 +140,13 @@ def _form(kind: Any) -> _Form | None:
 def _error_fields(error: BaseException) -> list[object]:
     file = [error.filename] if isinstance(error, OSError) and error.filename else []
     return [it if isinstance(it, int | bytes) else str(it) for it in (*error.args, *file)]
+
+
+def _error(kind: type[BaseException], *args: object) -> BaseException:
+    try:
+        return kind(*args)
+    except TypeError:  # its constructor takes other arguments than it stores
+        return kind.__new__(kind, *args)
 
 
 def _assembled(items: list[Any]) -> object:

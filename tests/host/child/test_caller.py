@@ -9,6 +9,7 @@ import pytest
 
 from serfd.hooks import ConfigError, Member, Seconds, Selection, Status, Struct, Trust, hookimpl
 from serfd.host.child.values import Codec
+from serfd.http.messages import BadRequest
 
 
 @pytest.fixture
@@ -132,6 +133,7 @@ def test_values_keep_their_types():
     codec = Codec(id, str)
     member = Member("\udcff", b"\0", 1, {"a": "b"}, Status.LEFT, b"")
     values = [member, {(1, 2): {3}}, Seconds(1.5), Path("a"), date(2020, 1, 2), KeyError("k"), ()]
+    values += [BadRequest(400, "why")]
     copies = codec.unpack(codec.pack(values))
     assert [(type(each), repr(each)) for each in copies] == [(type(it), repr(it)) for it in values]
 
