@@ -23,6 +23,7 @@ from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import SLICE, HookCall, Outcome, Tally, call_for
 from serfd.host.plugin_agent import PluginAgent, PluginMetrics
 from serfd.metrics import Metrics
+from serfd.package_files import bundled_plugins
 
 _AHEAD_TIME = 0.1
 """Seconds after which events that were sent ahead are left alone: a reload may take them back."""
@@ -110,7 +111,8 @@ class PluginServer:
         self, name: str, file: PluginFile | None, table: Mapping[str, Any], keys: HostKeys
     ) -> frozenset[str]:
         """Import and check a file, or an installed plugin; return the names of its settings."""
-        self._prepared = prepare(file or Places((), Path()).find(name, keys.plugin), table, keys)
+        found = file or Places((), Path(bundled_plugins())).find(name, keys.plugin)
+        self._prepared = prepare(found, table, keys)
         return self._prepared.setting_names
 
     def build(
