@@ -9,9 +9,6 @@ import msgspec
 
 from serfd.hooks import Health, HttpAnswer, HttpRequest, Query, Rounds, Struct, problem
 
-ANSWER_MAX = 800
-"""Bytes of an answer to a query, of which gossip carries 1,024 with everything around them."""
-
 _READING = ("GET", "HEAD")
 _REPORT = re.compile(r"(\S+) (passing|warning|critical)(?: (.*))?", re.DOTALL)
 
@@ -52,7 +49,7 @@ def answer_query(query: Query, rounds: Rounds) -> str:
     """Return the checks that are not passing; `NAME STATUS NOTE` reports a status instead."""
     text = query.payload.decode("utf-8", "replace").strip()
     if not text:
-        return _summary(rounds)
+        return rounds.summary({name: each.status for name, each in rounds.verdicts.items()})
     report = _REPORT.fullmatch(text)
     if report is None:
         return "expected NAME STATUS [NOTE], with the status passing, warning or critical"
@@ -73,27 +70,6 @@ def _shown(rounds: Rounds, name: str) -> Mapping[str, str]:
     }
 
 
-def _summary(rounds: Rounds) -> str:
-    """Return each check that is not passing, the worst first, as JSON that fits into an answer."""
-    unwell = {
-        name: verdict.status
-        for name, verdict in rounds.verdicts.items()
-        if verdict.health is not Health.PASSING
-    }
-    found: dict[str, str] = {}
-    for name in sorted(unwell, key=lambda name: (-unwell[name], name)):
-        text = f"{unwell[name].text}: {rounds.verdicts[name].latest.note}"
-        more = {**found, name: text}
-        if len(_encoded(more)) > ANSWER_MAX:
-            found["..."] = f"and {len(unwell) - len(found)} more"
-            break
-        found = more
-    return _encoded(found).decode()
-
-
-def _encoded(value: object) -> bytes:
-    return json.dumps(value, ensure_ascii=False).encode("utf-8", "replace")
-
-
 def _json(value: object) -> HttpAnswer:
-    return HttpAnswer(200, "application/json", _encoded(value) + b"\n")
+    body = json.dumps(value, ensure_ascii=False).encode("utf-8", "replace")
+    return HttpAnswer(200, "application/json", body + b"\n")

@@ -13,6 +13,7 @@ import pwd
 import re
 import resource
 from collections.abc import Mapping, Sequence
+from itertools import chain, islice
 from typing import Literal, TypeAlias
 
 from serfd.hooks import (
@@ -31,8 +32,10 @@ from serfd.hooks import (
 
 from . import assets
 from .access import RIGHTS, Access, Caller, Right, Rules
+from .check_output import CheckOutput
 from .consul import FAMILIES, Consul, ConsulSettings
 from .consul_registration import ConsulRegistration
+from .differences import DIFFERENCES_MAX, differences
 from .directory import Directory
 from .encoding import member_json, payload_json
 from .events import EventLog, Streams
@@ -158,6 +161,7 @@ class Plugin:
         access = Access(agent.plugin, agent.name, self._rules)
         reads = Reads(agent, self._directory, self._log, self._streams)
         reads.routes = all_routes(reads, Writes(agent, access, self._streams))
+        reads.routes.append(CheckOutput(agent).route())
         reads.routes += Registration(agent).routes()
         if settings.consul is not None:
             reads.routes += Consul(agent, self._directory, settings.consul).routes()
@@ -196,9 +200,10 @@ class Plugin:
         self._changed("member-failed", members)
 
     @hookimpl
-    def member_update(self, members: Sequence[Member]) -> None:
-        """Report new tags to clients."""
-        self._changed("member-update", members)
+    def member_update(self, members: Sequence[Member], before: Sequence[Member]) -> None:
+        """Report new tags and services to clients."""
+        changes = chain.from_iterable(map(differences, before, members))
+        self._changed("member-update", members, changes=list(islice(changes, DIFFERENCES_MAX)))
 
     @hookimpl
     def member_reap(self, members: Sequence[Member]) -> None:
@@ -217,8 +222,8 @@ class Plugin:
         fields = {"name": query.name, "source": query.source, **payload_json(query.payload)}
         self._log.publish("query", fields, name=query.name)
 
-    def _changed(self, kind: str, members: Sequence[Member]) -> None:
-        self._log.publish(kind, {"members": [member_json(member) for member in members]})
+    def _changed(self, kind: str, members: Sequence[Member], **more: object) -> None:
+        self._log.publish(kind, {"members": [member_json(member) for member in members], **more})
 
 
 def rules(settings: Plugin.Settings) -> Rules:

@@ -15,7 +15,7 @@ from serfd.config.durations import Seconds
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import CommandError, ConfigError
-from serfd.events import Event, MemberEvent, MemberEventKind, Service
+from serfd.events import Event, MemberEvent, MemberEventKind, Query, Service
 from serfd.storage.state_file import StateFile
 from serfd.subprocesses.process import ProcessResult, inherited_environment
 
@@ -261,9 +261,24 @@ class Registry:
         _log.warning("check %r has been critical for %g s: removing its instance", check, after)
         _ = self.deregister(self._all.checks[check].instance).addErrback(_logged_already)
 
+    def _answer(self, query: Query) -> None:
+        """Answer with the checks that do not pass; the payload may name an instance."""
+        wanted = query.payload.decode(errors="replace")
+        statuses = {
+            check: status
+            for check, status in self._statuses.items()
+            if not wanted or self._all.checks[check].instance in (wanted, NODE)
+        }
+        summary = "{}" if self._rounds is None else self._rounds.summary(statuses)
+        _ = self._agent.respond(query, summary.encode()).addErrback(
+            lambda why: _log.debug("cannot answer _checks: %s", why.getErrorMessage())
+        )
+
     def _happened(self, event: Event) -> None:
-        """Follow the tag `health`, which people can change too."""
-        if (
+        """Answer `_checks`, and follow the tag `health`, which people can change too."""
+        if isinstance(event, Query) and event.name == "_checks":
+            self._answer(event)
+        elif (
             isinstance(event, MemberEvent)
             and event.kind is MemberEventKind.UPDATE
             and any(member.name == self._agent.name for member in event.members)

@@ -1,5 +1,6 @@
 """`Rounds`: runs each check again and again, and knows the status of each."""
 
+import json
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -16,6 +17,8 @@ from serfd.storage.state_file import StateFile
 FIRST_RETRY = 10.0
 """Seconds after which a check that has been critical from its start runs again, however long its
 interval: its program may be starting too. The time doubles with each run."""
+SUMMARY_MAX = 800
+"""Bytes of an answer to a query, of which gossip carries 1,024 with everything around them."""
 SAVE_DELAY = 1.0
 """Seconds until a report that changes no status is stored."""
 
@@ -88,6 +91,22 @@ class Rounds:
     def is_reported(self, name: str) -> bool:
         """Whether there is a check of this name whose program reports its status itself."""
         return name in self._plans and self._plans[name].check.ttl is not None
+
+    def summary(self, statuses: Mapping[str, Health]) -> str:
+        """Return those that are not passing, the worst first, as JSON that fits into an answer."""
+
+        def encoded(value: object) -> bytes:
+            return json.dumps(value, ensure_ascii=False).encode("utf-8", "replace")
+
+        unwell = [name for name, status in statuses.items() if status is not Health.PASSING]
+        found: dict[str, str] = {}
+        for name in sorted(unwell, key=lambda name: (-statuses[name], name)):
+            more = {**found, name: f"{statuses[name].text}: {self.verdicts[name].latest.note}"}
+            if len(encoded(more)) > SUMMARY_MAX:
+                found["..."] = f"and {len(unwell) - len(found)} more"
+                break
+            found = more
+        return encoded(found).decode()
 
     def report(self, name: str, health: Health, note: str) -> None:
         """Take the status that a program has reported, which needs no confirmation."""

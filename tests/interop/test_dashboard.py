@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
+from serfd.client import connect
 from tests.plugins.http_clients import TOKENS
 from tests.programs import require
 from tests.system.processes import LIMIT, LOCAL, AgentProcess, Agents, free_port
@@ -108,12 +109,38 @@ def test_names_and_tags_are_shown_as_text(dashboard: Dashboard, agents: Agents) 
     assert page.locator("main img").count() == 0
 
 
+@pytest.mark.long
+def test_a_failing_check_shows_in_every_view(dashboard: Dashboard, agents: Agents) -> None:
+    check = {"ttl": "1h", "status": "passing"}
+    services = {"web": {"port": 80, "tags": [HOSTILE], "check": check}, "api": {"port": 81}}
+    other = agents.start("serfd", "h3", f"-tag=long={'x' * 300}", config={"services": services})
+    dashboard.agent.join(other)
+    page = dashboard.open()
+    expect(row(page, "h3").locator(".state")).to_have_text("passing")
+    expect(page.get_by_role("columnheader", name="Health")).to_be_visible()
+    expect(row(page, "h3").locator(".tag")).to_be_in_viewport(ratio=1)
+    with connect(other.rpc_addr) as client:
+        client.report("web", "critical", HOSTILE)
+    expect(row(page, "h3").locator(".state")).to_have_text("1 of 2 critical")
+    colour = "dot => getComputedStyle(dot, '::before').color"
+    assert row(page, "h3").locator(".status").evaluate(colour) == "rgb(207, 34, 46)"
+    page.get_by_role("link", name="1 critical instance").click()
+    expect(page.locator("service-list .row .name")).to_have_text(["web", "api", "lb"])
+    page.get_by_role("button", name="web 0 of 1 healthy").click()
+    expect(page.locator("service-list .row")).to_have_count(1)
+    page.locator("service-list .row").click()
+    expect(page.locator("dialog pre")).to_have_text(f"service:web critical: {HOSTILE}")
+    page.get_by_role("button", name="Close").click()
+    page.get_by_role("link", name="Events").click()
+    expect(page.get_by_text("h3: instance web passing → critical")).to_be_visible()
+
+
 def test_a_filter_selects_by_name_address_and_tags(dashboard: Dashboard, agents: Agents) -> None:
     for name in ("web1", "web2"):
         dashboard.agent.join(agents.start("serfd", name, LOCAL, f"-tag=disk={name}-ssd"))
     page = dashboard.open()
     expect(page.locator(".row")).to_have_count(3)
-    search = page.get_by_label("Filter")
+    search = page.get_by_label("Filter members")
     search.fill("disk=web2")
     expect(page.locator(".row .name")).to_have_text(["web2"])
     search.fill("role=lb alive")
@@ -147,6 +174,8 @@ def test_a_filter_of_5000_members_takes_less_than_50_ms_a_key(dashboard: Dashboa
     ]  # fmt: skip
     page = dashboard.open(setup=showing(members))
     expect(page.get_by_role("button", name="5000 alive")).to_be_visible()
+    page.locator(".row").last.scroll_into_view_if_needed()
+    expect(row(page, "n0100")).to_be_attached()
     devtools = page.context.new_cdp_session(page)
     devtools.send("Performance.enable", {"timeDomain": "threadTicks"})
 
@@ -155,7 +184,7 @@ def test_a_filter_of_5000_members_takes_less_than_50_ms_a_key(dashboard: Dashboa
         return float(next(f["value"] for f in figures if f["name"] == "ScriptDuration"))
 
     before, text = script_time(), "rack=17 n49"
-    page.get_by_label("Filter").press_sequentially(text)
+    page.get_by_label("Filter members").press_sequentially(text)
     expect(page.locator(".row .name")).to_have_text(["n4937", "n4977"])
     assert (script_time() - before) / len(text) < 0.05
 

@@ -11,6 +11,7 @@ import pytest
 import serfd
 from plugins import http
 from plugins.http import assets, consul_filter, events, listings, routes
+from plugins.http.check_output import CheckOutput
 from plugins.http.reads import Reads
 from plugins.http.registration import Registration
 from plugins.http.writes import Writes
@@ -92,7 +93,8 @@ def test_the_description_is_complete(cluster):
     assert described["info"]["version"] == serfd.__version__
     operations = {f"{m.upper()} {path}" for path, each in described["paths"].items() for m in each}
     assert operations == {
-        f"{route.method} {route.path}" for route in ROUTES + Registration(None).routes()
+        f"{route.method} {route.path}"
+        for route in (*ROUTES, *Registration(None).routes(), CheckOutput(None).route())
     }
     schemas = described["components"]["schemas"]
     for name in re.findall(r"#/components/schemas/([^\"]+)", json.dumps(described)):

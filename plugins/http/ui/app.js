@@ -1,6 +1,7 @@
 // The page: a heading, the views, and the stream of events that they follow.
 
 import { get } from "./api.js";
+import { followCatalog } from "./catalog.js";
 import { h } from "./dom.js";
 import { follow } from "./live.js";
 import { Store } from "./store.js";
@@ -9,10 +10,11 @@ import "./map.js";
 import "./members.js";
 import "./node.js";
 import "./send.js";
+import "./services.js";
 import "./timeline.js";
 
 const VIEWS = {
-  members: ["Members", "member-list"], events: ["Events", "event-timeline"],
+  members: ["Members", "member-list"], services: ["Services", "service-list"], events: ["Events", "event-timeline"],
   map: ["Map", "cluster-map"], node: ["Node", "node-view"], send: ["Send", "send-view"],
 };
 
@@ -24,15 +26,26 @@ const views = Object.fromEntries(Object.entries(VIEWS).map(([name, [, tag]]) => 
 const links = Object.entries(VIEWS).map(([name, [title]]) => h("a", { href: `#${name}` }, title));
 const nodeName = h("strong", {}, "serfd");
 const connection = h("span", { class: "connection", role: "status" });
+const alarm = h("a", { class: "alarm", href: "#services" });
+const notice = h("p", { class: "notice", role: "status" });
 
 document.body.append(
-  h("header", {}, h("img", { src: "ui/icon.svg", alt: "" }), nodeName, connection, h("nav", {}, links)),
+  h("header", {}, h("img", { src: "ui/icon.svg", alt: "" }), nodeName, connection, alarm, h("nav", {}, links)),
+  notice,
   h("main", {}, Object.values(views)),
   details,
 );
 for (const view of [details, ...Object.values(views)]) {
-  view.setUp(store, (member) => details.show(member));
+  view.setUp(store, (member, instance) => details.show(member, instance));
 }
+store.addEventListener("catalog", () => {
+  const count = store.instances.filter(({ health }) => health === "critical").length;
+  alarm.textContent = count ? `${count} critical instance${count > 1 ? "s" : ""}` : "";
+});
+store.addEventListener("change", () => {
+  const text = store.catalogProblem ? `Services and their health are not current. ${store.catalogProblem}` : "";
+  if (notice.textContent !== text) notice.textContent = text;
+});
 
 /** Show the view that the URL names, so that the back button and bookmarks work. */
 function choose() {
@@ -55,10 +68,15 @@ async function greet() {
 }
 setInterval(() => document.hidden || greet().catch(() => {}), ROUND_TRIPS_INTERVAL);
 
+const catalogOutdated = followCatalog(store);
 follow(
-  (kind, data) => store.happened(kind, data),
+  (kind, data) => {
+    store.happened(kind, data);
+    if (data.members) catalogOutdated();
+  },
   (isConnected) => {
     store.setConnected(isConnected);
+    catalogOutdated();
     connection.className = `connection ${isConnected ? "live" : "lost"}`;
     connection.textContent = isConnected ? "live" : "connecting …";
     greet().catch((error) => {

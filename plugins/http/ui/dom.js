@@ -24,6 +24,13 @@ function set(element, attributes) {
   }
 }
 
+/** Return a dot in the colour of a status or a health. */
+export const dot = (state) => h("span", { class: `status ${state}`, title: state, "aria-hidden": "true" });
+
+/** Return tags as small labels. */
+export const tagList = (tags) =>
+  Object.entries(tags).map(([name, value]) => h("span", { class: "tag" }, h("b", {}, name), value));
+
 /** Let an element have these children. Those that stay are not touched, so the browser keeps their layout. */
 export function setChildren(parent, children) {
   const wanted = new Set(children);

@@ -54,7 +54,7 @@ export class ClusterMap extends HTMLElement {
       const [x, y] = [width / 2 + place[0] / reach, height / 2 + place[1] / reach];
       const text = `${name} ${roundTrip(member.rtt_ms)}`;
       drawn.push(
-        svg("g", { class: `node ${member.status}`, onclick: () => this.#show(member) },
+        svg("g", { class: `node ${member.state}`, onclick: () => this.#show(member) },
           svg("title", {}, text),
           svg("circle", { cx: x, cy: y, r: this.#places.size > 100 ? 5 : 8 }),
           ...(isFree(labels, x, y) ? [svg("text", { x, y: y - 13 }, name)] : [])),

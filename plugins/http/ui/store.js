@@ -5,13 +5,19 @@ const FLASH = 2500; // milliseconds for which a change is highlighted
 const STATUS = {
   "member-join": "alive", "member-leave": "left", "member-failed": "failed",
 };
+const SERVICES_TAG = "svc~";
+const TROUBLES = ["failed", "critical", "warning", "maint"];
+export const HEALTHS = ["passing", "warning", "critical", "maint"];
 
 export class Store extends EventTarget {
   members = new Map();
-  sorted = []; // failed members first, then by name
+  sorted = []; // trouble first, then by name
   events = []; // the newest first
   isConnected = false;
-  counts = { alive: 0, leaving: 0, left: 0, failed: 0 };
+  instances = []; // trouble first, then by name
+  byService = new Map();
+  byNode = new Map();
+  catalogProblem; // why the instances may be outdated; undefined until they can be read
 
   setConnected(isConnected) {
     this.isConnected = isConnected;
@@ -21,7 +27,7 @@ export class Store extends EventTarget {
   /** Take in an event of the stream. */
   happened(kind, data) {
     if (kind === "snapshot") {
-      this.members = new Map(data.members.map((member) => [member.name, searchable(member)]));
+      this.members = new Map(data.members.map((member) => [member.name, judged(member, this.byNode.get(member.name))]));
     } else if (kind === "member-reap") {
       for (const { name } of data.members) this.members.delete(name);
     } else if (kind.startsWith("member-")) {
@@ -30,10 +36,32 @@ export class Store extends EventTarget {
     if (kind === "snapshot" || kind.startsWith("member-")) this.#sort();
     if (kind.startsWith("member-")) setTimeout(() => this.#changed(), FLASH); // highlights end
     if (kind === "reset") this.events = [];
-    else if (kind !== "snapshot" && !this.events.some((event) => event.id === data.id)) {
+    else if (kind !== "snapshot" && data.changes?.length !== 0 && !this.events.some((event) => event.id === data.id)) {
       this.events.unshift({ kind, ...data });
       this.events.length = Math.min(this.events.length, EVENTS_MAX);
     }
+    this.#changed();
+  }
+
+  /** Take in the instances of all services. */
+  setInstances(instances) {
+    for (const each of instances) {
+      const host = each.address.includes(":") ? `[${each.address}]` : each.address;
+      each.endpoint = each.port ? `${host}:${each.port}` : host;
+      each.status = each.health;
+      each.words = wordsOf(each.name, each.id, each.node, each.endpoint, each.health, each.tags, pairs(each.meta));
+    }
+    this.instances = instances.sort((a, b) => rank(a.health) - rank(b.health) || byName(a, b));
+    this.byService = Map.groupBy(instances, ({ name }) => name.toLowerCase());
+    this.byNode = Map.groupBy(instances, ({ node }) => node);
+    for (const [name, member] of this.members) this.members.set(name, judged(member, this.byNode.get(name)));
+    this.#sort();
+    this.dispatchEvent(new Event("catalog"));
+    this.#changed();
+  }
+
+  setCatalogProblem(text) {
+    this.catalogProblem = text;
     this.#changed();
   }
 
@@ -51,14 +79,12 @@ export class Store extends EventTarget {
     const since = status && status !== before.status ? time : before.since;
     this.members.set(
       member.name,
-      searchable({ ...before, since, ...member, changedAt: performance.now() }),
+      judged({ ...before, since, ...member, changedAt: performance.now() }, this.byNode.get(member.name)),
     );
   }
 
   #sort() {
-    this.sorted = [...this.members.values()].sort(troubleFirst);
-    this.counts = { alive: 0, leaving: 0, left: 0, failed: 0 };
-    for (const { status } of this.sorted) this.counts[status] = (this.counts[status] ?? 0) + 1;
+    this.sorted = [...this.members.values()].sort((a, b) => rank(a.state) - rank(b.state) || byName(a, b));
   }
 
   #changed() {
@@ -66,23 +92,28 @@ export class Store extends EventTarget {
   }
 }
 
-const troubleFirst = (a, b) =>
-  (b.status === "failed") - (a.status === "failed") || (a.name < b.name ? -1 : 1);
+const rank = (state) => (TROUBLES.includes(state) ? TROUBLES.indexOf(state) : TROUBLES.length);
+const byName = (a, b) => (a.name > b.name) - (a.name < b.name);
+const pairs = (tags) => Object.entries(tags).map(([key, value]) => `${key}=${value}`);
 
-/** Add `words`, the text that filters search. */
-function searchable(member) {
-  const tags = Object.entries(member.tags ?? {}).map(([key, value]) => `${key}=${value}`);
-  const words = [member.name, member.address, member.status, ...tags].join("\n").toLowerCase();
-  return { ...member, tags: member.tags ?? {}, words };
+/** Return the text that filters search. */
+const wordsOf = (...texts) => texts.flat().join("\n").toLowerCase();
+
+/** Add a member's `state`, which gives its colour, its `health` in words, and `words`. */
+function judged(member, instances = []) {
+  const { [SERVICES_TAG]: _, ...tags } = member.tags ?? {};
+  let state = member.status;
+  let health = "";
+  if (state === "alive" && (instances.length || "health" in tags)) {
+    const own = HEALTHS.find((each) => each === (tags.health ?? "passing")) ?? "warning";
+    state = health = own;
+    if (own !== "maint" && rank(instances[0]?.health) < rank(own)) {
+      state = instances[0].health;
+      health = `${instances.filter((each) => each.health === state).length} of ${instances.length} ${state}`;
+    }
+  }
+  return { ...member, tags, state, health, words: wordsOf(member.name, member.address, member.status, state, pairs(tags)) };
 }
 
 /** Whether a member has changed so recently that it is highlighted. */
 export const isFresh = (member) => performance.now() - (member.changedAt ?? -FLASH) < FLASH;
-
-/** Return the members with one of the statuses whose words contain every word of `text`. */
-export function select(members, text, statuses) {
-  const wanted = text.toLowerCase().split(/\s+/).filter(Boolean);
-  return members.filter(
-    (member) => statuses.has(member.status) && wanted.every((word) => member.words.includes(word)),
-  );
-}

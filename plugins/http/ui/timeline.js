@@ -4,7 +4,7 @@ import { age, clock, h, inNextFrame } from "./dom.js";
 
 const WORDS = {
   "member-join": "joined", "member-leave": "left", "member-failed": "failed",
-  "member-update": "changed", "member-reap": "was forgotten",
+  "member-reap": "was forgotten",
 };
 const NAMES_MAX = 8;
 
@@ -22,11 +22,12 @@ export class EventTimeline extends HTMLElement {
   }
 
   #drawNow() {
+    if (this.hidden) return;
     const { events } = this.#store;
     this.empty.hidden = events.length > 0;
     this.list.replaceChildren(
       ...events.map((event) =>
-        h("li", { class: event.kind },
+        h("li", { class: `${event.kind} ${worstOf(event.changes)}` },
           h("time", { datetime: event.time, title: clock(event.time) }, `${age(event.time)} ago`),
           h("span", {}, described(event)))),
     );
@@ -35,6 +36,11 @@ export class EventTimeline extends HTMLElement {
 
 /** Return an event as a sentence. */
 function described(event) {
+  if (event.changes) {
+    const shown = Map.groupBy(event.changes.slice(0, NAMES_MAX), ({ member }) => member);
+    const text = [...shown].map(([member, changes]) => `${member}: ${changes.map(difference).join(", ")}`).join("; ");
+    return event.changes.length > NAMES_MAX ? `${text}, and more` : text;
+  }
   if (event.members) {
     const names = event.members.map((member) => member.name);
     const more = names.length - NAMES_MAX;
@@ -46,5 +52,16 @@ function described(event) {
   const source = event.source ? ` from ${event.source}` : "";
   return `${event.kind === "query" ? "query" : "event"} ${event.name}${source}${payload}`;
 }
+
+function difference({ kind, name, before, after }) {
+  if (after === null) return `${kind} ${name} removed`;
+  if (before === null) return kind === "tag" ? `tag ${name}=${after} added` : `${kind} ${name} added (${after})`;
+  return before === after ? `${kind} ${name} redefined` : `${kind} ${name} ${before} → ${after}`;
+}
+
+/** Return the worst health that these changes have led to, if any. */
+const worstOf = (changes = []) =>
+  ["critical", "warning", "maint", "passing"].find((health) =>
+    changes.some(({ kind, name, after }) => after === health && (kind === "instance" || name === "health"))) ?? "";
 
 customElements.define("event-timeline", EventTimeline);

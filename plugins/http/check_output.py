@@ -1,0 +1,68 @@
+"""Why another member is unwell. The output of checks is not gossiped, so the member is asked."""
+
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from math import inf
+
+import msgspec
+
+from serfd.hooks import Agent, HttpAnswer, Status, Struct
+
+from .access import Right
+from .encoding import answer_json
+from .router import Call, Refused, Route
+
+REQUESTS_MAX, PERIOD = 20, 10.0
+"""Requests in so many seconds: each is gossiped to the whole cluster."""
+TIMEOUT = 2.0
+
+
+class UnwellChecks(Struct):
+    """The checks that do not pass: the worst, as far as they fit into a packet."""
+
+    checks: Mapping[str, str]
+    """`STATUS: OUTPUT` by id."""
+
+
+class CheckOutput:
+    """Answers with the queries `_checks`, of the registry, and `_health`, of that plugin."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._asked_at = deque([-inf] * REQUESTS_MAX, REQUESTS_MAX)
+
+    def route(self) -> Route:
+        """Return the path."""
+        return Route(
+            "GET", "/v1/members/{name}/checks", Right.READ, self._answer,
+            "A member's checks that do not pass, with their output",
+            options={"instance": "only the checks that affect the instance with this id"},
+            returns=UnwellChecks,
+        )  # fmt: skip
+
+    async def _answer(self, call: Call) -> HttpAnswer:
+        agent, (name,), instance = self._agent, call.values, call.option("instance")
+        member, now = agent.member(name), agent.reactor.seconds()
+        if member is None or member.status is not Status.ALIVE:
+            raise Refused(404, f"there is no live member {name!r}")
+        services = [it for it in agent.catalog.services_of(member) if instance in ("", it.id)]
+        if instance and not services:
+            raise Refused(404, f"{name!r} has no instance {instance!r}")
+        questions = {"_checks": instance.encode(errors="replace")}
+        if member.tags.get("health") in ("warning", "critical"):
+            questions["_health"] = b""
+        elif all(each.health == "passing" for each in services):
+            return answer_json(UnwellChecks({}))
+        if now < self._asked_at[0] + PERIOD:
+            raise Refused(429, f"limit reached: {REQUESTS_MAX} such requests in {PERIOD:g} s")
+        self._asked_at.append(now)
+        queries = [agent.query(*each, nodes=[name], timeout=TIMEOUT) for each in questions.items()]
+        answers = [answer for query in queries async for answer in query]
+        if not answers:
+            raise Refused(504, f"{name!r} has not answered")
+        checks: dict[str, str] = {}
+        for answer in answers:
+            with suppress(msgspec.DecodeError, UnicodeError):  # a script may answer every query
+                checks |= msgspec.json.decode(answer.payload, type=dict[str, str])
+        return answer_json(UnwellChecks(checks))

@@ -1,0 +1,36 @@
+"""What an update has changed about a member, for the event `member-update`."""
+
+from collections.abc import Iterator, Mapping
+from typing import Literal
+
+from serfd.hooks import SERVICES_TAG, Member, Struct
+
+DIFFERENCES_MAX = 256
+"""Of one event."""
+
+
+class Difference(Struct):
+    """One value; None where it does not exist. That of an instance is its health."""
+
+    member: str
+    kind: Literal["address", "tag", "instance"]
+    name: str
+    before: str | None
+    after: str | None
+
+
+def differences(old: Member, new: Member) -> Iterator[Difference]:
+    """Yield the changes. An instance whose health has stayed has a new definition."""
+    if old.address != new.address:
+        yield Difference(new.name, "address", "", old.address, new.address)
+    for tag in _changed(old.tags, new.tags):
+        if tag != SERVICES_TAG:
+            yield Difference(new.name, "tag", tag, old.tags.get(tag), new.tags.get(tag))
+    both = [{each.id: each for each in member.services} for member in (old, new)]
+    for instance in _changed(*both):
+        before, after = (each[instance].health if instance in each else None for each in both)
+        yield Difference(new.name, "instance", instance, before, after)
+
+
+def _changed(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
+    return [key for key in {**old, **new} if old.get(key) != new.get(key)]

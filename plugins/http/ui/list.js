@@ -1,0 +1,84 @@
+// A list with a filter. Rows are added as it is scrolled, so that 5,000 are as quick as five.
+
+import { h, inNextFrame, setChildren } from "./dom.js";
+
+const PAGE = 60;
+
+export class FilteredList extends HTMLElement {
+  #limit = PAGE;
+  #drawn = new Map(); // rows by their signature
+  #draw = inNextFrame(() => this.#drawNow());
+
+  /**
+   * A subclass has `label`, `hint`, `headings` (by the class of their column), `statuses`, `shown`
+   * (a set of them), `items()` (each with `status` and `words`), `cells(item)`, `look(item)` (the
+   * row's class), `signature(item)` (changes with the row), `choose(item)` and `reason()`.
+   */
+  setUp(store, show) {
+    this.store = store;
+    this.show = show;
+    this.search = h("input", {
+      type: "search", placeholder: this.hint, "aria-label": `Filter ${this.label}`,
+      autocomplete: "off", spellcheck: "false", oninput: () => this.restart(),
+    });
+    this.chips = this.statuses.map((status) =>
+      h("button", { class: `chip ${status}`, onclick: () => this.#toggle(status) }));
+    this.rows = h("div", { role: "rowgroup" });
+    this.view = h(
+      "div", { class: "view", role: "table", "aria-label": this.label, tabindex: 0, onscroll: () => this.#extend() },
+      h("div", { class: "heading", role: "row" }, Object.entries(this.headings).map(([name, title]) =>
+        h("span", { class: name, role: "columnheader" }, title))),
+      this.rows,
+    );
+    this.empty = h("p", { class: "empty" });
+    this.append(h("div", { class: "tools" }, this.search, h("div", { class: "chips" }, this.chips)),
+      this.view, this.empty);
+    store.addEventListener("change", this.#draw);
+    setInterval(this.#draw, 10_000); // ages grow
+  }
+
+  /** Show the list from its top. */
+  restart() {
+    this.#limit = PAGE;
+    this.view.scrollTop = 0;
+    this.#draw();
+  }
+
+  #toggle(status) {
+    if (!this.shown.delete(status)) this.shown.add(status);
+    this.restart();
+  }
+
+  #extend() {
+    const { scrollTop, clientHeight, scrollHeight } = this.view;
+    if (this.rows.childElementCount < this.#limit || scrollTop + 1.5 * clientHeight < scrollHeight) return;
+    this.#limit += PAGE;
+    this.#draw();
+  }
+
+  #drawNow() {
+    if (this.hidden) return;
+    const items = this.items();
+    this.statuses.forEach((status, place) => {
+      this.chips[place].textContent = `${items.filter((item) => item.status === status).length} ${status}`;
+      this.chips[place].setAttribute("aria-pressed", this.shown.has(status));
+    });
+    const wanted = this.search.value.toLowerCase().split(/\s+/).filter(Boolean);
+    const found = items.filter((item) =>
+      this.shown.has(item.status) && wanted.every((word) => item.words.includes(word)));
+    this.empty.textContent = found.length ? "" : this.reason();
+    this.view.setAttribute("aria-rowcount", found.length + 1);
+    this.#drawn = new Map(found.slice(0, this.#limit).map((item) => {
+      const signature = JSON.stringify([this.look(item), this.signature(item)]);
+      return [signature, this.#drawn.get(signature) ?? this.#row(item)];
+    }));
+    setChildren(this.rows, [...this.#drawn.values()]);
+    this.#extend();
+  }
+
+  #row(item) {
+    const cells = this.cells(item);
+    return h("button", { class: `row ${this.look(item)}`, role: "row", onclick: () => this.choose(item) },
+      Object.keys(this.headings).map((name) => h("span", { class: name, role: "cell" }, cells[name])));
+  }
+}
