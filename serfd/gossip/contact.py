@@ -53,6 +53,11 @@ class Contact:
         """Whether this node needs another node's full state; it asks as soon as it knows one."""
         self.has_met = False
         """Whether another node's full state was ever merged."""
+        self.is_meeting = False
+        """Whether the first state has come, but other addresses of a join may still answer. The
+        first may be from a node that has just restarted too. This lasts two probe turns at most."""
+        self._met_at = math.inf
+        self._joins = 0
         self._called: dict[int, Peer] = {}
         """The members of the last roll call, by the sequence number of their ping."""
         self._called_at = -math.inf
@@ -79,8 +84,15 @@ class Contact:
         """A member is back, or has left."""
         self.doubtful.pop(name, None)
 
+    def count_joins(self, change: int) -> None:
+        """A join has begun (1) or ended (-1)."""
+        self._joins += change
+        self.is_meeting &= self._joins > 0
+
     def state_merged(self) -> None:
         """Another node's full state was merged."""
+        if self.lacks_state and not self.has_met:
+            self.is_meeting, self._met_at = self._joins > 0, self._time.now
         self.has_met = True
         self.lacks_state = False
         self._state_asked_at = -math.inf
@@ -89,6 +101,7 @@ class Contact:
     def turn(self) -> None:
         """A probe is due: call the roll, and ask for a state, if there is a need."""
         now, config = self._time.now, self._config
+        self.is_meeting &= now < self._met_at + config.probe_timeout
         if now < self._called_at + config.probe_timeout:
             return
         self._count_checks()

@@ -305,6 +305,7 @@ class Memberlist:
     def join(self, addresses: Sequence[Address], *, ticket: Hashable) -> None:
         """Exchange state with each address; the delegate's `join_over` gets the outcome."""
         run = JoinRun(addresses, ticket, refusal=self._allow_list.refusal)
+        self.contact.count_joins(1)
         self._exchanges.join_next(run)
 
     def update_meta(self, ticket: Hashable | None) -> None:

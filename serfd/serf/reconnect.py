@@ -61,6 +61,10 @@ class Reconnector:
         """How many members are looked for."""
         return len(self._members.failed) + len(self._lost)
 
+    def is_lost(self, name: str) -> bool:
+        """Whether a member is looked for although it is not listed."""
+        return name in self._lost
+
     def sizes(self) -> dict[str, tuple[int, int]]:
         """How many of each thing there are, and how many there may be."""
         return {"lost members": (len(self._lost), self._lost_max)}

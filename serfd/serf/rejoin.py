@@ -1,5 +1,6 @@
 """Rejoining after a restart: members known before are tried, one after the other."""
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from serfd.effects import Address
@@ -7,6 +8,9 @@ from serfd.gossip.memberlist import Memberlist
 from serfd.serf.deadlines import Due, SerfTimers
 from serfd.serf.serf_log import SerfLog
 from serfd.timers import Time
+
+SPARE_ATTEMPTS = 8
+"""Members that are still tried after one has answered, if nobody knows of them."""
 
 
 class Rejoining(NamedTuple):
@@ -17,19 +21,28 @@ class Rejoining(NamedTuple):
 
 
 class Rejoin:
-    """Joins known members until one answers.
+    """Joins known members until one answers, and then a few that it does not know.
 
     If none does, `Reconnector` goes on trying them from time to time.
     """
 
     def __init__(
-        self, memberlist: Memberlist, *, timers: SerfTimers, time: Time, log: SerfLog
+        self,
+        memberlist: Memberlist,
+        is_lost: Callable[[str], bool],
+        *,
+        timers: SerfTimers,
+        time: Time,
+        log: SerfLog,
     ) -> None:
         self._memberlist = memberlist
+        self._is_lost = is_lost
         self._timers = timers
         self._time = time
         self._log = log
         self._places: list[tuple[str, Address]] = []
+        self._spare: int | None = None
+        """The attempts that remain; None until a member has answered."""
 
     def start(self, places: list[tuple[str, Address]]) -> None:
         """Join these members, the last one first."""
@@ -43,6 +56,12 @@ class Rejoin:
 
     def try_next(self) -> bool:
         """Try the next member. Return whether there was one."""
+        if self._spare is not None:
+            # The member that answered may have restarted too, and know nobody else.
+            self._places = [place for place in self._places if self._is_lost(place[0])]
+            self._spare -= 1
+            if self._spare < 0 or not self._places:
+                return False
         if not self._places:
             self._log.warning("Failed to re-join any previously known node")
             return False
@@ -54,4 +73,6 @@ class Rejoin:
     def succeeded(self, ticket: Rejoining) -> None:
         """A member answered."""
         self._log.info("Re-joined to previously known node: %s: %s", *ticket)
-        self.stop()
+        if self._spare is None:
+            self._spare = SPARE_ATTEMPTS
+        self.try_next()

@@ -259,7 +259,9 @@ class SerfLayer:
             settled=self.member_settled,
             log=log,
         )
-        self.rejoin = Rejoin(self.memberlist, timers=timers, time=time, log=log)
+        self.rejoin = Rejoin(
+            self.memberlist, self.reconnector.is_lost, timers=timers, time=time, log=log
+        )
         self.figures = Figures(
             self.members,
             self.memberlist,
@@ -392,6 +394,7 @@ class SerfLayer:
                 self.rejoin_next()
         elif isinstance(asked, JoinAsked):
             self.joins.over(asked, join)
+        self.memberlist.contact.count_joins(-1)
 
     def broadcast_over(self, ticket: Hashable, *, in_time: bool) -> None:
         """The broadcast of this ticket has ended; not `in_time`, it timed out or was dropped."""

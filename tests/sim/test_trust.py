@@ -87,6 +87,21 @@ def test_a_restarted_node_waits_for_the_state_of_another(snapshots):
         seen = follow(cluster, "n0")
         cluster.join("n0", "n0", "n1")
         cluster.run(60)
-    cluster.run_until(cluster.all_list_all, 120)
+    cluster.run_until(lambda: seen[-1][0], 120)
     assert seen[0] == (Trust.JOINING, 1)
     assert {alive for trust, alive in seen if trust} == {4}
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("snapshots", [False, True])
+def test_nodes_that_restart_together_do_not_take_each_other_for_the_cluster(snapshots, seed):
+    cluster = make(5, seed, snapshots=snapshots)
+    cluster.config = replace(cluster.config, retry_join=["seeds"])
+    followed = []
+    for key in ("n0", "n1", "n2"):
+        cluster.restart(key, rejoin=False)
+        followed.append(follow(cluster, key))
+        if not snapshots:
+            cluster.join(key, "n0", "n1", "n2", "n3")
+    cluster.run(0.1)
+    assert [{alive for trust, alive in seen if trust} for seen in followed] == [{5}] * 3
