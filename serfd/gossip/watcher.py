@@ -111,7 +111,7 @@ class Watcher:
             self._prober.ping_suspect(self._prober.next_seq(), peer)  # so that it refutes
         if not peer.is_present or len(self._watches) >= WATCHED_MAX:
             return
-        now, failures = self._time.now, self._failures.get(peer.name, ())
+        now, failures = self._time.now, self._failures.get(peer.name, [])
         flapping = max(0.0, failures[0] + FLAP_TIME - now) if len(failures) == FLAPS else 0.0
         if beat.wants_offer or (flapping and beat.fail_after_ms):
             self._prober.send_watch(Offer(math.ceil(1000 * flapping)), peer)
