@@ -31,6 +31,7 @@ class _Saved(Struct):
     version: Literal[1]
     schedule: str
     mark: int
+    witnesses: list[str]
 
 
 class OnceJob:
@@ -56,6 +57,8 @@ class OnceJob:
         self._asked_at = -math.inf
         """When the voters were last asked whether a turn may begin."""
         self._was_held = False
+        self._old_witnesses: set[str] | None = None
+        """The members that may have gone on with the job after this one saved its mark."""
         self._served_at = now()
         """Until when some member could run the job."""
         self._cancel: Callable[[], None] = lambda: None
@@ -73,7 +76,7 @@ class OnceJob:
 
     def _lease_changed(self) -> None:
         lease = self._lease
-        is_unknown = not lease.mark or lease.has_old_voters
+        is_unknown = not lease.mark or None in lease.witnesses.values()
         if self._job.runs_by_itself and lease.is_held and not self._was_held and is_unknown:
             self._dealt_with(self._now())
         self._was_held = lease.is_held
@@ -105,6 +108,9 @@ class OnceJob:
         elif turn < oldest:
             self._skip(turn, oldest, "catch_up has passed")
             self._wake_in(0)
+        elif turn < (known := self._known_since(now)):
+            self._skip(turn, known, "a member that is away may have run it")
+            self._wake_in(0)
         else:
             self._asked_at = -math.inf
             self._dealt_with(turn)
@@ -124,6 +130,13 @@ class OnceJob:
             self._asked_at = now
         return self._lease.is_confirmed(self._asked_at)
 
+    def _known_since(self, now: float) -> float:
+        """Return the time from which every turn that has begun is in the mark."""
+        witnesses = self._lease.witnesses
+        if self._old_witnesses is not None and self._old_witnesses <= witnesses.keys():
+            return -math.inf
+        return now - max(uptime or 0.0 for uptime in witnesses.values())
+
     def _skip(self, first: float, until: float, why: str) -> None:
         turns = [first]
         while len(turns) < COUNTED_MAX and (turn := self._job.next_time(turns[-1])) <= until:
@@ -139,7 +152,9 @@ class OnceJob:
         self._lease.raise_mark(int(mark), limit=int(self._now()) + SKEW_MAX)
 
     async def _save_mark(self) -> None:
-        content = msgspec.json.encode(_Saved(1, self._schedule, self._lease.mark))
+        content = msgspec.json.encode(
+            _Saved(1, self._schedule, self._lease.mark, sorted(self._lease.witnesses))
+        )
         try:
             await self._agent.in_thread(write_atomically, self._file, content)
         except OSError as error:
@@ -153,4 +168,7 @@ class OnceJob:
         except (OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
             self._agent.logger.warning("Ignoring %s: %s", self._file, error)
             return 0
-        return saved.mark if saved.schedule == self._schedule else 0
+        if saved.schedule != self._schedule:
+            return 0
+        self._old_witnesses = set(saved.witnesses) or None
+        return saved.mark

@@ -16,6 +16,9 @@ from serfd.gossip.votes import Vote
 from serfd.host.plugin_agent import PluginAgent
 from serfd.toolkit.lease_state import LeaseState, Phase, Terms, Work
 
+FAIL_AFTER_SHARE = 0.85
+"""Of `fail_after`, the longest term: the claim then expires as the failure becomes known."""
+
 
 class Lease:
     """This node's right to one thing; `Owners.lease` returns it."""
@@ -76,9 +79,12 @@ class Lease:
         self._step()
 
     @property
-    def has_old_voters(self) -> bool:
-        """Whether a candidate knows no leases, so that it may have held without leaving a mark."""
-        return any(vote.uptime is None for vote in self._state.votes.values())
+    def witnesses(self) -> dict[str, float | None]:
+        """The voters that answer, each with the seconds for which it has been keeping marks.
+
+        None: it knows no leases, so it may have been the owner without leaving a mark.
+        """
+        return {name: vote.uptime for name, vote in self._state.votes.items()}
 
     # For `Owners`.
 
@@ -112,8 +118,8 @@ class Lease:
             return
         state, reactor = self._state, self._agent.reactor
         now = reactor.seconds()
-        # The others need not wait longer for this node's lease than for the news of its failure.
-        if (term := min(self._term, self._agent.fail_after or math.inf)) != state.terms.term:
+        term = min(self._term, FAIL_AFTER_SHARE * (self._agent.fail_after or math.inf))
+        if term != state.terms.term:
             state.terms = state.terms._replace(term=term)
         state.advance(now)
         self._report(now)

@@ -390,6 +390,19 @@ def test_a_member_that_is_cut_off_leaves_the_turns_to_the_others(serf_cluster, m
     assert [at for at, _ in turns] == list(range(20, 230, 20))
 
 
+def test_a_turn_that_an_absent_member_may_have_run_is_not_made_up(serf_cluster, monkeypatch):
+    cluster = serf_cluster(3)
+    cluster.update_tags("n3", role="other")
+    turns, owner = once(cluster, monkeypatch, tags={"role": ""})
+    cluster.leave(owner)
+    cluster.run(15)
+    cluster.leave(turns[-1][1])
+    cluster.restart(owner)
+    cluster.run(90 - cluster.now)
+    assert [at for at, _ in turns] == [20, 40, 60, 80]
+    assert "00:01:00Z" in cluster.log
+
+
 def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatch):
     cluster = serf_cluster(1)
     turns, _ = once(cluster, monkeypatch, catch_up="15s")

@@ -108,6 +108,15 @@ def test_a_handover_waits_for_a_stop_of_any_length_and_no_longer(quorum):
     assert (world.run(24.9), world.run(0.4)) == (["a"], ["b"])
 
 
+def test_the_others_wait_for_a_holder_that_is_cut_off_while_it_starts():
+    world = World(start=10)
+    world.want("a")
+    world.run(2)
+    world.cut = {("a", "b"), ("a", "c")}
+    world.want("a", "b")
+    assert (world.run(10), world.run(8)) == (["a"], ["b"])
+
+
 def test_a_holder_that_hears_nothing_does_not_block_the_others():
     world = World()
     world.want("a")
