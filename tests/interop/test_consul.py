@@ -26,6 +26,7 @@ def test_a_consul_client_follows_a_service(agents: Agents) -> None:
     service = found[0]["Service"]
     assert (len(found), service["Address"], service["Port"]) == (1, "127.0.0.1", 8080)
 
+    agents.start("serfd", "third", LOCAL).join(first)  # or `first` would be isolated
     changed = []
 
     def follow() -> None:

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from serfd.agent.agent import Agent
+from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.errors import CommandError, ConfigError
@@ -52,6 +53,7 @@ class FakeAgent(Agent):
     metrics = Metrics()
 
     def __init__(self) -> None:
+        self.watches = Watches(self, lambda: True)
         self.own_tags: dict[str, str] = {}
         self.started: list[Started] = []
         self.refuse: OSError | None = None

@@ -56,7 +56,7 @@ class Reader:
         self._seed = self._seed or address
         (self.folder / f"{name}.toml").write_text(settings + config)
         self.host.ip(f"addr add {address}/32 dev lo")
-        self.type(f"serfd --config {name}.toml")
+        self.type(f"serfd --config {name}.toml & echo $! > {name}.pid; wait $!")
 
     def follow(
         self, page: str, *, skipped: Mapping[str, str], here: Mapping[str, str] | None = None

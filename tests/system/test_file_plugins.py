@@ -69,7 +69,7 @@ def test_files_follow_joins_failures_and_reloaded_settings(agents, tmp_path):
     first.wait_for_log("its check failed: exit status 1")
     assert content(list_) == remaining
     other.kill()
-    first.wait_for_log("no other member is alive, leaving it unchanged")
+    first.wait_for_log("no other member answers, leaving it unchanged")
     assert content(list_) == remaining
     assert {path.name for path in tmp_path.iterdir() if path.name.startswith(".")} == set()
     first.signal(signal.SIGTERM)

@@ -69,14 +69,14 @@ def test_the_tutorial(reader: Reader) -> None:
 def test_moving_from_consul(reader: Reader) -> None:
     config = first("migrating-from-consul.md")
     reader.type("python3 -m http.server 8080")
-    reader.start("web1", "10.0.0.7", f"{config}{OFTEN}")
-    reader.start("web2", "10.0.0.8", config.partition("[plugins.health")[0])
+    reader.start("web1", "10.0.0.7", config)
+    reader.start("web2", "10.0.0.8", config.partition("[plugins.dns")[0])
     reader.follow("migrating-from-consul.md", skipped={})
     # After the switch, the same answers come from Consul's ports.
     _, after = (b.text for b in blocks("migrating-from-consul.md") if b.language == "toml")
     path = reader.folder / "web1.toml"
     path.write_text(path.read_text().partition("[plugins.dns]")[0] + after)
-    reader.type("pkill -HUP -f 'serfd --config web1.toml'")
+    reader.type('kill -HUP "$(cat web1.pid)"')
     answers = first("migrating-from-consul.md", "console")
     reader.see(answers.replace("7353", "8600").replace("7380", "8500"))
 
