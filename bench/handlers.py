@@ -167,8 +167,14 @@ def unruly(quick: bool) -> None:
     """Suspicions of a node whose plugins spin, sleep, crash and flood it from their processes."""
     seconds = 40 if quick else 300
     sources = {name: UNRULY.format(fault) for name, fault in FAULTS.items()}
-    with _daemon(own_process=True, **sources) as (agent, _), agents("serf", 2) as peers:
-        agent.join(peers[0])
+    with (
+        _daemon(own_process=True, **sources) as (agent, _),
+        Agent("serf", "one") as one,
+        Agent("serf", "two") as two,
+    ):
+        peers = one, two
+        for peer in peers:
+            peer.join(agent)
         until(lambda: all(peer.count() == 3 for peer in peers), "all have met")
         logs = [_monitor(peer) for peer in peers]
         for _ in range(seconds):
