@@ -23,7 +23,7 @@ KEPT_SIZE_MAX = 64 << 20
 OUTDATED_MAX = 1000
 """A list that nobody waits for is dropped when this many of its members have changed."""
 SLICE = 200
-"""Members that are encoded in one turn."""
+"""Members and instances that are encoded in one turn."""
 
 Response: TypeAlias = HttpAnswer | Deferred[HttpAnswer]
 
@@ -180,12 +180,12 @@ class Listings:
             # After an error, clients keep the list that they have.
             raise Refused(503, f"the list may be incomplete: {trust.reason}")
         parts, members = listing.parts, self.watch.by_name if listing.outdated else {}
-        for _ in range(min(SLICE, len(listing.outdated))):
+        budget = SLICE
+        while listing.outdated and budget > 0:
             name = listing.outdated.pop()
-            old, new = (
-                parts.get(name, b""),
-                listing.encode(members[name]) if name in members else b"",
-            )
+            old, new = parts.get(name, b""), b""
+            if (member := members.get(name)) is not None:
+                new, budget = listing.encode(member), budget - 1 - len(member.services)
             if new != old:
                 parts[name], listing.is_assembled = new, False
                 if not new:

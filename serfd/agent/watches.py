@@ -40,8 +40,15 @@ class Watches:
         self.trust = trust
         self.open: dict[Watch, None] = {}
         self._trust: object = None
+        self._everybody: dict[str, Member] | None = None
         self.rules: tuple[ServiceRule, ...] = ()
         """Those of all plugins."""
+
+    def everybody(self) -> Mapping[str, Member]:
+        """Return all members as of the last `update`; the watches share these values."""
+        if self._everybody is None:
+            self._everybody = {each.name: each for each in self.source.members()}
+        return self._everybody
 
     def reloaded(self, rules: tuple[ServiceRule, ...]) -> None:
         """The configuration was read again: wake all watches."""
@@ -58,6 +65,12 @@ class Watches:
         if names or trust != self._trust:
             self._trust = trust
             changed = {name: self.source.member(name) for name in names}
+            if self._everybody is not None:
+                for name, member in changed.items():
+                    if member is None:
+                        self._everybody.pop(name, None)
+                    else:
+                        self._everybody[name] = member
             for watch in tuple(self.open):
                 try:
                     watch.apply(changed, trust)
@@ -78,7 +91,9 @@ class Watch:
         self._trust: object = None
         self._was_trusted = False
         self._is_behind = True
-        """Whether changes were missed, so that all members must be read again."""
+        """Whether all members must be read again."""
+        self._missed: dict[str, Member | None] = {}
+        """The changes that wait until the view is trusted again."""
         self._by_name: dict[str, Member] = {}
         self._sorted: tuple[Member, ...] | None = None
         self._changes: Changes | None = None
@@ -165,12 +180,17 @@ class Watch:
         self._trust = trust
         self._was_trusted |= bool(trust)
         if self._needs_trust and self._was_trusted and not trust:
-            self._is_behind = True
+            for name, member in changed.items():
+                self._missed[name] = member
+                if member is None and name not in self._by_name:
+                    del self._missed[name]
             return
+        if self._missed:
+            changed, self._missed = {**self._missed, **changed}, {}
         if self._is_behind:
             self._is_behind = False
-            everybody = {each.name: each for each in self._watches.source.members()}
-            changed = dict.fromkeys(self._by_name) | everybody
+            selected = filter(self._selection, self._watches.everybody().values())
+            changed = dict.fromkeys(self._by_name) | {each.name: each for each in selected}
         version = self._version
         for name, member in changed.items():
             new = member if member is not None and self._selection(member) else None

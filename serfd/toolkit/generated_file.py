@@ -172,7 +172,7 @@ class GeneratedFile:
             agent.on_trust_change(self._verify),  # which a reload of the daemon calls too
             agent.every(VERIFY_INTERVAL, self._verify),
         ]
-        self._kept: Sequence[Member] = ()
+        self._kept: tuple[Member, ...] = ()
         """The last trusted members in the file, which restore it while none is selected."""
         self._expected: int | None = None
         """The hash of the file's content as it was last rendered."""

@@ -73,3 +73,16 @@ def test_a_watch_and_its_changes_agree_with_a_fresh_list(cluster):
                 assert copy.get(name) == before != after
                 copy[name] = after
             assert {name: each for name, each in copy.items() if each} == plugin.watch.by_name
+
+
+def test_the_last_trusted_list_stays_and_then_catches_up(cluster):
+    cluster.update_tags("n2", role="web")
+    plugin = cluster.load(Watcher)
+    raw = plugin.agent.watch(WEB, trusted=False)
+    with cluster.partition("n1"):
+        plugin.agent.update_tags({"role": "web"})
+        cluster.run(1)
+        assert (list(plugin.watch.by_name), list(raw.by_name)) == (["n2"], ["n1"])
+    cluster.run(10)
+    assert plugin.seen[-1] == ["n1", "n2"]
+    assert all("n2" in each for each in plugin.seen)

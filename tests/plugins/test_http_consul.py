@@ -1,7 +1,10 @@
 """Consul's paths in the plugin `http`."""
 
+from random import Random
+
 import pytest
 
+from plugins.http.consul_filter import Filter
 from serfd.testing import SerfCluster
 from tests.plugins.http_clients import TOKENS, Client, Reply, ask, get
 
@@ -156,3 +159,21 @@ def test_an_unknown_service_has_no_members_and_an_unknown_option_is_refused(clus
 def test_without_its_table_the_paths_do_not_exist(cluster):
     cluster.reload(consul=None)
     assert ask(cluster, "GET", "/v1/catalog/nodes").status == 404
+
+
+def test_any_filter_is_either_refused_or_evaluated(cluster):
+    entries, rng, accepted = get(cluster, WEB), Random(1), 0
+    for entry in entries:
+        entry["Service"]["Tags"] = tuple(entry["Service"]["Tags"])
+    fields = ["Node", "Node.Meta", "Node.Meta.zone", "Service.Port", "Service.Tags", "Checks"]
+    fields += ["Checks.Status", "Service.Tags.a", "Meta.a", "Node.Meta.a.b", "1", '"("', '"\\x"']
+    signs = ["==", "!=", "in", "not in", "matches", "is empty and Node.Node ==", "[", ")", "`"]
+    for _ in range(2000):
+        text = " ".join(map(rng.choice, (["", "not", "("], fields, signs, fields)))
+        try:
+            parsed = Filter(text, entries[0])
+        except ValueError:
+            continue
+        accepted += 1
+        assert {parsed.matches(each) for each in entries} <= {True, False}
+    assert 100 < accepted < 1000
