@@ -11,6 +11,8 @@ from serfd.agent.answers import Answers
 from serfd.agent.cluster_view import ClusterAgent, ClusterView
 from serfd.agent.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.agent.mailbox import Lost
+from serfd.agent.selection import Selection
+from serfd.agent.watches import Watch
 from serfd.errors import CommandError, ConfigError, JoinFailed, SerfdError
 from serfd.events import (
     Member,
@@ -27,6 +29,8 @@ from serfd.serf.keys import KeyResult
 
 __all__ = [
     "Cluster",
+    "Selection",
+    "Watch",
     "Events",
     "ClusterEvent",
     "Member",
