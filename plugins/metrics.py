@@ -11,7 +11,7 @@ pages, nothing can be changed, and there is no authentication.
 import json
 import platform
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from itertools import accumulate
@@ -192,6 +192,7 @@ _OWN = (
         (),
         "1 if other members are known and none is alive.",
     ),
+    Family("serfd_problems", "gauge", ("kind", "severity"), "Current problems by kind."),
     Family("serfd_encrypted", "gauge", (), "1 if gossip is encrypted."),
     Family("serfd_queue_depth", "gauge", ("queue",), "Messages waiting to be gossiped."),
     Family("serfd_lamport_time", "gauge", ("clock",), "The time of Serf's Lamport clocks."),
@@ -286,6 +287,7 @@ class Figures(Collector):
         }
         self._stats = agent.stats()["serf"]
         self._plugins = agent.plugins()
+        self._problems = Counter((each.kind, each.severity) for each in agent.problems())
         self._status_counts = agent.status_counts()
         self._members_version = agent.members_version
         self._is_ready = is_ready
@@ -307,6 +309,8 @@ class Figures(Collector):
             put("serfd_members", (status.text,), self._status_counts[status])
         put("serfd_members_version", (), self._members_version)
         put("serfd_ready", (), self._is_ready)
+        for which, count in self._problems.items():
+            put("serfd_problems", which, count)
         for key, (name, labels) in _STATS.items():
             if (text := self._stats.get(key)) is not None:
                 put(name, labels, text == "true" if text in ("true", "false") else float(text))

@@ -113,6 +113,7 @@ METRICS: Mapping[str, Description] = {
     "memberlist.queue.broadcasts": Description(
         "sample", "", "Member updates waiting to be gossiped."
     ),
+    "agent.problems": Description("gauge", "", "Problems that `serfctl status` lists."),
     "agent.ipc.accept": Description("counter", "", "RPC clients that connected."),
     "agent.ipc.command": Description("counter", "", "Requests of RPC clients."),
     "services.fetches.served": Description("counter", "", "Requests of peers for definitions."),

@@ -23,9 +23,9 @@ def shown(name: str) -> str:
     return repr(cut(name))
 
 
-def cut(name: str) -> str:
-    """Cut an untrusted name to `SHOWN_MAX` characters."""
-    return name if len(name) <= SHOWN_MAX else name[: SHOWN_MAX - 1] + "…"
+def cut(name: str, length: int = SHOWN_MAX) -> str:
+    """Cut an untrusted name to `length` characters."""
+    return name if len(name) <= length else name[: length - 1] + "…"
 
 
 def escape_lines(text: str) -> str:

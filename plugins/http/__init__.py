@@ -27,6 +27,7 @@ from serfd.hooks import (
     Struct,
     TlsFiles,
     UserEvent,
+    differences,
     hookimpl,
 )
 
@@ -35,10 +36,9 @@ from .access import RIGHTS, Access, Caller, Right, Rules
 from .check_output import CheckOutput
 from .consul import FAMILIES, Consul, ConsulSettings
 from .consul_registration import ConsulRegistration
-from .differences import DIFFERENCES_MAX, differences
 from .directory import Directory
 from .encoding import member_json, payload_json
-from .events import EventLog, Streams
+from .events import DIFFERENCES_MAX, EventLog, Streams
 from .listings import Listings
 from .reads import Reads
 from .registration import Registration

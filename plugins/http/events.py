@@ -26,6 +26,9 @@ KEEPALIVE_INTERVAL = 15
 RETRY = b"retry: 2000\n"
 """Milliseconds after which a browser connects again."""
 
+DIFFERENCES_MAX = 256
+"""Changes that one event `member-update` lists."""
+
 SSE, NDJSON = "text/event-stream", "application/x-ndjson"
 STREAM_HEADERS = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 """Headers that keep proxies such as nginx from holding records back."""

@@ -1,11 +1,12 @@
 """The types of answers; `/openapi.json` describes them."""
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Any, Literal
 
 from msgspec import UNSET, UnsetType
 
-from serfd.hooks import PluginStats, Struct
+from serfd.hooks import NodeProblem, PluginStats, Struct
 
 
 class MemberJson(Struct, omit_defaults=True):
@@ -62,6 +63,23 @@ class NodeStatus(Struct):
     last_event: str
     """The id of the latest event: `/v1/events?since=` continues after it."""
     plugins: Sequence[PluginState]
+    problems: Sequence[NodeProblem]
+    """What is wrong with it now, errors first."""
+
+
+class EntryJson(Struct):
+    """Something that happened, as this node saw it."""
+
+    time: datetime
+    kind: str
+    member: str
+    text: str
+
+
+class History(Struct):
+    """The latest entries, oldest first."""
+
+    entries: Sequence[EntryJson]
 
 
 class Plugins(Struct):

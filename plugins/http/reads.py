@@ -2,11 +2,14 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
 from functools import partial
+from math import inf
 
 from serfd.hooks import (
     NOT_WELL,
     Agent,
+    HistoryEntry,
     HttpAnswer,
     HttpStream,
     Member,
@@ -23,7 +26,9 @@ from .encoding import CURRENT, JSON, answer_json, instance_json, json_of, sessio
 from .events import EventLog, Streams, format_for, types
 from .listings import WAIT_TIME_MAX, Listing, Response
 from .models import (
+    EntryJson,
     Health,
+    History,
     MetricsJson,
     NodeStatus,
     Plugins,
@@ -64,6 +69,7 @@ class Reads:
                 members={each.text: counts[each] for each in Status if each},
                 last_event=self._log.last_id,
                 plugins=[PluginState(each.name, each.state) for each in agent.plugins()],
+                problems=agent.problems(),
             )
         )
 
@@ -175,6 +181,22 @@ class Reads:
         )  # fmt: skip
 
     # Events.
+
+    def history(self, call: Call) -> Response:
+        """Return the entries of `serfctl history`."""
+        since, limit = call.option("since"), call.option("limit", "1000")
+        if not (limit.isascii() and limit.isdigit() and len(limit) < 10):
+            raise Refused(400, f"limit is {limit!r}, expected a number of entries")
+        seconds = seconds_of(since, inf) if since else None
+        try:
+            reading = self._agent.history(call.option("member"), since=seconds, limit=int(limit))
+        except ValueError as error:
+            raise Refused(400, str(error)) from None
+
+        def dated(it: HistoryEntry) -> EntryJson:
+            return EntryJson(datetime.fromtimestamp(it.time, UTC), it.kind, it.member, it.text)
+
+        return reading.addCallback(lambda entries: answer_json(History([*map(dated, entries)])))
 
     def events(self, call: Call) -> Response:
         """Return a stream of events."""

@@ -29,6 +29,11 @@ _EVENTS = {
     "history": "the number of past events to start with",
     "snapshot": "1: start with a list of all members, after the past events",
 }
+_HISTORY = {
+    "member": "only entries about this member",
+    "since": "how far to look back, such as 12h",
+    "limit": "the number of entries, by default 1000, at most 10000",
+}
 _SERVICES = {
     "healthy": "1: list only the instances that clients should use",
     "index": LISTING["index"],
@@ -49,7 +54,7 @@ def all_routes(reads: Reads, writes: Writes) -> list[Route]:
     return [
         Route(
             "GET", "/v1/status", _READ, reads.status,
-            "This node, and the number of members in each status",
+            "This node, its problems, and the number of members in each status",
             returns=models.NodeStatus,
         ),
         Route(
@@ -76,6 +81,11 @@ def all_routes(reads: Reads, writes: Writes) -> list[Route]:
             "GET", "/v1/services/{name}", _READ, reads.services,
             "The instances of one service",
             options=_SERVICES, returns=models.InstanceList,
+        ),
+        Route(
+            "GET", "/v1/history", _READ, reads.history,
+            "What has happened to members, checks and owners",
+            options=_HISTORY, returns=models.History,
         ),
         Route(
             "GET", "/v1/events", _READ, reads.events,

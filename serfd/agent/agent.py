@@ -11,6 +11,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.threads import deferToThreadPool
 
 from serfd import __version__
+from serfd.agent.history import History
+from serfd.agent.problem_list import ProblemList
 from serfd.agent.registry import Registry
 from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
@@ -34,6 +36,7 @@ from serfd.limits import event_lines
 from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics
 from serfd.net.resolve import resolve
+from serfd.problems import Diagnosis, NodeProblem
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.query_values import EVERYBODY, QueryParams
@@ -43,6 +46,7 @@ from serfd.telemetry.process_figures import runtime_stats
 from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.gossip.examiner import Listener, Trial
     from serfd.serf.joins import Joined
     from serfd.serf.node import Node
 
@@ -160,9 +164,11 @@ class Agent:
         self.reload: Callable[[], None] = lambda: None
         """Reads the configuration again, as SIGHUP does. Set by the daemon too."""
         self.watches = Watches(node, lambda: node.trust)
+        self.examine: Callable[[str, Callable[[str], None]], Deferred[Diagnosis]]
+        """`Doctor.examine`. Set by the daemon too."""
+        self.problem_list = ProblemList(self, node, driver, port)
+        self.history = History(self)
         self.registry = Registry(self)
-        self.address_problem = ""
-        """Cause and remedy while the host lacks the bound or advertised address."""
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None
@@ -340,6 +346,23 @@ class Agent:
 
         return end
 
+    def send_trial(self, trial: "Trial", listener: "Listener") -> None:
+        """Send a test ping, unless the daemon is ending."""
+        sent = self._driver.run(self._node.send_trial, trial, listener)
+        _ = sent.addErrback(lambda failure: failure.trap(CommandError))
+
+    def problems(self) -> list[NodeProblem]:
+        """Return what is wrong with this node now, errors first."""
+        return self.problem_list.current()
+
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]:
+        """List a problem until the result is called."""
+        return self.problem_list.report(problem)
+
+    def record(self, kind: str, text: str, member: str = "") -> None:
+        """Add an entry about a member, by default this node, to the history."""
+        self.history.add(kind, text, member)
+
     def change_keys(self, query: str, key: str = "") -> "Deferred[KeyResult]":
         """Install, use, remove or list keys on all members (`serfd.serf.keys`); `key` is base64.
 
@@ -469,6 +492,7 @@ class Agent:
             joined = await self.join_addresses(addresses, replay=replay)
             contacted = joined.contacted
             failures += joined.failures
+        self.problem_list.join_error = "; ".join(failures)
         if contacted:
             _log.info("joined: %d nodes", contacted)
             for failure in unresolved:
@@ -501,7 +525,7 @@ def _summary(plugin: PluginStats) -> str:
     return (
         f"{plugin.state}: {plugin.calls} calls, {errors} error{'s' if errors != 1 else ''}, "
         f"{plugin.lost} lost, {plugin.waiting} waiting"
-    ) + (f", {plugin.stalls} stalls, last in {plugin.stalled_hook}" if plugin.is_stalling else "")
+    )
 
 
 def _handlers(specs: Sequence[str]) -> dict[str, str]:

@@ -143,7 +143,16 @@ class ClusterJoin:
             self._mdns.stop()
             self._mdns = None
 
+    def seeds(self) -> list[tuple[str, Deferred[list[Address]]]]:
+        """Return each entry of the join lists with its addresses, or with a ValueError."""
+        targets = dict.fromkeys(self._config.start_join + self._config.retry_join)
+        return [(_shown(each), Deferred.fromCoroutine(self._seed(each))) for each in targets]
+
     # Steps.
+
+    async def _seed(self, target: str) -> list[Address]:
+        texts = self._printed.get(target) or await self._expanded(target)
+        return [address for text in texts for address in await self._agent.resolve(text)]
 
     def _service(self) -> "Service":
         from serfd.discovery.messages import Service
@@ -201,7 +210,8 @@ class ClusterJoin:
             except ValueError as error:
                 failures.append(f"{_shown(target)}: {error}")
         if not texts:
-            raise JoinFailed("; ".join(failures))
+            self._agent.problem_list.join_error = why = "; ".join(failures)
+            raise JoinFailed(why)
         for failure in failures:
             _log.warning("%s", failure)
         answered = await self._agent.join(texts, replay=replay)
@@ -306,7 +316,8 @@ class ClusterJoin:
         if joined.contacted:
             _mdns_log.info("Joined %d hosts", joined.contacted)
         else:
-            _mdns_log.error("Failed to join: %s", "; ".join(joined.failures))
+            self._agent.problem_list.join_error = why = "; ".join(joined.failures)
+            _mdns_log.error("Failed to join: %s", why)
 
     def _is_over(self) -> bool:
         """Whether this node leaves or stops, which it may do without a call of `stop`."""

@@ -26,6 +26,7 @@ from serfd.metrics import Metrics
 from serfd.net.driver import Driver
 from serfd.net.sockets import bind_gossip
 from serfd.net.transport import AcceptFactory, PacketProtocol, UdpPort
+from serfd.problems import NodeProblem, ProblemSlot
 from serfd.serf.node import Node
 from serfd.storage.keyring_file import KeyringFile, RotatedKeys, load_keyring
 from serfd.storage.snapshot_file import SnapshotFile
@@ -95,6 +96,10 @@ class LocalNode:
         self.agent = Agent(
             config, self.core, self.driver, reactor, port=bound.port, shut_down=shut_down
         )
+        self._address_problem = ProblemSlot(self.agent.report_problem)
+        self._key_file.problem.connect(self.agent.report_problem)
+        if snapshot is not None:
+            snapshot.problem.connect(self.agent.report_problem)
         self._ports: list[Any] = []
         self._watch = LoopingCall(lambda: Deferred.fromCoroutine(self._check_address()))
         self._watch.clock = reactor
@@ -133,6 +138,7 @@ class LocalNode:
         self._close()
 
     def _listen(self) -> UdpPort:
+        self.agent.problem_list.bound = self.bound
         with self._tcp as tcp, self._udp as udp:  # Twisted has its own copies
             self._ports = [
                 self._reactor.adoptStreamPort(tcp.fileno(), tcp.family, AcceptFactory(self.driver)),
@@ -151,11 +157,15 @@ class LocalNode:
         try:
             await self._follow_address()
         except UnavailableError as error:
-            if self.agent.address_problem != str(error):
-                _log.warning("Other members may be unable to reach this node: %s", error)
-            self.agent.address_problem = str(error)
+            remedy = "restore the address, or change bind or advertise and restart"
+            problem = NodeProblem("address", str(error), remedy, "error")
+            if self._address_problem.current != problem:
+                _log.warning(
+                    "Other members may be unable to reach this node: %s; %s", error, remedy
+                )
+            self._address_problem.set(problem)
         else:
-            self.agent.address_problem = ""
+            self._address_problem.set(None)
 
     async def _follow_address(self) -> None:
         """Replace the addresses that the host has lost. Raises UnavailableError."""

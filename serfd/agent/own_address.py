@@ -44,13 +44,13 @@ class OwnAddress:
             return self.host
         gone = f"this host no longer has the address {self.host}"
         if self.suits is None:
-            raise UnavailableError(f"{gone}: restore it, or change bind or advertise and restart")
+            raise UnavailableError(gone)
         allowed = parse_networks(config.cidrs_allowed, key="cidrs_allowed")
         for ip in (each.address.ip for each in filter(self.suits, interfaces.candidates())):
             is_alike = ip.version == ip_address(self.host).version and not ip.is_loopback
             if is_alike and (not allowed or any(ip in network for network in allowed)):
                 return str(ip)
-        raise UnavailableError(f"{gone}, nor one to take its place: check the network interface")
+        raise UnavailableError(f"{gone}, nor one to take its place")
 
 
 def bind_address(config: Config) -> OwnAddress:

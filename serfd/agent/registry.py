@@ -126,6 +126,7 @@ class Registry:
         stored = self._change(self._registered._replace(maintenance=reasons))
         what = f"begins: {reasons[instance] or 'no reason given'}" if enable else "ends"
         _log.info("maintenance of %s %s", repr(instance) if instance else "this node", what)
+        self._agent.record("maint", f"maintenance of {instance or 'the node'} {what}")
         return stored
 
     def maintenance(self) -> Mapping[str, str]:
@@ -158,6 +159,7 @@ class Registry:
             self._file = StateFile(
                 folder / "services.json", lambda: self._registered.as_json(), self._agent.in_thread
             )
+            self._file.problem.connect(self._agent.report_problem)
             self._registered = self._file.load(Definitions.from_json) or Definitions()
         if NODE in self._registered.maintenance:
             self._node.set_maintenance(enable=True)
@@ -297,6 +299,7 @@ class _CheckOwner:
         self._agent = agent
         self.reactor, self.random = agent.reactor, agent.random
         self.wall_clock, self.in_thread = agent.wall_clock, agent.in_thread
+        self.report_problem, self.record = agent.report_problem, agent.record
         self.metrics = self
 
     def count(self, name: str, by: float = 1) -> None:

@@ -15,6 +15,7 @@ from serfd.config.checks import CheckSettings
 from serfd.http.exchange import tls_context
 from serfd.http.fetch import fetch
 from serfd.net.dial import dial
+from serfd.problems import Report
 from serfd.serf.patterns import matcher
 from serfd.subprocesses.command import argv_of
 from serfd.subprocesses.process import ProcessResult
@@ -48,6 +49,12 @@ class CheckOwner(Protocol):
 
     @property
     def later(self) -> Callable[..., Callable[[], None]]: ...
+
+    @property
+    def report_problem(self) -> Report: ...
+
+    @property
+    def record(self) -> Callable[[str, str], None]: ...
 
     @property
     def in_thread(self) -> Callable[..., Deferred[Any]]: ...

@@ -12,6 +12,7 @@ from serfd.checks.check import Check, CheckOwner, TlsContexts
 from serfd.checks.pace import Pace
 from serfd.checks.plan import CheckPlan
 from serfd.checks.verdict import Finding, Health, Verdict, one_line
+from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage.state_file import StateFile
 
 FIRST_RETRY = 10.0
@@ -56,6 +57,8 @@ class Rounds:
         self._retries: dict[str, float] = {}
         """The next pause of each check that has been critical from its start."""
         self._file: StateFile = StateFile(file, lambda: self._reports, agent.in_thread)
+        self._file.problem.connect(agent.report_problem)
+        self._problems: dict[str, ProblemSlot] = {}
         stored = self._file.load(lambda value: convert(value, dict[str, _Report]))
         self._reports: dict[str, _Report] = stored or {}
         self._cancel_save: Callable[[], None] | None = None
@@ -67,6 +70,7 @@ class Rounds:
         self.verdicts = {name: self.verdicts.get(name) or Verdict() for name in plans}
         for name in before.keys() - plans.keys():
             self._halt(name)
+            self._problems.pop(name, ProblemSlot()).set(None)
         if obsolete := [name for name in self._reports if not self.is_reported(name)]:
             for name in obsolete:
                 del self._reports[name]
@@ -132,6 +136,7 @@ class Rounds:
             left -= max(0.0, self._agent.wall_clock() - report.time)
             if left > 0 and self.verdicts[name].health is None:
                 self.verdicts[name].add(Finding(report.health, report.note))
+                self._list_problem(name)
         self._timers[name] = self._agent.later(max(0.0, left), self._missed, name)
 
     def _halt(self, name: str) -> None:
@@ -150,8 +155,17 @@ class Rounds:
         if verdict.health is not before:
             logger = self._agent.logger
             log = logger.info if finding.health is Health.PASSING else logger.warning
-            log("check %r is %s: %s", name, finding.health.text, finding.note or "no output")
+            log("%s", text := _described(name, finding))
+            self._agent.record("check", text)
+        if verdict.health is finding.health:
+            self._list_problem(name)
         self._changed(name)
+
+    def _list_problem(self, name: str) -> None:
+        finding, problem = self.verdicts[name].latest, None
+        if finding.health is Health.CRITICAL:
+            problem = NodeProblem("check", _described(name, finding), "repair what it checks")
+        self._problems.setdefault(name, ProblemSlot(self._agent.report_problem)).set(problem)
 
     # Reports.
 
@@ -204,3 +218,7 @@ class Rounds:
         agent.metrics.count("failed", finding.health is not Health.PASSING)
         agent.metrics.sample("seconds", now - started)
         self._record(name, finding, failures=plan.failures, successes=plan.successes)
+
+
+def _described(name: str, finding: Finding) -> str:
+    return f"check {name!r} is {finding.health.text}: {finding.note or 'no output'}"

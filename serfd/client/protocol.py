@@ -18,7 +18,7 @@ IPC_VERSION = 1
 REPLIES_WITH_BODY = frozenset(
     (
         "get-coordinate", "install-key", "join", "list-keys", "members", "members-filtered",
-        "plugins", "remove-key", "services", "stats", "use-key",
+        "history", "plugins", "problems", "remove-key", "services", "stats", "use-key",
     )
 )  # fmt: skip
 """Commands whose reply has a body, even if it reports an error; every other command is answered by
@@ -41,7 +41,7 @@ REPLY_SIZE_MAX = 64 << 20
 REPLY_ENTRIES_MAX = 1 << 20
 """Entries of one list or map from the agent."""
 
-_STREAMING = frozenset(("stream", "monitor", "query"))
+_STREAMING = frozenset(("stream", "monitor", "query", "doctor"))
 _UNFINISHED = object()
 
 
@@ -148,7 +148,7 @@ class Protocol:
                 (seq, command, error), self._header = self._header, None
                 if command:
                     return self._reply(seq, command, error, found)
-                if found.get("Type") == "done" and self._streams[seq] == "query":
+                if found.get("Type") == "done" and self._streams[seq] in ("query", "doctor"):
                     del self._streams[seq]
                 return Message(seq, found, is_reply=False)
             number, error = found.get("Seq"), str(found.get("Error") or "")

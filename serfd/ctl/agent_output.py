@@ -10,6 +10,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
+    from serfd.client.connection import Connection
+
 HEALTH_SCORE_FINE = 2
 """The highest score of a healthy agent: other members that fail raise it for a moment."""
 FAILED_SHOWN = 10
@@ -32,8 +34,15 @@ def info_json(stats: Mapping[str, Mapping[str, str]]) -> str:
     return json_text({name: dict(sorted(values.items())) for name, values in sorted(stats.items())})
 
 
+def findings_of(client: Connection, stats: Mapping[str, Mapping[str, str]]) -> Any:
+    """Return the agent's list of problems; None for Serf and serfd up to 0.2.0, which keep none."""
+    return client.call("problems")["Problems"] if "trust" in stats["serf"] else None
+
+
 def status_of(
-    stats: Mapping[str, Mapping[str, str]], members: Sequence[Mapping[str, Any]]
+    stats: Mapping[str, Mapping[str, str]],
+    members: Sequence[Mapping[str, Any]],
+    findings: Sequence[Mapping[str, Any]] | None = None,
 ) -> dict[str, Any]:
     """Return the agent's state, as `status` prints it in JSON."""
     agent, serf = stats["agent"], stats["serf"]
@@ -60,23 +69,19 @@ def status_of(
             {"name": member_name(member), "addr": address_text(member)} for member in failed
         ],
     }
-    if serf.get("trust", "trusted") != "trusted":
-        status["distrust"] = serf["trust"]
     status |= {key: value for key, value in serf.items() if key.startswith("fail_after")}
-    problems = _problems(status, here, serf)
-    for name, summary in sorted(stats.get("plugins", {}).items()):
-        if summary.startswith("failing"):
-            problems.append(f"plugin {name} is failing: see serfctl plugins")
-        if hook := summary.partition(" stalls, last in ")[2]:
-            problems.append(f"plugin {name} blocked the daemon in {hook}: set own_process = true")
-    status["problems"] = problems
+    if findings is None:
+        status["problems"] = _inferred_problems(status, here, stats)
+    else:
+        status["problems"] = [each["cause"] for each in findings if each["severity"] == "error"]
+        status["findings"] = findings
     return status
 
 
-def _problems(
-    status: Mapping[str, Any], here: Mapping[str, Any], serf: Mapping[str, str]
+def _inferred_problems(
+    status: Mapping[str, Any], here: Mapping[str, Any], stats: Mapping[str, Mapping[str, str]]
 ) -> list[str]:
-    problems = []
+    problems, serf = [], stats["serf"]
     members, score = status["members"], status["health_score"]
     internal_errors = int(serf.get("internal_errors") or 0)
     # serfd reports whether it is isolated. For Serf's agents, the failed members have to show it.
@@ -91,12 +96,25 @@ def _problems(
         problems.append(f"health score {score}: it is slow, or its network loses packets")
     if internal_errors:
         problems.append(f"{internal_errors} internal errors: see its log")
+    for name, summary in sorted(stats.get("plugins", {}).items()):
+        if summary.startswith("failing"):
+            problems.append(f"plugin {name} is failing: see serfctl plugins")
     return problems
+
+
+def problem_rows(findings: Sequence[Mapping[str, Any]]) -> list[tuple[str, str]]:
+    """Return two rows for each problem: its cause, and where to do what."""
+    rows = []
+    for each in findings:
+        remedy = f"On {' or '.join(each['nodes'])}: {each['remedy']}"
+        heading = "Error:" if each["severity"] == "error" else "Warning:"
+        rows += [(heading, escape_line(each["cause"])), ("", escape_line(remedy))]
+    return rows
 
 
 def status_text(status: Mapping[str, Any]) -> str:
     """Format the agent's state for one screen."""
-    rows = status_rows(status)
+    rows = status_rows(status) + problem_rows(status.get("findings", ()))
     failed = status["failed"]
     for member in failed[:FAILED_SHOWN]:
         rows.append(("Failed:", f"{escape_line(member['name'])} at {member['addr']}"))
@@ -109,9 +127,11 @@ def status_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return the agent's state as headings and values, without the failed members."""
     counts = ", ".join([f"{count} {name}" for name, count in status["members"].items() if count])
     queues = ", ".join([f"{count} {name}" for name, count in status["queues"].items()])
+    warnings = len(status.get("findings", ()))
+    fine = f"working, with {warnings} warning(s)" if warnings else "healthy"
     rows = [
         ("Agent:", f"{escape_line(status['node'])} at {status['addr']}"),
-        ("State:", escape_line("; ".join(status["problems"])) or "healthy"),
+        ("State:", escape_line("; ".join(status["problems"])) or fine),
         ("Members:", counts),
         ("Encrypted:", "yes" if status["encrypted"] else "no"),
         ("Health score:", f"{status['health_score']} (0 is best, higher is worse)"),
@@ -121,14 +141,10 @@ def status_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
         rows.insert(
             1, ("Version:", f"{escape_line(status['version'])}, since {_time(status['started'])}")
         )
-    if "distrust" in status:
-        rows.append(("View:", escape_line(f"not trusted ({status['distrust']})")))
-    if "fail_after" in status:
-        how = f"watched by {status.get('fail_after_watchers')}"
-        if why := status.get("fail_after_fallback"):
-            how = f"but ordinary detection applies: {why}"
-        rows.append(("Fail after:", escape_line(f"{status['fail_after']}, {how}")))
-    if status["undecryptable_streams"]:
+    if "fail_after" in status and not status.get("fail_after_fallback"):
+        how = f"{status['fail_after']}, watched by {status.get('fail_after_watchers')}"
+        rows.append(("Fail after:", escape_line(how)))
+    if status["undecryptable_streams"] and "findings" not in status:
         rows.append(
             (
                 "Warning:",

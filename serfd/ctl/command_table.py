@@ -97,6 +97,17 @@ COMMANDS = {
             example="serfctl completion bash > /etc/bash_completion.d/serfctl",
         ),
         Command(
+            "doctor",
+            "diagnosis.doctor",
+            "Tests the network between the agent and other members",
+            arguments="[MEMBER]",
+            about="Tests the seeds and up to four members, MEMBER among them, within 10 s.\n"
+            "Exits with 1 if it finds an error.",
+            example="serfctl doctor web3",
+            options=(_FORMAT, *AGENT_OPTIONS),
+            error_prefix="Error querying agent: ",
+        ),
+        Command(
             "event",
             "events.event",
             "Sends a user event to the cluster",
@@ -136,6 +147,21 @@ COMMANDS = {
             "Shows the help of a command",
             arguments="[COMMAND]",
             example="serfctl help members",
+        ),
+        Command(
+            "history",
+            "diagnosis.history",
+            "Shows what has happened to members, checks and owners",
+            arguments="[MEMBER]",
+            about="As the agent saw it. Without a state_dir, it begins at the agent's start.",
+            example="serfctl history web3 -since 12h",
+            options=(
+                Option("since", "DURATION", "look back only this far"),
+                Option("limit", "N", "only the latest entries, at most 10000", default="1000"),
+                _FORMAT,
+                *AGENT_OPTIONS,
+            ),
+            error_prefix="Error querying agent: ",
         ),
         Command(
             "info",
@@ -373,7 +399,7 @@ COMMANDS = {
             "status",
             "agent.status",
             "Shows the agent's state on one screen",
-            about="Exits with 1 if the agent is isolated, slow, leaving, or had internal errors.",
+            about="Lists its problems with their remedies. Exits with 1 if one is an error.",
             example="serfctl status",
             options=(_FORMAT, *AGENT_OPTIONS),
             error_prefix="Error querying agent: ",

@@ -32,6 +32,7 @@ from serfd.daemon.setup import (
     warn_of_settings,
 )
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
+from serfd.doctor.doctor import Doctor
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, CommandError, SerfdError
 from serfd.host.host import PluginHost
 from serfd.host.loader import LoadedPlugin, load_again
@@ -186,7 +187,7 @@ class Service:
             agent,
             reactor,
             hook_timeout=config.hook_timeout,
-            journal=open_journal,
+            journal=lambda plugin: open_journal(plugin, agent.report_problem),
             feed_watchdog=systemd.feed_watchdog,
         )
         agent.plugins = self._host.stats
@@ -196,6 +197,10 @@ class Service:
         self._plugins = load_plugins(config, agent)
         self._join = ClusterJoin(agent, config, reactor, rng=Random())
         self._join.listen()
+        doctor = Doctor(agent, config.gossip, self._join, Random())
+        agent.examine = doctor.examine
+        doctor.start()
+        agent.history.start(config.state_dir)
         # Before the driver starts: plugins receive every event, this node's own join included, and
         # no other node sees this one without the tags that plugins give it.
         agent.registry.start(config.services, config.state_dir)
@@ -320,6 +325,7 @@ class Service:
         except TimeoutError:
             _log.debug("Disconnecting RPC clients that do not read their replies")
         await self._agent.registry.stop()
+        await self._agent.history.stop()
         if self._telemetry is not None:
             try:
                 await self._telemetry.stop().addTimeout(FLUSH_TIME_MAX, self._reactor)

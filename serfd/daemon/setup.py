@@ -19,6 +19,7 @@ from serfd.logs.syslog import Syslog
 from serfd.metrics import Metrics
 from serfd.net.load_tls import load_tls
 from serfd.net.unix_port import UnixPort
+from serfd.problems import Report
 from serfd.rpc.server import RpcFactory
 from serfd.serf.serf_layer import BROADCAST_TIMEOUT_MIN
 from serfd.telemetry.sender import Telemetry
@@ -109,11 +110,13 @@ def show_banner(
         print("\n".join(lines), flush=True)
 
 
-def open_journal(plugin: LoadedPlugin) -> Journal:
+def open_journal(plugin: LoadedPlugin, report: Report) -> Journal:
     """Open the journal of a durable plugin's mailbox. Raises ConfigError."""
     from serfd.host.journal import FILE, SqliteJournal  # SQLite takes 1 MB
 
-    return SqliteJournal(plugin.agent.state_dir / FILE, plugin.agent.reactor)
+    journal = SqliteJournal(plugin.agent.state_dir / FILE, plugin.agent.reactor)
+    journal.problem.connect(report)
+    return journal
 
 
 def server_tls(config: Config) -> "ServerTls | None":

@@ -4,13 +4,13 @@ A connection carries one request and at most one answer (spec/gossip 1, 4).
 """
 
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from serfd.effects import Address, StreamId
 from serfd.gossip.join import JoinRun
 from serfd.gossip.probe import Probe
 from serfd.wire.stream import StreamReader
-from serfd.wire.swim_messages import NodeState, PushPullHead
+from serfd.wire.swim_messages import Ack, NodeState, Ping, PushPullHead
 
 
 class Inbound:
@@ -63,7 +63,15 @@ class Fetch:
         self.is_acked = False
 
 
-Purpose: TypeAlias = Inbound | PushPull | TcpPing | Fetch
+class TrialPing(NamedTuple):
+    """A ping that tests the connection."""
+
+    ping: Ping
+    over: Callable[[Ack | str], None]
+    """Gets the ack, or why the stream has failed."""
+
+
+Purpose: TypeAlias = Inbound | PushPull | TcpPing | Fetch | TrialPing
 
 
 class Exchange:

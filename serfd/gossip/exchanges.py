@@ -3,6 +3,7 @@
 import logging
 import math
 from collections import deque
+from collections.abc import Callable
 from random import Random
 from typing import Protocol
 
@@ -11,12 +12,13 @@ from serfd.effects import Address, Close, Connect, Effect, NonceSource, StreamId
 from serfd.errors import WireError
 from serfd.gossip.deadlines import Due, GossipTimers, StreamOverdue, StreamReadable
 from serfd.gossip.dropped_input import DroppedInput
-from serfd.gossip.exchange import Exchange, Fetch, Inbound, Purpose, PushPull, TcpPing
+from serfd.gossip.exchange import Exchange, Fetch, Inbound, Purpose, PushPull, TcpPing, TrialPing
 from serfd.gossip.join import JoinRun
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.own_state import OwnState
 from serfd.gossip.probe import Probe
 from serfd.gossip.stream_limits import ACCEPTED_MAX, HeldBytes, StreamPlaces
+from serfd.gossip.symptoms import Symptoms
 from serfd.metrics import Metrics
 from serfd.timers import Time
 from serfd.wire.envelope import Envelope
@@ -84,6 +86,8 @@ class Exchanges:
 
     merges: StateReceiver
     """Set once, before the first input."""
+    pinged: Callable[[Ping, Address], bytes]
+    """Likewise; returns the payload of the ack."""
 
     def __init__(
         self,
@@ -101,6 +105,7 @@ class Exchanges:
         metrics: Metrics,
         log: logging.Logger,
         dropped: DroppedInput,
+        symptoms: Symptoms,
     ) -> None:
         self._config = config
         self._table = table
@@ -115,6 +120,7 @@ class Exchanges:
         self._metrics = metrics
         self._log = log
         self._dropped = dropped
+        self._symptoms = symptoms
         self._own_state = OwnState(table)
         self._places = StreamPlaces()
         self._streams: dict[StreamId, Exchange] = {}
@@ -248,6 +254,11 @@ class Exchanges:
         stream = self._open(to, fetch, until=self._time.now + timeout)
         self._write(stream, encode(Ping(0, "", fetch=fetch.request)), calling=True, compress=False)
 
+    def test(self, to: Address, trial: TrialPing, timeout: float) -> None:
+        """Send a ping, and wait `timeout` seconds for the ack."""
+        stream = self._open(to, trial, until=self._time.now + timeout)
+        self._write(stream, encode(trial.ping), calling=True)
+
     @property
     def _interval_scale(self) -> int:
         members = len(self._table)
@@ -372,7 +383,7 @@ class Exchanges:
 
     def _state_received(self, exchange: Exchange, user_state: bytes) -> None:
         assert exchange.head is not None
-        if isinstance(exchange.purpose, TcpPing | Fetch):
+        if isinstance(exchange.purpose, TcpPing | Fetch | TrialPing):
             self._close(exchange)
             return
         if isinstance(exchange.purpose, Inbound):
@@ -396,7 +407,8 @@ class Exchanges:
             if ping.fetch:
                 self._answer_fetch(exchange, ping.fetch)
             else:
-                self._write(exchange.stream, encode(Ack(ping.seq)), calling=False)
+                ack = Ack(ping.seq, self.pinged(ping, exchange.peer))
+                self._write(exchange.stream, encode(ack), calling=False)
         self._close(exchange)
 
     def _answer_fetch(self, exchange: Exchange, request: bytes) -> None:
@@ -419,6 +431,8 @@ class Exchanges:
         purpose = exchange.purpose
         if isinstance(purpose, Fetch):
             purpose.is_acked = True
+        elif isinstance(purpose, TrialPing):
+            purpose.over(ack)
         self._close(exchange)
         if isinstance(purpose, TcpPing) and ack.seq == purpose.probe.seq:
             purpose.probe.reached_by_stream = True
@@ -455,11 +469,14 @@ class Exchanges:
         """Report that a stream opened by this node brought nothing."""
         match exchange.purpose:
             case PushPull(join=None):
+                self._symptoms.count += 1
                 self._log.warning("State exchange with %s failed: %s", exchange.peer, why)
             case PushPull(join=run):
                 assert run is not None
                 run.failed(f"Failed to join {exchange.peer.host}: {why}")
                 self.join_next(run)
+            case TrialPing(_, over):
+                over(why)
             case Inbound() | TcpPing() | Fetch():
                 pass
 

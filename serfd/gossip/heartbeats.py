@@ -72,9 +72,14 @@ class Heartbeats:
         self._dismiss()
 
     @property
+    def is_flapping(self) -> bool:
+        """Whether watchers refuse this node because it fails too often."""
+        return self._time.now < self._flapping_until
+
+    @property
     def fallback(self) -> str:
         """Why ordinary detection applies instead; empty if `fail_after` is in effect."""
-        if self._time.now < self._flapping_until:
+        if self.is_flapping:
             return "this node keeps failing and coming back"
         return "too few watchers" if len(self.watchers) < WATCHERS_MIN else ""
 
@@ -90,7 +95,7 @@ class Heartbeats:
             others = [other.name for other in self.watchers if other is not peer]
             beat = Heartbeat(round(1000 * self.fail_after), beats >= OFFER_BEATS, *others)
             self._prober.send_watch(beat, peer)
-        if len(self.watchers) < WATCHERS and self._time.now >= self._flapping_until:
+        if len(self.watchers) < WATCHERS and not self.is_flapping:
             self._invite()
         if self.fallback != self._logged:
             self._logged = self.fallback

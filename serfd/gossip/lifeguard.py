@@ -44,12 +44,12 @@ class Suspicion:
     """A suspected member: its timeout shrinks as other members confirm (Lifeguard IV.B)."""
 
     __slots__ = (
-        "_accusers",
         "_answer_by",
         "_confirmations",
         "_needed",
         "_timeout_max",
         "_timeout_min",
+        "accusers",
         "question",
         "started",
     )
@@ -58,7 +58,7 @@ class Suspicion:
         self, accuser: str, now: float, *, needed: int, timeout_min: float, timeout_max: float
     ) -> None:
         """`needed`: confirmations after which the timeout is `timeout_min`."""
-        self._accusers = {accuser}
+        self.accusers = [accuser]
         self._confirmations = 0
         self._needed = max(0, needed)
         self._timeout_min = timeout_min
@@ -113,8 +113,8 @@ class Suspicion:
 
     def confirm(self, accuser: str) -> bool:
         """Note an accuser. Return whether it is new and still needed (spec/gossip 7.3)."""
-        if self.is_confirmed or accuser in self._accusers:
+        if self.is_confirmed or accuser in self.accusers:
             return False
-        self._accusers.add(accuser)
+        self.accusers.append(accuser)
         self._confirmations += 1
         return True

@@ -31,6 +31,7 @@ from serfd.gossip.deadlines import (
 )
 from serfd.gossip.decisions import Gone
 from serfd.gossip.dropped_input import DroppedInput
+from serfd.gossip.examiner import Examiner, Heard
 from serfd.gossip.exchange import Fetch
 from serfd.gossip.exchanges import ExchangeDelegate, Exchanges
 from serfd.gossip.heartbeats import Heartbeats
@@ -43,6 +44,7 @@ from serfd.gossip.prober import ProbeDelegate, Prober
 from serfd.gossip.rumours import MemberListener, Rumours
 from serfd.gossip.sender import Sender
 from serfd.gossip.stream_limits import HELD_MAX, HeldBytes
+from serfd.gossip.symptoms import Symptoms
 from serfd.gossip.votes import Votes
 from serfd.gossip.watcher import Watcher
 from serfd.limits import LimitedLog
@@ -113,6 +115,7 @@ class Memberlist:
         limited_log = LimitedLog(log)
         self._dropped = DroppedInput(limited_log, time)
         self._held = HeldBytes()
+        self.symptoms = Symptoms(effects, time)
         self.table = table = MemberTable(
             self._local,
             reclaim_time=config.dead_node_reclaim_time,
@@ -152,6 +155,7 @@ class Memberlist:
             metrics=metrics,
             log=log,
             dropped=self._dropped,
+            symptoms=self.symptoms,
         )
         self._prober = Prober(
             config,
@@ -165,6 +169,7 @@ class Memberlist:
             metrics=metrics,
             log=log,
             dropped=self._dropped,
+            symptoms=self.symptoms,
         )
         self.contact = Contact(
             config, table, prober=self._prober, exchanges=self._exchanges, time=time, rng=rng
@@ -185,6 +190,7 @@ class Memberlist:
             log=log,
             limited_log=limited_log,
             dropped=self._dropped,
+            symptoms=self.symptoms,
         )
         self._merges = Merges(
             config,
@@ -206,9 +212,20 @@ class Memberlist:
         self.heartbeats = Heartbeats(
             table, self._prober, timers=self._timers, time=time, rng=rng, log=log
         )
+        self.examiner = Examiner(
+            config,
+            table,
+            prober=self._prober,
+            exchanges=self._exchanges,
+            sender=self._sender,
+            overhead=self._codec.overhead,
+            effects=effects,
+            time=time,
+        )
         # Probes and streams lead to rumours and merges, which in turn send pings and open streams.
         self._prober.listener = self._rumours
         self._exchanges.merges = self._merges
+        self._exchanges.pinged = self.examiner.stream_pinged
 
     def start(self) -> None:
         """Become alive. Call once, before any input."""
@@ -233,7 +250,7 @@ class Memberlist:
         for message in messages:
             # Pings are allowed from everywhere, and a member may have several addresses.
             if outside is None or _is_probing(message):
-                self._handle(message, source)
+                self._handle(message, source, len(data))
             else:
                 self.drop("message", source, f"its sender {outside}")
         for fault in faults:
@@ -259,6 +276,7 @@ class Memberlist:
         """Time passed: do what is due."""
         now = self._time.now
         due = self._timers.next_deadline()
+        self.symptoms.check_delay(due)
         if due is not None and now - due >= TIME_LOST:
             self._exchanges.catch_up(now - due)
         while (timer := self._timers.pop_due(now)) is not None:
@@ -399,6 +417,8 @@ class Memberlist:
             **self._exchanges.sizes(),
             **self._merges.sizes(),
             **self.votes.sizes(),
+            **self.examiner.sizes(),
+            **self.symptoms.sizes(),
             "bytes of streams": (self._held.total, HELD_MAX),
         }
         # At most one timer for each relay, suspicion and claim, two for each stream, a few more.
@@ -430,7 +450,7 @@ class Memberlist:
 
     # Steps.
 
-    def _handle(self, message: Message, source: Address) -> None:
+    def _handle(self, message: Message, source: Address, packet_size: int) -> None:
         match message:  # The most frequent first.
             case User():
                 self._delegate.message_received(message.payload, source)
@@ -440,11 +460,14 @@ class Memberlist:
                 self._vote(message, source)
             case Ping() if message.watch:
                 self._watch(message, source)
+            case Ping() if message.exam:
+                self.examiner.echo(message, source, packet_size)
             case Ping():
                 self._prober.answer_ping(message, source)
             case Ack():
                 self._prober.acked(message)
                 self.watcher.acked(message.seq)
+                self.examiner.heard(message.seq, Heard.PACKET)
             case Alive():
                 self._rumours.alive(message, source)
             case Suspect():

@@ -17,6 +17,7 @@ from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import ADDRESS_SIZES, Peer, State, socket_address
 from serfd.gossip.probe import Probe, RelayedPing
 from serfd.gossip.sender import Sender, takes_crc
+from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.limits import HostShares
 from serfd.metrics import Metrics
 from serfd.timers import Time
@@ -95,6 +96,7 @@ class Prober:
         metrics: Metrics,
         log: logging.Logger,
         dropped: DroppedInput,
+        symptoms: Symptoms,
     ) -> None:
         self._config = config
         self._table = table
@@ -108,6 +110,7 @@ class Prober:
         self._metrics = metrics
         self._log = log
         self._dropped = dropped
+        self._symptoms = symptoms
         self.awareness = Awareness(config.awareness_max_multiplier)
         self.acked_at = -math.inf
         """When a probe was last answered."""
@@ -197,9 +200,7 @@ class Prober:
         assert probe.seq == seq
         peer = probe.peer
         if probe.reached_by_stream:
-            self._log.warning(
-                "%s answers over TCP but not over UDP: are its packets let through?", peer.name
-            )
+            self._answered_by_stream_only(probe)
             self.answered(peer)
             self._end_probe(-1)
             return
@@ -217,6 +218,18 @@ class Prober:
         """Change the local health score (Lifeguard section IV.A)."""
         self.awareness.apply(change)
         self._metrics.gauge("memberlist.health.score", self.awareness.score)
+
+    def _answered_by_stream_only(self, probe: Probe) -> None:
+        """Log it, and blame a node only as far as there is evidence."""
+        self._symptoms.count += 1
+        self._symptoms.unheard_probes += 1
+        if probe.nacks:
+            hint = "other members cannot reach it either; run serfctl doctor there"
+        elif self._symptoms.unheard_probes >= DEAF_PROBES:
+            hint = "no UDP at all arrives at this node; run serfctl doctor here"
+        else:
+            hint = "the fault may be on either node; serfctl doctor finds out"
+        self._log.warning("Reached %s over TCP but not over UDP: %s", probe.peer.name, hint)
 
     def _end_probe(self, health_change: int) -> None:
         assert self._probe is not None
@@ -277,6 +290,7 @@ class Prober:
 
     def packet_started(self) -> None:
         """A new packet is being handled; it may get one answer."""
+        self._symptoms.unheard_probes = 0
         self._has_answered = False
 
     def may_answer(self, source: Address) -> bool:
@@ -307,7 +321,7 @@ class Prober:
         asker, with_gossip = self._reply_address(request, source)
         peer = self._table.get(request.node)
         port = request.port or self._local.port
-        if peer is None or not _lives_at(peer, request.target, port):
+        if peer is None or not lives_at(peer, request.target, port):
             # The nack shows that this node is there; a ping goes to members' addresses only.
             if request.nack:
                 self._sender.send((encode(Nack(request.seq)),), asker, with_gossip=with_gossip)
@@ -361,7 +375,7 @@ class Prober:
             return source, False
         if peer.address == source:
             return source, True
-        if _lives_at(peer, request.source_addr, request.source_port):
+        if lives_at(peer, request.source_addr, request.source_port):
             return peer.address, False
         return source, False
 
@@ -413,6 +427,6 @@ class Prober:
                 return seq
 
 
-def _lives_at(peer: Peer, addr: bytes, port: int) -> bool:
+def lives_at(peer: Peer, addr: bytes, port: int) -> bool:
     """Whether an address from a packet is the member's."""
     return len(addr) in ADDRESS_SIZES and socket_address(addr, port) == peer.address

@@ -4,7 +4,7 @@
 """
 
 import logging
-from collections.abc import Hashable, KeysView
+from collections.abc import Hashable, KeysView, Sequence
 from random import Random
 from typing import Protocol
 
@@ -36,6 +36,7 @@ from serfd.gossip.name_claims import NameClaims
 from serfd.gossip.outbox import Outbox
 from serfd.gossip.peer import Peer, State, socket_address
 from serfd.gossip.prober import Prober
+from serfd.gossip.symptoms import Symptoms
 from serfd.limits import Bucket, LimitedLog, event_lines
 from serfd.metrics import Metrics
 from serfd.timers import Time
@@ -96,6 +97,7 @@ class Rumours:
         log: logging.Logger,
         limited_log: LimitedLog,
         dropped: DroppedInput,
+        symptoms: Symptoms,
     ) -> None:
         self._config = config
         self._table = table
@@ -114,6 +116,7 @@ class Rumours:
         self._event_lines = event_lines(log)
         self._limited_log = limited_log
         self._dropped = dropped
+        self._symptoms = symptoms
         self._suspicions: dict[str, Suspicion] = {}
         self._questions: dict[int, str] = {}
         """The suspects that were asked a last time, by the sequence number of the ping."""
@@ -166,6 +169,9 @@ class Rumours:
                 self._doubted(peer, why, source)
             case Refute(incarnation):
                 self._refute(incarnation, f"a suspicion by {rumour.accuser}")
+                # A peer's state names no accuser, so the merge has put in this node's name.
+                accuser = source.host if rumour.accuser == rumour.node else rumour.accuser
+                self._symptoms.accused(accuser, "suspected")
             case Accused(peer):
                 suspicion = self._suspicions[peer.name]
                 if suspicion.confirm(rumour.accuser):
@@ -175,8 +181,8 @@ class Rumours:
                 self._metrics.count("memberlist.msg.suspect")
                 self._start_suspicion(peer, rumour)
 
-    def dead(self, rumour: Dead, source: Address) -> None:
-        """A member is said to be dead or, by itself, to have left."""
+    def dead(self, rumour: Dead, source: Address, watchers: Sequence[str] = ()) -> None:
+        """A member is said to be dead or, by itself, to have left. `watchers`: those who agree."""
         if self.claims.take_death_notice(rumour):
             return
         match self._table.dead(rumour, self._time.now):
@@ -190,7 +196,9 @@ class Rumours:
                     self._refute(incarnation, what, level=logging.INFO)
                 else:
                     self._refute(incarnation, f"a death notice by {rumour.accuser}")
+                    self._symptoms.accused(rumour.accuser, "declared failed")
             case Gone(peer):
+                self._explain(rumour, watchers)
                 if peer.state is State.DEAD and peer.name not in self._suspicions:
                     self._outbox.rush()  # Only watchers decide without a suspicion.
                 self._forget_suspicion(peer.name)
@@ -424,6 +432,14 @@ class Rumours:
         suspicion.restart(self._time.now)
         self._set_suspicion_timer(name, suspicion)
         self._exchanges.ask_member(peer.address)
+
+    def _explain(self, rumour: Dead, watchers: Sequence[str]) -> None:
+        suspicion = self._suspicions.get(rumour.node)
+        accusers = watchers or (suspicion.accusers if suspicion else ())
+        self._symptoms.check_delay(self._timers.next_deadline())
+        self._symptoms.failed(
+            rumour.node, rumour.accuser, accusers, is_cut_off=self._contact.is_lost
+        )
 
     def _declare_dead(self, name: str) -> None:
         peer = self._table.get(name)

@@ -171,7 +171,8 @@ class Watcher:
                 "Marking %s as failed, fail_after reached (%s agrees)", peer.name, other.name
             )
             self._end(peer.name)
-            self._rumours.dead(Dead(peer.incarnation, peer.name, local.name), local.address)
+            verdict = Dead(peer.incarnation, peer.name, local.name)
+            self._rumours.dead(verdict, local.address, (local.name, other.name))
 
     def _notice_stall(self, watch: _Watch) -> None:
         if self._time.now > watch.due + STALL * watch.fail_after:

@@ -9,6 +9,7 @@ from serfd.address import is_port
 from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
 from serfd.agent.catalog import Catalog, ServiceRule
+from serfd.agent.differences import differences
 from serfd.agent.registry import CheckStatus
 from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.watches import Watch
@@ -35,6 +36,7 @@ from serfd.host.specs import hookimpl
 from serfd.installation import install_command
 from serfd.metrics import METRICS, Metrics
 from serfd.net.netlink import netlink_request
+from serfd.problems import HistoryEntry, NodeProblem
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.patterns import matcher
@@ -71,6 +73,9 @@ __all__ = [
     "Agent",
     "Member",
     "MemberEvent",
+    "NodeProblem",
+    "HistoryEntry",
+    "differences",
     "UserEvent",
     "Query",
     "Status",

@@ -19,6 +19,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from serfd.agent.mailbox import Changes, Lost, Pending
 from serfd.errors import ConfigError
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.problems import ProblemSlot, unwritable
 
 FILE = "mailbox.sqlite"
 """In the plugin's `state_dir`."""
@@ -54,7 +55,7 @@ class SqliteJournal:
         self._behind: dict[int, Pending | None] = {}
         """By key, the events still to be written; None for those still to be removed."""
         self._next_try: IDelayedCall | None = None
-        self._is_failing = False
+        self.problem = ProblemSlot()
         try:
             self._database = self._open()
         except (OSError, sqlite3.Error) as error:
@@ -100,14 +101,15 @@ class SqliteJournal:
             self._failed(error)
             return
         self._behind.clear()
-        if self._is_failing:
-            self._is_failing = False
+        if self.problem.current:
+            self.problem.set(None)
             log.info("%s: can be written again, waiting events are on disk", self._path)
 
     def close(self) -> None:
         """Try a last time to write what is not written yet, and close the file."""
         self._try_again()
         self._cancel_retry()
+        self.problem.set(None)
         if self._database is not None:
             self._database.close()
 
@@ -191,8 +193,8 @@ class SqliteJournal:
 
     def _failed(self, error: Exception) -> None:
         self._next_try = self._clock.callLater(RETRY, self._try_again)
-        if not self._is_failing:
-            self._is_failing = True
+        if not self.problem.current:
+            self.problem.set(unwritable(f"cannot write {self._path}: {error}"))
             log.error(
                 "%s: cannot be written, keeping waiting events in memory; next try in %g s: %s",
                 self._path, RETRY, error,

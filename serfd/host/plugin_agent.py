@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 from serfd import __version__
 from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.cluster_view import ClusterAgent
+from serfd.agent.history import READ_DEFAULT
 from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
@@ -26,6 +27,7 @@ from serfd.host.plugin_timers import Caller, PluginTimers
 from serfd.logs.formats import level_number
 from serfd.metrics import Metrics, Unit
 from serfd.net.ports import OpenPort, Received
+from serfd.problems import HistoryEntry, NodeProblem
 from serfd.subprocesses.process import ProcessResult, inherited_environment
 from serfd.telemetry.process_figures import measure_process
 
@@ -101,6 +103,24 @@ class PluginAgent(ClusterAgent):
     def plugins(self) -> Sequence[PluginStats]:
         """Return the numbers of all plugins, which `serfctl plugins` shows."""
         return self._agent.plugins()
+
+    def problems(self) -> Sequence[NodeProblem]:
+        """Return what is wrong with this node now, errors first, as `serfctl status` shows it."""
+        return self._agent.problems()
+
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]:
+        """Add to `problems` until the result is called or the plugin stops."""
+        return self._while_running(lambda: self._agent.report_problem(problem))
+
+    def history(
+        self, member: str = "", *, since: float | None = None, limit: int = READ_DEFAULT
+    ) -> "Deferred[list[HistoryEntry]]":
+        """Return the latest entries of `serfctl history`, oldest first; `since`: seconds ago."""
+        return self._agent.history.read(member, since, limit)
+
+    def record(self, kind: str, text: str, member: str = "") -> None:
+        """Add an entry about a member, by default this node, to the history."""
+        self._agent.record(kind, text, member)
 
     def follow_log(self, listener: Listener, level: str = "INFO") -> Callable[[], None]:
         """Call `listener(lines)` with the last lines of the log, then with new ones as they come.

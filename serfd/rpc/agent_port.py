@@ -6,10 +6,12 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import PluginStats
+from serfd.agent.history import History
 from serfd.agent.registry import Registry
 from serfd.agent.watches import Watches
 from serfd.events import Event, Member, Query, QueryAnswer, QueryDone, Trust
 from serfd.metrics import Metrics
+from serfd.problems import Diagnosis, NodeProblem
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.query_values import QueryParams
@@ -35,6 +37,14 @@ class AgentPort(Protocol):
 
     @property
     def trust(self) -> Trust: ...
+
+    @property
+    def history(self) -> History: ...
+
+    @property
+    def examine(self) -> Callable[[str, Callable[[str], None]], Deferred[Diagnosis]]: ...
+
+    def problems(self) -> list[NodeProblem]: ...
 
     def members(self) -> list[Member]: ...
 

@@ -10,13 +10,14 @@ import logging
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Concatenate, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 from twisted.internet.defer import Deferred
 
 from serfd.agent.catalog import LISTED, Catalog
+from serfd.agent.history import READ_DEFAULT
 from serfd.agent.selection import Selection
 from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
 from serfd.errors import CommandError
@@ -37,6 +38,7 @@ from serfd.rpc.messages import (
     instances_body,
     keys_body,
     octets,
+    pack,
     packed_instance,
     string,
     string_map,
@@ -283,6 +285,35 @@ def plugins(session: Session) -> Body:
     }
 
 
+def problems(session: Session) -> Body:
+    """List what is wrong with this node now."""
+    return {"Problems": msgspec.to_builtins(session.agent.problems())}
+
+
+def doctor(session: Session, member: str) -> None:
+    """Test the network; records carry the progress, the diagnosis and the end."""
+    records = session.records.open_query(session.seq)
+
+    def send(kind: str, value: object) -> None:
+        records.send(pack({"Type": kind.lower(), kind: msgspec.to_builtins(value)}))
+
+    try:
+        over = session.agent.examine(member, partial(send, "Progress"))
+    except BaseException:
+        records.end()
+        raise
+    records.end_with(over.addCallback(partial(send, "Diagnosis")))
+
+
+async def history(session: Session, member: str, nanoseconds: int, limit: int) -> Body:
+    """List the latest entries of the history."""
+    with _argument_errors():
+        entries = session.agent.history.read(
+            member, nanoseconds / 1e9 or None, limit or READ_DEFAULT
+        )
+    return {"Entries": msgspec.to_builtins(await entries)}
+
+
 async def services(session: Session, name: str, healthy: bool, stale: bool) -> Body:  # noqa: FBT001 -- a row's field
     """List the instances of a service, or of all."""
     agent = session.agent
@@ -306,7 +337,7 @@ async def services(session: Session, name: str, healthy: bool, stale: bool) -> B
 
 async def register(session: Session, instance: str, table: bytes) -> None:
     """Register an instance; its table is JSON, because it nests deeper than a request may."""
-    with _registry_errors():
+    with _argument_errors():
         await session.agent.registry.register(instance, msgspec.json.decode(table, type=dict))
 
 
@@ -317,18 +348,18 @@ async def deregister(session: Session, instance: str) -> None:
 
 def report(session: Session, check: str, status: str, note: str) -> None:
     """Report the status of a check with a `ttl`."""
-    with _registry_errors():
+    with _argument_errors():
         session.agent.registry.report(check, status, note)
 
 
 async def maintenance(session: Session, instance: str, enable: bool, reason: str) -> None:  # noqa: FBT001 -- a row's field
     """Withdraw an instance or the whole node, or bring it back."""
-    with _registry_errors():
+    with _argument_errors():
         await session.agent.registry.set_maintenance(instance, enable=enable, reason=reason)
 
 
 @contextmanager
-def _registry_errors() -> Iterator[None]:
+def _argument_errors() -> Iterator[None]:
     try:
         yield
     except (ValueError, LookupError, RecursionError, msgspec.DecodeError) as error:
@@ -409,6 +440,9 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "stop": RpcCommand(stop, (("Stop", U64),)),
     "stats": RpcCommand(stats),
     "plugins": RpcCommand(plugins),
+    "problems": RpcCommand(problems),
+    "doctor": RpcCommand(doctor, (("Node", string),)),
+    "history": RpcCommand(history, (("Node", string), ("Since", I64), ("Limit", I64))),
     "services": RpcCommand(services, (("Name", string), ("Healthy", boolean), ("Stale", boolean))),
     "register": RpcCommand(register, (("ID", string), ("Table", octets))),
     "deregister": RpcCommand(deregister, (("ID", string),)),

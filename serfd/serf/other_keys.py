@@ -13,6 +13,8 @@ from serfd.timers import Time
 LOOKS_PER_SECOND = 5.0
 """How often it is looked up whether an address is a member's; strangers may open any number of
 streams, and a lookup takes time."""
+RECENT = 90.0
+"""Seconds for which such a stream counts as a current problem."""
 
 
 class OtherKeys:
@@ -26,6 +28,13 @@ class OtherKeys:
         self._looks = Bucket(LOOKS_PER_SECOND, LOOKS_PER_SECOND)
         self.streams = 0
         """How many such streams there were since the start."""
+        self._last = (0.0, "")
+
+    @property
+    def recent(self) -> str:
+        """The member of the last such stream, unless that was long ago."""
+        at, name = self._last
+        return name if self._time.now - at < RECENT else ""
 
     def stream_undecryptable(self, at: Address) -> None:
         """No key decrypted a stream. `at`: the peer; if it connected, its port may be any."""
@@ -36,6 +45,7 @@ class OtherKeys:
         if there:
             self.streams += 1
             name = next((peer.name for peer in there if peer.address == at), there[0].name)
+            self._last = self._time.now, name
             self._log.warn_limited(
                 "other keys",
                 "%s at %s and this node have no key in common: see docs/encryption.md",

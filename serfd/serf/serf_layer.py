@@ -124,6 +124,7 @@ class SerfLayer:
             metrics=metrics,
             log_suffix=log_suffix,
         )
+        self.memberlist.examiner.listed = self._listed
         table, self._outbox = self.memberlist.table, self.memberlist.outbox
         self.membership = Membership(
             config,
@@ -216,7 +217,7 @@ class SerfLayer:
             effects=effects,
             log=log,
         )
-        self._other_keys = OtherKeys(name, self.members, time=time, log=log)
+        self.other_keys = OtherKeys(name, self.members, time=time, log=log)
         self.reconnector = Reconnector(
             self.members,
             self.memberlist,
@@ -269,7 +270,7 @@ class SerfLayer:
             events=self.event_receiver,
             queries=self.query_receiver,
             round_trips=self.round_trips,
-            other_keys=self._other_keys,
+            other_keys=self.other_keys,
             keyring=keyring,
             metrics=metrics,
             holders=(
@@ -382,7 +383,7 @@ class SerfLayer:
 
     def stream_undecryptable(self, peer: Address) -> None:
         """No key decrypted a stream."""
-        self._other_keys.stream_undecryptable(peer)
+        self.other_keys.stream_undecryptable(peer)
 
     def join_over(self, join: JoinRun) -> None:
         """All addresses of a join were tried; a reconnect has no ticket."""
@@ -445,6 +446,10 @@ class SerfLayer:
             self.round_trips.forget(record.peer.name)
 
     # Steps.
+
+    def _listed(self, name: str) -> Peer | None:
+        record = self.members.get(name)
+        return None if record is None else record.peer
 
     def _restore(self, snapshot: SnapshotWriter) -> None:
         """Continue as before the restart: with the same clocks, looking for the same members."""

@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from serfd.config.value_checks import decode_key
 from serfd.errors import ConfigError
+from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import write_atomically
 from serfd.user_files import read_text, syntax_hint, why_unreadable
 
@@ -65,6 +66,7 @@ class KeyringFile:
         self._path = path
         self._reactor = reactor
         self._retry: IDelayedCall | None = None
+        self.problem = ProblemSlot()
 
     def save(self, keys: tuple[bytes, ...]) -> str | None:
         """Replace the file, which only its owner may read. Returns the error, or None."""
@@ -75,6 +77,7 @@ class KeyringFile:
             self._write([base64.b64encode(key).decode() for key in keys])
         except OSError as error:
             self._retry = self._reactor.callLater(RETRY_AFTER, self.save, keys)
+            self.problem.set(unwritable(f"cannot write the keys to {self._path}: {error.strerror}"))
             if not is_failing:
                 _log.error(
                     "Failed to write keyring_file %s, trying again every %g s; a restart before "
@@ -85,6 +88,7 @@ class KeyringFile:
                 )
             return f"cannot write the keyring file: {error.strerror}"
         self._retry = None
+        self.problem.set(None)
         if is_failing:
             _log.info("keyring_file %s is written again", self._path)
         return None

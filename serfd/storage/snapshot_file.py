@@ -19,6 +19,7 @@ from twisted.python.failure import Failure
 
 from serfd.errors import ConfigError, UnavailableError
 from serfd.metrics import Metrics
+from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import (
     create,
     renamed,
@@ -94,7 +95,7 @@ class SnapshotFile:
         """The last replacement; kept here because each Deferred must have an owner."""
         self._flush_call: IDelayedCall | None = None
         self._replace_call: IDelayedCall | None = None
-        self._is_failing = False
+        self.problem = ProblemSlot()
         """Whether an error was logged, and something is still not written."""
         self.errors = 0
         """Failed attempts to write."""
@@ -332,8 +333,8 @@ class SnapshotFile:
 
     def _failed(self, error: OSError) -> None:
         self.errors += 1
-        if not self._is_failing:
-            self._is_failing = True
+        if not self.problem.current:
+            self.problem.set(unwritable(f"cannot write {self._path}: {_reason(error)}"))
             _log.error(
                 "Failed to write snapshot %s, trying again every %g s: %s",
                 self._path,
@@ -342,8 +343,8 @@ class SnapshotFile:
             )
 
     def _succeeded(self) -> None:
-        if self._is_failing and not self._unwritten and self._replacement is None:
-            self._is_failing = False
+        if self.problem.current and not self._unwritten and self._replacement is None:
+            self.problem.set(None)
             _log.info("Snapshot %s is written again", self._path)
 
 

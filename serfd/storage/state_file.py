@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
+from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import write_atomically
 
 T = TypeVar("T")
@@ -38,7 +39,7 @@ class StateFile:
         self._in_thread = in_thread
         self._waiting: list[Deferred[str]] = []
         self._is_writing = False
-        self._error = ""
+        self.problem = ProblemSlot()
 
     def load(self, parse: Callable[[Any], T]) -> T | None:
         """Return the stored value, if any. A file that cannot be read is logged and set aside."""
@@ -75,9 +76,9 @@ class StateFile:
                 waiting, self._waiting = self._waiting, []
                 content = msgspec.json.encode(_Content(VERSION, self._current()))
                 error = await self._in_thread(_write, path, content)
-                if error and error != self._error:
+                if error and unwritable(error) != self.problem.current:
                     _log.error("%s", error)
-                self._error = error
+                self.problem.set(unwritable(error) if error else None)
                 for saved in waiting:
                     saved.callback(error)
         finally:

@@ -318,6 +318,7 @@ class VirtualDaemon:
         self.agent.plugins = self.host.stats
         self.agent.before_leave = self.host.prepare_leave
         self.plugins: list[LoadedPlugin] = load(config, self.agent, spawn=self._spawn)
+        self.agent.history.start("")
         self.agent.registry.start(config.services, config.state_dir)
         self.host.attach(self.plugins)
         self._driver.start(self.agent.publish)

@@ -196,7 +196,9 @@ class Holder:
                 self.error = ""
                 self._retry = self._retry_min
                 if self._was_taken:
-                    self._agent.logger.info("%s: %s", self._name, "taken" if goal else "released")
+                    text = f"{self._name}: {'taken' if goal else 'released'}"
+                    self._agent.logger.info("%s", text)
+                    self._agent.record("owner", text)
                 self._was_taken = goal
                 self._set(is_held=goal)
 

@@ -86,6 +86,7 @@ class Owners:
         self._own_leases: list[Lease] = []
         """The leases that `mine` took, whose work the functions of `on_change` do."""
         self._last_owner: dict[str, str] = {}
+        self._recorded: dict[str, str] = {}
         """For each leased key, the last owner other than this node."""
         self._is_fit: dict[str, bool] = {}
         self._is_stopped = False
@@ -219,12 +220,22 @@ class Owners:
                 lease.give_back()
                 continue
             owner = self.owner(key)
+            self._record(key, "" if owner is None else owner.name)
             if owner is not None and owner.name != me:
                 self._last_owner[key] = owner.name
             # The survivor of two members is isolated, and without a quorum it must take over.
             may_begin = self._agent.trust in (Trust.TRUSTED, Trust.ISOLATED)
             is_wanted = self._is_elected(key) and (may_begin or lease.is_held)
             lease.want(self._voters(key), is_wanted=is_wanted)
+
+    def _record(self, key: str, owner: str) -> None:
+        before = self._recorded.get(key, "")
+        if owner != before and not self._agent.awaits_others:
+            self._recorded[key] = owner
+            text = (
+                f"{self._agent.plugin} {key}: elected owner {before or 'none'} → {owner or 'none'}"
+            )
+            self._agent.record("owner", text, owner or before)
 
     def _voters(self, key: str) -> list[str]:
         voters = {*nlargest(max(VOTERS, 2 * self._quorum - 1), self._hashes, key=self._rank(key))}

@@ -177,7 +177,16 @@ def _opened(arrived: bytearray, envelope: Envelope, *, accepting: bool) -> Itera
     end = _SEALED_HEADER_SIZE + size
     yield from _until(arrived, end)
     with _reported_to_peer():
-        opened = keyring.open(bytes(arrived[_SEALED_HEADER_SIZE:end]), associated=header + label)
+        try:
+            opened = keyring.open(
+                bytes(arrived[_SEALED_HEADER_SIZE:end]), associated=header + label
+            )
+        except WireError:
+            if accepting or not label:
+                raise
+            # Agents from before labels answer without one, which looks like a wrong key.
+            keyring.open(bytes(arrived[_SEALED_HEADER_SIZE:end]), associated=header)
+            raise WireError(f"an answer without a label, expected {label!r}") from None
     arrived.clear()
     for start in range(0, len(opened), READ_MAX):
         yield opened[start : start + READ_MAX]

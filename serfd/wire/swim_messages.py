@@ -76,6 +76,8 @@ class Ping(NamedTuple):
     """Likewise: see `serfd.wire.watch_messages`."""
     fetch: bytes = b""
     """Likewise, on streams: see `serfd.wire.service_messages`."""
+    exam: bytes = b""
+    """Likewise: see `serfd.gossip.examiner`."""
 
 
 class IndirectPing(NamedTuple):
@@ -304,6 +306,7 @@ _PING = Form(
     Field("Ballot", raw, IfEmpty.OMITTED),
     Field("Watch", raw, IfEmpty.OMITTED),
     Field("Fetch", raw, IfEmpty.OMITTED),
+    Field("Exam", raw, IfEmpty.OMITTED),
 )
 _INDIRECT_PING = Form(
     INDIRECT_PING,

@@ -88,15 +88,19 @@ def test_the_cluster_follows_a_chosen_address(start, wait, caplog, settings, gap
     wait(5)
     ip(f"addr del {HOST}/24 dev {INTERFACE}")
     wait(gap)
-    assert (HOST in node.agent.address_problem) == bool(gap)
+    assert (HOST in address_problem(node)) == bool(gap)
     assert node.agent.member("n0").ip == HOST
     ip(f"addr add 10.9.0.77/24 dev {INTERFACE}")
     wait(40 if gap else 10)
     for agent in (node.agent, other.agent):
         seen = {each.ip: each.status for each in agent.members()}
         assert seen == {"10.9.0.77": Status.ALIVE, "192.168.0.1": Status.ALIVE}
-    assert not node.agent.address_problem
+    assert not address_problem(node)
     assert "conflict" not in caplog.text
+
+
+def address_problem(node):
+    return "".join(each.cause for each in node.agent.problems() if each.kind == "address")
 
 
 def test_a_named_address_is_reported_while_it_is_gone(start, wait, caplog):
@@ -104,10 +108,10 @@ def test_a_named_address_is_reported_while_it_is_gone(start, wait, caplog):
     ip(f"addr del {HOST}/24 dev {INTERFACE}")
     ip(f"addr add 10.9.0.77/24 dev {INTERFACE}")
     wait(3 * CHECK_INTERVAL)
-    assert caplog.text.count(node.agent.address_problem) == 1
+    assert caplog.text.count(address_problem(node)) == 1
     ip(f"addr add {HOST}/24 dev {INTERFACE}")
     wait(CHECK_INTERVAL)
-    assert (node.agent.address_problem, node.bound.host) == ("", HOST)
+    assert (address_problem(node), node.bound.host) == ("", HOST)
 
 
 def test_mdns_uses_the_bound_interface_and_the_current_address(start, wait, hand_turned):

@@ -313,7 +313,7 @@ def test_the_usage_lists_all_commands_sorted(run):
         "Usage: serfctl [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n"
         "    agent           Runs the agent itself, as serfd does\n"
         "    completion      Prints a script that completes command lines\n"
-        "    event           "
+        "    doctor          "
     )
     assert list(COMMANDS) == sorted(COMMANDS)
     assert run("help") == (0, out, "")

@@ -17,6 +17,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import Clock
 
 from serfd.agent.agent import Agent
+from serfd.agent.history import History
+from serfd.agent.problem_list import ProblemList
 from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.events import Event, Member, Status, Trust
@@ -85,6 +87,8 @@ class Node(Agent):
         self.changes = 0
         self.seen: dict[str, Member] = {}
         self.watches = Watches(self, lambda: self.trust)
+        self.history = History(self)
+        self.problem_list = ProblemList(self, None, None, 0)
         self.put(member("me", 1))
 
     @property

@@ -4,8 +4,7 @@ import pytest
 from msgspec.structs import astuple, replace
 
 from plugins.http.check_output import PERIOD, REQUESTS_MAX
-from plugins.http.differences import differences
-from serfd.hooks import SERVICES_TAG, Service
+from serfd.hooks import SERVICES_TAG, Service, differences
 from tests.plugins.generated_files import member
 from tests.plugins.http_clients import ask, get
 

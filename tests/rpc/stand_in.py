@@ -1,6 +1,7 @@
 """A stand-in for the agent, and a client without sockets."""
 
 from collections.abc import Callable, Mapping, Sequence
+from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar
 
 import msgpack
@@ -75,6 +76,9 @@ class StandInAgent:
         self._members_version = 1
         self.metrics = Metrics()
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
+        self.problems = list
+        self.history = SimpleNamespace(read=lambda *_: succeed([]))
+        self.examine = lambda *_: Deferred()
         self.tags = dict(everybody[0].tags)
         self.event_handlers: dict[str, str] = {}
         self.calls: list[Any] = []

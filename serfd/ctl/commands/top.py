@@ -18,7 +18,7 @@ from time import monotonic, strftime
 
 from serfd.client.commands import CHANGES
 from serfd.client.errors import ConnectionClosed
-from serfd.ctl.agent_output import status_of, status_rows
+from serfd.ctl.agent_output import findings_of, status_of, status_rows
 from serfd.ctl.commands.live import ended, stop_streams
 from serfd.ctl.invocation import Failure, connect, render, say
 from serfd.ctl.output import change_text, columns, member_name, member_rows
@@ -193,7 +193,9 @@ class Follower(Thread):
             self._members = render(lambda found: sorted(found, key=urgency), self._client.members())
             self._counts = counts
             self._members_due = monotonic() + MEMBERS_PAUSE * (monotonic() - asked)
-        state = render(lambda stats: _state(stats, self._members), stats)
+        state = render(
+            lambda stats: _state(stats, self._members, findings_of(self._client, stats)), stats
+        )
         self.view = View(state, self._members, list(self._changes))
         self.answered = monotonic()
 
@@ -213,10 +215,10 @@ def _health(member: Mapping[str, Any]) -> str:
 
 
 def _state(
-    stats: Mapping[str, Mapping[str, str]], members: Sequence[Mapping[str, Any]]
+    stats: Mapping[str, Mapping[str, str]], members: Sequence[Mapping[str, Any]], findings: Any
 ) -> list[tuple[str, str]]:
     """Return the rows of `serfctl status`, and figures that change all the time."""
-    rows, serf = status_rows(status_of(stats, members)), stats["serf"]
+    rows, serf = status_rows(status_of(stats, members, findings)), stats["serf"]
     health = stats.get("tags", {}).get("health")
     if health:
         rows.append(("Health tag:", escape_line(health)))

@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
+from serfd.agent.problem_list import Withdrawal
 from serfd.errors import UnavailableError
 from serfd.host.child.values import Codec
 
@@ -165,7 +166,9 @@ class Bridge:
             result = Deferred.fromCoroutine(result)
         if isinstance(result, Deferred) and kind != _TELL:
             return self._follow(ticket, result)
-        if callable(result) and any(type(each) is Remote for each in (*args, *kwargs.values())):
+        if isinstance(result, Withdrawal) or (
+            callable(result) and any(type(each) is Remote for each in (*args, *kwargs.values()))
+        ):
             key = object()
             self._subscriptions[key] = result
             return _VALUE, lambda: self._subscriptions.pop(key, lambda: None)()

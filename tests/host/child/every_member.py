@@ -12,7 +12,7 @@ from twisted.internet.protocol import Factory
 from twisted.protocols.wire import Echo
 
 from serfd.gossip.votes import Ballot
-from serfd.hooks import HttpAnswer, HttpRequest, Selection, hookimpl
+from serfd.hooks import HttpAnswer, HttpRequest, NodeProblem, Selection, hookimpl
 
 KEY, OTHER_KEY = "A" * 22 + "==", "B" * 21 + "A=="
 BALLOT = Ballot(b"key", 7, 1, 1.0)
@@ -51,6 +51,13 @@ USES = {
     "join": lambda a: refusal(a.join("/no name")),
     "force_leave": lambda a: a.force_leave("gone"),
     "stats": lambda a: a.stats()["runtime"].keys(),
+    "report_problem problems": lambda a: (
+        a.report_problem(NodeProblem("mine", "why", "how"))
+        and [each.cause for each in a.problems() if each.kind == "mine"]
+    ),
+    "record history": lambda a: (
+        a.record("mine", "what", "who") or a.history("who").addCallback(lambda found: found[0].text)
+    ),
     "failed plugins": lambda a: a.failed("on purpose") or a.plugins()[0].last_error,
     "metrics": lambda a: (
         a.metrics.sample("s", 2) or a.metrics.all().samples["plugins.every_member.s"].sum

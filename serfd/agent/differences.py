@@ -1,12 +1,11 @@
-"""What an update has changed about a member, for the event `member-update`."""
+"""What an update has changed about a member."""
 
 from collections.abc import Iterator, Mapping
 from typing import Literal
 
-from serfd.hooks import SERVICES_TAG, Member, Struct
+from msgspec import Struct
 
-DIFFERENCES_MAX = 256
-"""Of one event."""
+from serfd.events import SERVICES_TAG, Member
 
 
 class Difference(Struct):

@@ -1,0 +1,161 @@
+"""`History`: what has happened in the cluster, as this node saw it.
+
+Entries wait in memory until a thread has written them. Without a file they simply stay there.
+"""
+
+import logging
+from collections import deque
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.task import deferLater
+
+from serfd import __version__
+from serfd.agent.differences import Difference, differences
+from serfd.events import Event, MemberEvent, MemberEventKind
+from serfd.problems import TEXT_MAX, HistoryEntry, ProblemSlot, unwritable
+from serfd.text import cut, escape_line
+
+if TYPE_CHECKING:
+    from serfd.agent.agent import Agent
+    from serfd.storage.history_file import HistoryFile
+
+FILE = "history.sqlite"
+MEMORY_MAX = 4096
+"""Entries in memory; of more, the oldest are dropped."""
+READ_DEFAULT, READ_MAX = 1000, 10_000
+WRITE_GAP, RETRY_GAP = 0.5, 5.0
+"""Seconds after a write, and after a failed one, until the next."""
+MET_MAX = 32
+"""Members found at a join that get an entry each; thousands would crowd out all else."""
+
+_log = logging.getLogger("serfd.agent")
+
+
+class History:
+    """Records the changes of members, and what other parts tell it."""
+
+    def __init__(self, agent: "Agent") -> None:
+        self._agent = agent
+        self._memory: deque[HistoryEntry] = deque(maxlen=MEMORY_MAX)
+        self._file: HistoryFile | None = None
+        self._lock = DeferredLock()
+        self._is_writing = False
+        self._problem = ProblemSlot(agent.report_problem)
+
+    def start(self, state_dir: str) -> None:
+        """Follow the node, and keep the entries in `state_dir` if there is one."""
+        if state_dir:
+            from serfd.storage.history_file import HistoryFile  # SQLite takes 1 MB
+
+            self._file = HistoryFile(Path(state_dir) / FILE)
+        self._agent.subscribe(self._happened)
+        self._agent.problem_list.symptoms.listener = self.add
+        self.add("start", f"serfd {__version__} started")
+
+    async def stop(self) -> None:
+        """Write what is left."""
+        self.add("stop", "serfd stopped")
+        await self._write()
+        async with self._lock:
+            file, self._file = self._file, None
+            if file is not None:
+                await self._agent.in_thread(file.close)
+
+    def add(self, kind: str, text: str, member: str = "") -> None:
+        """Record something about a member, by default this node."""
+        texts = map(_printable, (kind, member or self._agent.name, text))
+        self._memory.append(HistoryEntry(self._agent.wall_clock(), *texts))
+        if self._file is not None and not self._is_writing:
+            self._is_writing = True
+            _ = Deferred.fromCoroutine(self._keep_writing())
+
+    def read(self, member: str, since: float | None, limit: int) -> Deferred[list[HistoryEntry]]:
+        """Return the latest entries of the last `since` seconds. Raises ValueError."""
+        if not 1 <= limit <= READ_MAX:
+            raise ValueError(f"the limit is {limit}, expected 1 to {READ_MAX}")
+        if since is not None and not since > 0:
+            raise ValueError("since must be longer than 0")
+        start = 0.0 if since is None else self._agent.wall_clock() - since
+        # Cancelling must not release the lock while the thread uses the file.
+        result: Deferred[list[HistoryEntry]] = Deferred()
+        reading = Deferred.fromCoroutine(self._read(_printable(member), start, limit))
+        _ = reading.addCallbacks(result.callback, result.errback)
+        return result
+
+    async def _read(self, member: str, start: float, limit: int) -> list[HistoryEntry]:
+        found = []
+        async with self._lock:
+            try:
+                if self._file is not None:
+                    found = await self._agent.in_thread(self._file.read, member, start, limit)
+            except OSError as error:
+                now = self._agent.wall_clock()
+                found = [HistoryEntry(now, "problem", "", _printable(f"incomplete: {error}"))]
+            found += [it for it in self._memory if it.time >= start and member in ("", it.member)]
+        return found[-limit:]
+
+    async def _keep_writing(self) -> None:
+        reactor = self._agent.reactor
+        try:
+            await deferLater(reactor, 0)
+            while self._memory and self._file is not None:
+                await self._write()
+                await deferLater(reactor, RETRY_GAP if self._problem.current else WRITE_GAP)
+        finally:
+            self._is_writing = False
+
+    async def _write(self) -> None:
+        async with self._lock:
+            if self._file is None:
+                return
+            batch, self._memory = self._memory, deque(maxlen=MEMORY_MAX)
+            try:
+                await self._agent.in_thread(self._file.append, batch)
+            except OSError as error:
+                self._memory = batch + self._memory
+                if self._problem.current is None:
+                    _log.warning("%s", error)
+                self._problem.set(unwritable(str(error)))
+            else:
+                self._problem.set(None)
+
+    def _happened(self, event: Event) -> None:
+        if not isinstance(event, MemberEvent):
+            return
+        match event.kind:
+            case MemberEventKind.JOIN:
+                members = [each for each in event.members if each.name != self._agent.name]
+                if (met := sum(each.since is None for each in members)) > MET_MAX:
+                    self.add("join", f"met {met} members")
+                    members = [each for each in members if each.since is not None]
+                for each in members:
+                    self.add("join", f"joined at {each.address}", each.name)
+            case MemberEventKind.FAILED:
+                for each in event.members:
+                    how = self._agent.problem_list.symptoms.take_verdict(each.name)
+                    self.add("failed", f"failed: {how}" if how else "failed", each.name)
+            case MemberEventKind.LEAVE:
+                for each in event.members:
+                    self.add("leave", "left", each.name)
+            case MemberEventKind.REAP:
+                for each in event.members:
+                    self.add("reap", "was forgotten", each.name)
+            case MemberEventKind.UPDATE:
+                for old, new in zip(event.before, event.members, strict=False):
+                    if text := ", ".join(map(_described, differences(old, new))):
+                        self.add("update", text, new.name)
+
+
+def _printable(text: str) -> str:
+    return cut(escape_line(text), TEXT_MAX)
+
+
+def _described(change: Difference) -> str:
+    what, before, after = f"{change.kind} {change.name}".rstrip(), change.before, change.after
+    if after is None:
+        return f"{what} removed"
+    if before is None:
+        return f"{what}={after} added" if change.kind == "tag" else f"{what} added ({after})"
+    return f"{what} redefined" if before == after else f"{what} {before} → {after}"

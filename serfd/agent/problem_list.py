@@ -1,0 +1,195 @@
+"""The one list of this node's current problems (docs/troubleshooting.md)."""
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from serfd.effects import Address
+from serfd.events import Status, Trust
+from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
+from serfd.problems import TEXT_MAX, NodeProblem
+from serfd.text import cut, escape_line
+
+if TYPE_CHECKING:
+    from serfd.agent.agent import Agent, NodeDriver
+    from serfd.serf.node import Node
+
+REPORTED_MAX = 1024
+"""Problems that parts and plugins may report at a time; further ones are ignored."""
+HEALTH_SCORE_FINE = 2
+"""The highest score of a healthy node: other members that fail raise it for a moment."""
+
+_DOCTOR = "run serfctl doctor"
+_SAME_KEY = "give both the cluster's key: serfctl keys -list on a working member shows it"
+_CLOSED = (
+    "label",
+    "closes the connection without an answer",
+    "use the same cluster_label on both; or check cidrs_allowed, and that it is the gossip port",
+)
+_STREAM_ERRORS = {
+    "keys could decrypt": ("key", "and this node have no key in common", _SAME_KEY),
+    "is not configured": ("key", "and this node do not both encrypt", _SAME_KEY),
+    "is not encrypted": ("key", "and this node do not both encrypt", _SAME_KEY),
+    "without a label": ("label", "knows no labels", "remove cluster_label, which Serf lacks"),
+    "answer was complete": _CLOSED,
+    "reset by peer": _CLOSED,
+    "failed to resolve": ("seed", "has no address", "correct the join list, or the name in DNS"),
+}
+"""Kind, cause and remedy by a part of the error, which may come from another kind of agent."""
+
+
+class Withdrawal:
+    """Takes a reported problem off the list when it is called."""
+
+    def __init__(self, reported: "dict[Withdrawal, NodeProblem]") -> None:
+        self._reported = reported
+
+    def __call__(self) -> None:
+        self._reported.pop(self, None)
+
+
+class ProblemList:
+    """Reads problems off the node's state, and holds those that others report."""
+
+    def __init__(self, agent: "Agent", node: "Node", driver: "NodeDriver", port: int) -> None:
+        self._agent = agent
+        self._node = node
+        self._driver = driver
+        self._reported: dict[Withdrawal, NodeProblem] = {}
+        self.bound = Address("", port)
+        self.join_error = ""
+        """Why the last join failed."""
+        self.examined: list[NodeProblem] = []
+        """What the last examination has found about this node."""
+
+    @property
+    def symptoms(self) -> Symptoms:
+        """What gossip has noticed."""
+        return self._node.memberlist.symptoms
+
+    @property
+    def advertised(self) -> Address:
+        """The address that other members are given."""
+        return self._node.memberlist.local.address
+
+    def report(self, problem: NodeProblem) -> Withdrawal:
+        """List a problem until the result is called."""
+        withdrawal = Withdrawal(self._reported)
+        if len(self._reported) < REPORTED_MAX:
+            self._reported[withdrawal] = self._printable(problem)
+        return withdrawal
+
+    def current(self) -> list[NodeProblem]:
+        """Return all problems, errors first."""
+        found = map(self._printable, (*self._of_network(), *self._of_view(), *self._of_process()))
+        return sorted((*found, *self._reported.values()), key=lambda each: each.severity)
+
+    def on_loopback(self) -> NodeProblem | None:
+        """Return the problem if members on other machines cannot reach this node's address."""
+        table = self._node.memberlist.table
+        hosts = (peer.address.host for peer in table if peer is not table.local)
+        return loopback_problem(self.bound, self.advertised, hosts)
+
+    def _printable(self, problem: NodeProblem) -> NodeProblem:
+        if problem.severity not in ("error", "warning"):
+            raise ValueError(f"the severity is {problem.severity!r}, expected error or warning")
+        kind, cause, remedy = (
+            cut(escape_line(text), TEXT_MAX)
+            for text in (problem.kind, problem.cause, problem.remedy)
+        )
+        nodes = tuple(map(escape_line, problem.nodes or [self._agent.name]))
+        return NodeProblem(kind, cause, remedy, problem.severity, nodes)
+
+    def _of_network(self) -> Iterator[NodeProblem]:
+        if problem := self.on_loopback():
+            yield problem
+            return
+        yield from self.examined
+        is_deaf = self.symptoms.unheard_probes >= DEAF_PROBES
+        is_explained = any(
+            each.kind in ("udp", "address") and each.severity == "error" for each in self.examined
+        )
+        if is_deaf and self._node.memberlist.table.anyone_else and not is_explained:
+            remedy = f"check that {self.advertised} leads here and is open for UDP; {_DOCTOR}"
+            yield NodeProblem("udp", "no UDP arrives, although TCP works", remedy, "error")
+        if accusers := self.symptoms.accusers:
+            cause = f"this node keeps being suspected, lately by {', '.join(accusers)}"
+            yield NodeProblem("suspected", cause, f"look for stalls in serfctl history; {_DOCTOR}")
+        if name := self._node.layer.other_keys.recent:
+            nodes = (name,) if self._agent.trust else (self._agent.name, name)
+            cause = f"{name} and this node have no key in common"
+            yield NodeProblem("key", cause, _SAME_KEY, nodes=nodes)
+
+    def _of_view(self) -> Iterator[NodeProblem]:
+        agent, memberlist = self._agent, self._node.memberlist
+        trust = agent.trust
+        if trust is Trust.LEFT:
+            cause = f"it is {self._node.stage.name.lower()}"
+            yield NodeProblem("left", cause, "restart serfd to join again", "error")
+            return
+        if self._node.layer.trust_rule.is_isolated:
+            failed = agent.status_counts()[Status.FAILED]
+            cause = "isolated, no other member is alive" + f": {failed} failed" * bool(failed)
+            remedy = f"{_DOCTOR}; serfctl force-leave removes members that are gone for good"
+            yield NodeProblem("isolated", cause, remedy, "error")
+        elif trust is Trust.ISOLATED:
+            yield NodeProblem("isolated", trust.reason, _DOCTOR, "error")
+        elif trust is Trust.JOINING and not self.join_error:
+            remedy = f"{_DOCTOR}; the first node of a cluster needs bootstrap = true"
+            yield NodeProblem("join", trust.reason, remedy, "error")
+        elif trust in (Trust.RECOVERING, Trust.FETCHING):
+            yield NodeProblem("view", trust.reason, f"if this lasts for a minute, {_DOCTOR}")
+        if self.join_error and not memberlist.contact.has_met:
+            cause, remedy = f"never joined: {self.join_error}", _explained(self.join_error)[2]
+            yield NodeProblem("join", cause, remedy, "warning" if trust else "error")
+        if memberlist.heartbeats.fail_after and (why := memberlist.heartbeats.fallback):
+            remedy = "it needs two other members with a serfd newer than 0.2.0"
+            if memberlist.heartbeats.is_flapping:
+                remedy = "find the reason in serfctl history, or raise fail_after"
+            yield NodeProblem("fail_after", f"fail_after is not in effect: {why}", remedy)
+
+    def _of_process(self) -> Iterator[NodeProblem]:
+        if (score := self._node.memberlist.health_score) > HEALTH_SCORE_FINE:
+            cause = f"health score {score}: it is slow, or its network loses packets"
+            yield NodeProblem("slow", cause, f"check the machine's load; {_DOCTOR}", "error")
+        if count := self._driver.internal_errors:
+            cause = f"{count} internal errors: see its log"
+            yield NodeProblem("bug", cause, "report the traceback, and restart serfd", "error")
+        for plugin in self._agent.plugins():
+            if plugin.state == "failing":
+                cause = f"plugin {plugin.name} is failing: see serfctl plugins"
+                yield NodeProblem("plugin", cause, "correct it and reload serfd", "error")
+            if plugin.is_stalling:
+                cause = f"plugin {plugin.name} blocked the daemon in {plugin.stalled_hook}"
+                remedy = f"set own_process = true in [plugins.{plugin.name}]"
+                yield NodeProblem("stall", cause, remedy)
+
+
+def stream_problem(peer: str, error: str) -> NodeProblem:
+    """Return what the failure of a TCP exchange with `peer` means."""
+    kind, cause, remedy = _explained(error)
+    return NodeProblem(kind, f"{peer} {cause}", remedy, "error")
+
+
+def loopback_problem(bound: Address, advertised: Address, ips: Iterable[str]) -> NodeProblem | None:
+    """Return the problem if this node is on loopback, and one of the other addresses is not."""
+    for setting, own in (("bind", bound), ("advertise", advertised)):
+        if _is_loopback(own.host) and not all(map(_is_loopback, ips)):
+            cause = f"other machines cannot reach the loopback address {own}"
+            remedy = f"set {setting} to an address of the cluster's network, and restart"
+            return NodeProblem("loopback", cause, remedy, "error")
+    return None
+
+
+def _is_loopback(ip: str) -> bool:
+    return ip.startswith("127.") or ip == "::1"
+
+
+def _explained(error: str) -> tuple[str, str, str]:
+    for part, meaning in _STREAM_ERRORS.items():
+        if part in error.lower():
+            return meaning
+    return (
+        "unreachable",
+        f"does not answer ({cut(error.rpartition(': ')[2])})",
+        "check that an agent listens at that address, and that firewalls let TCP and UDP pass",
+    )

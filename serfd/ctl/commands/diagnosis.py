@@ -1,0 +1,108 @@
+"""Commands that find out what is or was wrong: `doctor`, `history`."""
+
+from __future__ import annotations
+
+import sys
+from time import gmtime, localtime, strftime
+
+from serfd.ctl.agent_output import problem_rows
+from serfd.ctl.invocation import Failure, Misuse, connect, render, say, wants_json
+from serfd.ctl.output import columns, json_text
+from serfd.text import escape_line
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from typing import Any
+
+    from serfd.options import Parsed
+
+ENTRIES = 1000
+"""Without -limit."""
+_NUMBER_MAX = 2**63 - 1
+_PROGRESS_WIDTH = 72
+
+
+def doctor(given: Parsed) -> str:
+    """Let the agent test its network."""
+    as_json, member = wants_json(given), _member(given)
+    with connect(given, "") as client:
+        try:
+            for record in client.stream("doctor", {"Node": member}):
+                if record.get("Type") != "progress":
+                    break
+                _show_progress(f"Testing {record.get('Progress')} ...")
+        finally:
+            _show_progress("")
+    if "Diagnosis" not in record:
+        raise Failure("The agent has not finished the tests: see its log.")
+    say(render(json_text if as_json else _diagnosis_text, record["Diagnosis"]))
+    if errors := render(_errors, record["Diagnosis"]):
+        raise Failure(f"serfctl doctor: {errors} problem(s)")
+    return ""
+
+
+def history(given: Parsed) -> str:
+    """Show what the agent has recorded."""
+    as_json, member = wants_json(given), _member(given)
+    since, limit = int(1e9 * given.seconds("since")), given.integer("limit", ENTRIES)
+    if "since" in given.values and since <= 0:
+        raise Misuse("-since is how far to look back: it must be longer than 0.")
+    if not 0 < limit <= _NUMBER_MAX:
+        raise Misuse("-limit is a number of entries, at least 1.")
+    with connect(given) as client:
+        asked = {"Node": member, "Since": min(since, _NUMBER_MAX), "Limit": limit}
+        entries = render(lambda body: list(body["Entries"]), client.call("history", asked))
+    say(render(_history_json if as_json else _history_text, entries))
+    if len(entries) == limit and "limit" not in given.values:
+        print(f"These are the latest {limit} entries; -limit shows more.", file=sys.stderr)
+    return ""
+
+
+def _member(given: Parsed) -> str:
+    if len(given.arguments) > 1:
+        raise Misuse("At most one member may be specified.")
+    return "".join(given.arguments)
+
+
+def _show_progress(text: str) -> None:
+    """Overwrite one line of a terminal."""
+    if sys.stderr.isatty():
+        line = escape_line(text)[:_PROGRESS_WIDTH].ljust(_PROGRESS_WIDTH)
+        print(line, end="\r", file=sys.stderr, flush=True)
+
+
+def _errors(diagnosis: Mapping[str, Any]) -> int:
+    return sum(each["severity"] == "error" for each in diagnosis["findings"])
+
+
+def _diagnosis_text(diagnosis: Mapping[str, Any]) -> str:
+    found, errors = diagnosis["findings"], _errors(diagnosis)
+    counts = f"{errors} error(s), {len(found) - errors} warning(s)" if found else "no fault found"
+    tested = escape_line(", ".join(diagnosis["tested"])) or "nobody"
+    return columns(
+        [
+            *problem_rows(found),
+            *[("Not tested:", escape_line(each)) for each in diagnosis["untested"]],
+            ("Summary:", f"{counts}; tested with {tested}"),
+        ]
+    )
+
+
+def _history_text(entries: Sequence[Mapping[str, Any]]) -> str:
+    rows = [
+        (
+            strftime("%Y-%m-%d %H:%M:%S %Z", localtime(each["time"])),
+            escape_line(each["member"]),
+            escape_line(each["text"]),
+        )
+        for each in entries
+    ]
+    return columns(rows) if rows else "No entries.\n"
+
+
+def _history_json(entries: Sequence[Mapping[str, Any]]) -> str:
+    def dated(time: float) -> str:
+        return strftime("%Y-%m-%dT%H:%M:%S", gmtime(time)) + f".{int(time % 1 * 1000):03}Z"
+
+    return json_text({"entries": [{**each, "time": dated(each["time"])} for each in entries]})

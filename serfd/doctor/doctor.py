@@ -1,0 +1,204 @@
+"""`Doctor`: tests this node's network, on request and now and then by itself.
+
+Blocked TCP and a small MTU leave no trace in ordinary gossip, so only tests keep `status` true.
+"""
+
+import logging
+import math
+from collections.abc import Callable, Coroutine, Iterable
+from random import Random
+from typing import Any, TypeVar
+
+from msgspec import structs
+from twisted.internet.defer import CancelledError, Deferred, FirstError, TimeoutError, gatherResults
+from twisted.internet.task import LoopingCall, deferLater
+from twisted.python.failure import Failure
+
+from serfd.agent.agent import Agent
+from serfd.agent.joining import ClusterJoin
+from serfd.agent.problem_list import loopback_problem, stream_problem
+from serfd.config.settings import GossipConfig
+from serfd.doctor.findings import Here, findings, untested
+from serfd.doctor.visit import Visit
+from serfd.effects import Address
+from serfd.errors import CommandError
+from serfd.events import Member, Status, Trust
+from serfd.problems import Diagnosis, NodeProblem
+from serfd.text import shown
+
+T = TypeVar("T")
+
+SAMPLE = 4
+"""Members that one examination visits."""
+SEEDS_MAX = 32
+"""Addresses of seeds that it tries."""
+RESOLVE_TIMEOUT = 4.0
+RUNNING_MAX = 4
+"""Examinations that clients may run at the same time."""
+TICK = 5.0
+ROUTINE_INTERVAL, TROUBLE_INTERVAL = 600.0, 30.0
+"""Seconds between the node's own examinations; the second after a finding or a symptom."""
+
+_log = logging.getLogger("serfd.agent")
+
+
+class Doctor:
+    """Puts its findings about this node on the list of problems."""
+
+    def __init__(self, agent: Agent, gossip: GossipConfig, join: ClusterJoin, rng: Random) -> None:
+        self._agent = agent
+        self._gossip = gossip
+        self._join = join
+        self._rng = rng
+        self._running = 0
+        self._examined_at = -math.inf
+        self._situation = (0, 0)
+
+    def start(self) -> None:
+        """Examine this node soon after it has met others, and again from time to time."""
+        ticks = LoopingCall(lambda: Deferred.fromCoroutine(self._tick()))
+        ticks.clock = self._agent.reactor
+        _ = ticks.start(TICK, now=False).addErrback(_logged)
+
+    def examine(self, member: str, progress: Callable[[str], None]) -> Deferred[Diagnosis]:
+        """Test the seeds and some members, `member` among them. Raises CommandError."""
+        if member and self._agent.member(member) is None:
+            raise CommandError(f"there is no member {shown(member)}")
+        if self._running >= RUNNING_MAX:
+            raise CommandError(f"{RUNNING_MAX} examinations are running: try again in 10 s")
+        return Deferred.fromCoroutine(self._examine(member, progress)).addErrback(_logged)
+
+    async def _examine(self, member: str, progress: Callable[[str], None]) -> Diagnosis:
+        agent, visits, seeds = self._agent, self._sample(member), Diagnosis([], [], [])
+        self._running += 1
+        try:
+            await deferLater(agent.reactor, 0)  # the caller is not ready for progress yet
+            tests = [self._test_seed(*seed, seeds, progress) for seed in self._join.seeds()]
+            results = await _all([self._visit(visits, progress), *tests])
+        finally:
+            self._running -= 1
+        self._keep(results[0])
+        found = [problem for problems in results for problem in problems]
+        causes = {each.cause for each in found}
+        found += [each for each in agent.problems() if each.cause not in causes]
+        gaps = [*untested(visits), *seeds.untested]
+        if not visits:
+            gaps.append(
+                "UDP, packet size, calls back, clock and settings: no other member is known"
+            )
+        failed = {each.name for each in agent.members() if each.status is Status.FAILED}
+        if failed := failed - {each.name for each in visits}:
+            gaps.append(f"{len(failed)} failed member(s): try serfctl doctor {min(failed)}")
+        tested = [each.name for each in visits] + seeds.tested
+        return Diagnosis(list(dict.fromkeys(found)), tested, gaps)
+
+    async def _tick(self) -> None:
+        agent, problems = self._agent, self._agent.problem_list
+        agent.metrics.gauge("agent.problems", len(agent.problems()))
+        others = min(agent.status_counts()[Status.ALIVE] - 1, SAMPLE)
+        if others < 1 or agent.trust is Trust.LEFT:
+            problems.examined = []
+            return
+        situation = problems.symptoms.count, others
+        is_calm = situation == self._situation and not problems.examined
+        waited = agent.reactor.seconds() - self._examined_at
+        if waited < (ROUTINE_INTERVAL if is_calm else TROUBLE_INTERVAL):
+            return
+        self._situation, self._examined_at = situation, agent.reactor.seconds()
+        found = self._own(await self._visit(self._sample()))
+        if (kinds := {each.kind for each in found}) - {each.kind for each in problems.examined}:
+            # A member that stops in the middle of a visit looks like a firewall.
+            found = [each for each in await self._visit(self._sample()) if each.kind in kinds]
+        self._keep(found)
+
+    def _own(self, found: Iterable[NodeProblem]) -> list[NodeProblem]:
+        """Members that do not answer at all are the business of failure detection."""
+        return [it for it in found if self._agent.name in it.nodes and it.kind != "unreachable"]
+
+    def _keep(self, found: Iterable[NodeProblem]) -> None:
+        problems = self._agent.problem_list
+        known = {each.kind for each in problems.examined}
+        problems.examined = [
+            each if len(each.nodes) == 1 else structs.replace(each, severity="warning")
+            for each in self._own(found)
+        ]
+        for each in problems.current():
+            if each.kind not in known and each in problems.examined:
+                _log.warning("%s; on %s, %s", each.cause, " or ".join(each.nodes), each.remedy)
+                self._agent.record("problem", each.cause)
+
+    def _sample(self, wanted: str = "") -> list[Visit]:
+        agent = self._agent
+        others = [each for each in agent.members() if each.name != agent.name]
+        chosen = [each for each in others if each.name == wanted]
+        status = Status.ALIVE if any(it.status is Status.ALIVE for it in others) else Status.FAILED
+        rest = [each for each in others if each.status is status and each.name != wanted]
+        chosen += self._rng.sample(rest, min(len(rest), SAMPLE - len(chosen)))
+        return [Visit(agent, it.name, _address(it)) for it in sorted(chosen, key=lambda m: m.name)]
+
+    async def _visit(
+        self, visits: list[Visit], progress: Callable[[str], None] = lambda _: None
+    ) -> list[NodeProblem]:
+        await _all(each.as_member(self._gossip.packet_size_max, progress) for each in visits)
+        problems = self._agent.problem_list
+        here = Here(self._agent.name, problems.advertised, problems.bound.port, self._gossip)
+        if problems.on_loopback():
+            return []  # that explains whatever has failed
+        return list(findings(here, visits))
+
+    async def _test_seed(
+        self,
+        entry: str,
+        resolving: Deferred[list[Address]],
+        seeds: Diagnosis,
+        progress: Callable[[str], None],
+    ) -> list[NodeProblem]:
+        agent, problems = self._agent, self._agent.problem_list
+        progress(f"seed {entry}")
+        try:
+            addresses = await resolving.addTimeout(RESOLVE_TIMEOUT, agent.reactor, _timed_out)
+        except TimeoutError:
+            seeds.untested.append(f"seed {entry}: no address within {RESOLVE_TIMEOUT:g} s")
+            return []
+        except ValueError as error:
+            cause, remedy = f"the seed {entry} has no address: {error}", "correct the join list"
+            return [NodeProblem("seed", cause, remedy, nodes=(agent.name,))]
+        new = [it for it in addresses if f"seed {it}" not in seeds.tested]
+        visits = [Visit(agent, "", each) for each in new[: SEEDS_MAX - len(seeds.tested)]]
+        seeds.tested.extend(f"seed {each.address}" for each in visits)
+        if skipped := len(new) - len(visits):
+            seeds.untested.append(f"seed {entry}: {skipped} addresses past the first {SEEDS_MAX}")
+        await _all(each.as_seed() for each in visits)
+        found = []
+        if problem := loopback_problem(problems.bound, problems.advertised, (a.host for a in new)):
+            found.append(structs.replace(problem, nodes=(agent.name,)))
+        is_alone = agent.status_counts()[Status.ALIVE] < 2
+        for visit in (each for each in visits if not each.tcp_out):
+            problem = stream_problem(f"the seed {visit.address}", visit.tcp_error)
+            nodes = [agent.name] * is_alone
+            if not is_alone or problem.kind == "unreachable":
+                nodes.append(str(visit.address))
+            found.append(structs.replace(problem, severity="warning", nodes=tuple(nodes)))
+        return found
+
+
+def _address(member: Member) -> Address:
+    return Address(member.ip, member.port)
+
+
+async def _all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    try:
+        return await gatherResults(map(Deferred.fromCoroutine, work), consumeErrors=True)
+    except FirstError as error:
+        error.subFailure.raiseException()
+
+
+def _timed_out(result: object, timeout: float) -> list[Address]:
+    """Whatever the cancelled lookup has made of it."""
+    raise TimeoutError
+
+
+def _logged(failure: Failure) -> Failure:
+    if not failure.check(CancelledError):
+        _log.error("Examining this node failed", extra={"details": failure})
+    return failure

@@ -1,0 +1,170 @@
+"""From the results of visits to findings: what is wrong, and on which node.
+
+A test that fails with some members and passes with others blames those members. One that fails
+with all blames this node. With a single member to compare with, it names both.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec import structs
+
+from serfd.agent.problem_list import loopback_problem, stream_problem
+from serfd.config.settings import GossipConfig
+from serfd.doctor.visit import SIZE_MIN, Visit
+from serfd.effects import Address
+from serfd.problems import NodeProblem
+
+CLOCK_DIFFERENCE_MAX = 2.0
+"""Seconds."""
+
+
+class Here(NamedTuple):
+    """The node that has made the visits."""
+
+    name: str
+    advertised: Address
+    bound_port: int
+    gossip: GossipConfig
+
+
+_Test = Callable[[Here, Visit], NodeProblem | bool]
+"""Returns the fault, with `_THEM` for the member; True if the test passed, False if not made."""
+_THEM = "\0"
+
+
+def findings(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
+    """Yield what the visits to members have shown."""
+    for visit in visits:
+        if problem := loopback_problem(visit.address, visit.address, [here.advertised.host]):
+            yield _placed(problem, visit.name, visit.name)
+            visits = [each for each in visits if each is not visit]
+    tests: list[_Test] = [_answers, _advertised, _udp, _tcp_in, _size, _clock, _settings]
+    for test in tests:
+        results = {visit.name: test(here, visit) for visit in visits}
+        faults = {name: it for name, it in results.items() if isinstance(it, NodeProblem)}
+        is_common = True not in results.values()
+        is_alike = len({fault.kind for fault in faults.values()}) == 1
+        if faults and (test is _advertised or (is_common and is_alike and len(faults) > 1)):
+            alike: dict[NodeProblem, list[str]] = {}
+            for name, fault in faults.items():
+                alike.setdefault(fault, []).append(name)
+            for fault, names in alike.items():
+                yield _placed(fault, ", ".join(names), here.name)
+        else:
+            for name, fault in faults.items():
+                yield _placed(fault, name, *[here.name] * is_common, name)
+
+
+def untested(visits: Sequence[Visit]) -> Iterator[str]:
+    """Yield what the visits to members could not show."""
+    gaps: dict[str, list[str]] = {}
+    for visit in visits:
+        if not visit.tcp_out:
+            gap = "TCP from there, clock and settings, for lack of a TCP connection"
+        elif visit.facts is None:
+            gap = "TCP and large packets from there, clock and settings (Serf, or serfd to 0.2.0)"
+        elif visit.tcp_in is None or visit.udp_in is None:
+            gap = "the call back (busy, or this node is not listed there at its address)"
+        else:
+            gap = ""
+        for each in filter(None, (gap, "packet size, for lack of UDP" * (visit.size is None))):
+            gaps.setdefault(each, []).append(visit.name)
+    return (f"{', '.join(names)}: {gap}" for gap, names in gaps.items())
+
+
+def _placed(fault: NodeProblem, them: str, *nodes: str) -> NodeProblem:
+    return structs.replace(fault, cause=fault.cause.replace(_THEM, them), nodes=nodes)
+
+
+def _answers(here: Here, visit: Visit) -> NodeProblem | bool:
+    if visit.tcp_out:
+        return True
+    problem = stream_problem(_THEM, visit.tcp_error)
+    if problem.kind != "unreachable":
+        return problem
+    if visit.udp_echo:
+        cause = f"TCP from {here.name} does not reach {_THEM}, although UDP does"
+        return NodeProblem("tcp", cause, _open("TCP", visit.address.port), "error")
+    return stream_problem(f"{_THEM} at {visit.address}", visit.tcp_error)
+
+
+def _is_misdirected(here: Here, visit: Visit) -> bool:
+    """Whether the member reaches this node, but not where this node claims to be."""
+    if not visit.udp_echo or visit.udp_in is not False or visit.tcp_in:
+        return False
+    return visit.facts is None or Address(visit.facts.seen_at, here.bound_port) != here.advertised
+
+
+def _advertised(here: Here, visit: Visit) -> NodeProblem | bool:
+    if not _is_misdirected(here, visit):
+        return bool(visit.udp_in)
+    better = Address(visit.facts.seen_at, here.bound_port) if visit.facts else "its real address"
+    return NodeProblem(
+        "address",
+        f"{_THEM} cannot reach {here.name} at its advertised address {here.advertised}",
+        f"set advertise to {better} and restart, or forward UDP and TCP from {here.advertised}",
+        "error",
+    )
+
+
+def _udp(here: Here, visit: Visit) -> NodeProblem | bool:
+    if not (visit.tcp_out or visit.udp_echo) or _is_misdirected(here, visit):
+        return False
+    port = visit.address.port
+    if visit.udp_in is False:
+        cause, port = f"UDP from {_THEM} does not reach {here.name}", here.advertised.port
+    elif visit.udp_echo:
+        return True
+    elif visit.udp_in:
+        cause = f"UDP from {here.name} does not reach {_THEM}"
+    else:
+        cause = f"UDP does not pass between {here.name} and {_THEM}"
+    return NodeProblem("udp", cause, _open("UDP", port), "error")
+
+
+def _tcp_in(here: Here, visit: Visit) -> NodeProblem | bool:
+    if visit.tcp_in is not False or _is_misdirected(here, visit):
+        return bool(visit.tcp_in)
+    cause = f"TCP from {_THEM} does not reach {here.name}"
+    return NodeProblem("tcp", cause, _open("TCP", here.advertised.port), "error")
+
+
+def _size(here: Here, visit: Visit) -> NodeProblem | bool:
+    wanted = here.gossip.packet_size_max
+    if visit.size in (None, wanted):
+        # Other agents return no large packet, so they cannot show that this node would get one.
+        return visit.size is not None and visit.facts is not None
+    return NodeProblem(
+        "mtu",
+        f"packets of over {visit.size or SIZE_MIN} bytes are lost between {here.name} and {_THEM}, "
+        f"and gossip sends up to {wanted}",
+        "correct the MTU and let IP fragments pass, or lower gossip.packet_size_max on all members",
+        "error",
+    )
+
+
+def _clock(here: Here, visit: Visit) -> NodeProblem | bool:
+    if abs(visit.clock_ahead) - visit.clock_error <= CLOCK_DIFFERENCE_MAX:
+        return visit.facts is not None
+    how = f"{abs(visit.clock_ahead):.0f} s {'behind' if visit.clock_ahead > 0 else 'ahead of'}"
+    cause = f"the clock of {here.name} is {how} that of {_THEM}"
+    return NodeProblem("clock", cause, "run NTP: scheduled jobs and the history use the clock")
+
+
+def _settings(here: Here, visit: Visit) -> NodeProblem | bool:
+    theirs = visit.facts.settings if visit.facts else {}
+    different = [
+        f"{name} {own:g} and {theirs[name]:g}"
+        for name, own in structs.asdict(here.gossip).items()
+        if theirs.get(name, own) != own
+    ]
+    if not different:
+        return bool(theirs)
+    cause = f"the gossip settings of {here.name} differ from those of {_THEM}: "
+    remedy = "use the same profile and [gossip] table on all members"
+    return NodeProblem("settings", cause + ", ".join(different), remedy)
+
+
+def _open(protocol: str, port: int) -> str:
+    return f"allow {protocol} port {port}, in and out, in the firewall or security group"

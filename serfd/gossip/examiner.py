@@ -1,0 +1,175 @@
+"""The pings of `serfctl doctor`, on both ends. `serfd.doctor` repeats them and draws conclusions.
+
+They use the field `Exam`, which other agents skip before they send an ordinary ack. In a packet it
+is padding, which serfd returns. On a stream it asks for `Facts` and for a call back: acks over UDP
+and a ping over TCP, with the same number, to the address at which the asking member is listed.
+"""
+
+from collections.abc import Callable
+from enum import Enum, auto
+from functools import partial
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, MsgspecError, Struct, msgpack, structs
+
+from serfd.config.settings import GossipConfig
+from serfd.effects import Address, Effect, Notify
+from serfd.gossip.exchange import TrialPing
+from serfd.gossip.exchanges import Exchanges
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer
+from serfd.gossip.prober import Prober, lives_at
+from serfd.gossip.sender import Sender
+from serfd.limits import Bucket
+from serfd.timers import Time
+from serfd.wire.swim_messages import Ack, Ping, encode
+
+CALLS_RATE, CALLS_BURST = 4.0, 16.0
+"""Calls back per second, for all members together."""
+CALL_PACKETS = 2
+STREAM_TIMEOUT = 3.0
+AWAITED_MAX = 1024
+"""Pings whose answers are recognized; beyond that, the oldest is forgotten."""
+
+_QUESTION = b"\x01"
+"""The version of the question and of `Facts`."""
+_PADDING_MIN = 32
+"""From this length on, the header of a byte string has a fixed size."""
+_ACK_SHORTER = len(encode(Ping(0, "", exam=b"x"))) - len(encode(Ack(0, b"x")))
+
+
+class Way(Enum):
+    """How a ping travels."""
+
+    UDP = auto()
+    """The ack goes to where the packet came from."""
+    UDP_ADVERTISED = auto()
+    """The ack goes to the advertised address."""
+    TCP = auto()
+    QUESTION = auto()
+
+
+class Trial(NamedTuple):
+    """One ping."""
+
+    way: Way
+    to: Address
+    name: str = ""
+    size: int = 0
+    """If not 0, the bytes of the whole datagram."""
+
+
+class Facts(Struct, frozen=True):
+    """What a node says about itself and the asker."""
+
+    date: Annotated[float, Meta(ge=-1e12, le=1e12)]
+    settings: Annotated[dict[str, float], Meta(max_length=64)]
+    seen_at: Annotated[str, Meta(max_length=64)]
+    """The IP address that the question came from."""
+    calls_back: bool
+
+
+class Heard(Enum):
+    """What has arrived with the number of a ping."""
+
+    PACKET = auto()
+    STREAM_ACK = auto()
+    STREAM_PING = auto()
+
+
+Listener = Callable[[Heard | Facts | str], None]
+"""A string says why a stream has failed."""
+
+
+class Examiner:
+    """Sends this node's test pings, and answers those of others."""
+
+    def __init__(
+        self,
+        config: GossipConfig,
+        table: MemberTable,
+        *,
+        prober: Prober,
+        exchanges: Exchanges,
+        sender: Sender,
+        overhead: int,
+        effects: list[Effect],
+        time: Time,
+    ) -> None:
+        self._config = config
+        self._prober = prober
+        self._exchanges = exchanges
+        self._sender = sender
+        self._overhead = overhead
+        self._effects = effects
+        self._time = time
+        self._calls = Bucket(CALLS_RATE, CALLS_BURST)
+        self._awaited: dict[int, Listener] = {}
+        self.listed: Callable[[str], Peer | None] = table.get
+        """Finds a member. The layer above remembers failed ones, which need a call back most."""
+
+    def sizes(self) -> dict[str, tuple[int, int]]:
+        """How many of each thing there are, and how many there may be."""
+        return {"test pings": (len(self._awaited), AWAITED_MAX)}
+
+    def send(self, trial: Trial, listener: Listener) -> None:
+        """Send a ping once; a `Notify` calls `listener` with all that comes of it."""
+        if len(self._awaited) >= AWAITED_MAX:
+            del self._awaited[next(iter(self._awaited))]
+        self._awaited[seq := self._prober.next_seq()] = listener
+        ping = self._prober.ping_message(seq, trial.name)
+        match trial.way:
+            case Way.UDP:
+                ping = self._padded(seq, trial.size) if trial.size else Ping(seq, trial.name)
+                self._sender.send((encode(ping),), trial.to)
+            case Way.UDP_ADVERTISED:
+                self._sender.send((encode(ping),), trial.to)
+            case Way.TCP | Way.QUESTION:
+                ping = ping._replace(exam=_QUESTION * (trial.way is Way.QUESTION))
+                purpose = TrialPing(ping, partial(self._stream_over, seq))
+                self._exchanges.test(trial.to, purpose, STREAM_TIMEOUT)
+
+    def heard(self, seq: int, what: Heard | Facts | str) -> None:
+        """Something has arrived, perhaps for a test ping."""
+        if (listener := self._awaited.get(seq)) is not None:
+            self._effects.append(Notify(partial(listener, what)))
+
+    def echo(self, ping: Ping, source: Address, packet_size: int) -> None:
+        """Answer a padded ping with an ack of the same size, unless it came compressed."""
+        if len(ping.exam) < packet_size and self._prober.may_answer(source):
+            ack = Ack(ping.seq, bytes(len(ping.exam) + _ACK_SHORTER))
+            self._sender.send((encode(ack),), source)
+
+    def stream_pinged(self, ping: Ping, source: Address) -> bytes:
+        """Return the payload of the ack, and call back if the ping asks for that."""
+        self.heard(ping.seq, Heard.STREAM_PING)
+        if ping.exam != _QUESTION:
+            return b""
+        settings = structs.asdict(self._config)
+        facts = Facts(self._time.date(), settings, source.host, self._call_back(ping))
+        return msgpack.encode(facts, enc_hook=float)
+
+    def _call_back(self, ping: Ping) -> bool:
+        peer = self.listed(ping.source_node)
+        if peer is None or not lives_at(peer, ping.source_addr, ping.source_port):
+            return False
+        if not self._calls.take(self._time.now):
+            return False
+        for _ in range(CALL_PACKETS):
+            self._sender.send((encode(Ack(ping.seq)),), peer.address)
+        call = TrialPing(Ping(ping.seq, peer.name), lambda _: None)
+        self._exchanges.test(peer.address, call, STREAM_TIMEOUT)
+        return True
+
+    def _padded(self, seq: int, size: int) -> Ping:
+        least = len(encode(Ping(seq, "", exam=bytes(_PADDING_MIN)))) + self._overhead
+        return Ping(seq, "", exam=bytes(_PADDING_MIN + max(0, size - least)))
+
+    def _stream_over(self, seq: int, outcome: Ack | str) -> None:
+        if isinstance(outcome, str):
+            self.heard(seq, outcome)
+            return
+        try:
+            self.heard(seq, msgpack.decode(outcome.payload, type=Facts))
+        except (MsgspecError, RecursionError, UnicodeDecodeError):
+            self.heard(seq, Heard.STREAM_ACK)

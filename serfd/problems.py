@@ -1,0 +1,76 @@
+"""What the operator is told: current problems, and entries of the history."""
+
+from collections.abc import Callable
+from typing import Literal, TypeAlias
+
+from msgspec import Struct
+
+Severity: TypeAlias = Literal["error", "warning"]
+
+TEXT_MAX = 512
+"""Characters that are kept of a cause, a remedy or an entry."""
+
+
+class NodeProblem(Struct, frozen=True):
+    """Something that is wrong now."""
+
+    kind: str
+    """One word for programs: `udp`, `key`, `check`, `file` …"""
+    cause: str
+    remedy: str
+    severity: Severity = "warning"
+    """With an error, the node does not work as a member should."""
+    nodes: tuple[str, ...] = ()
+    """Where to apply the remedy; two nodes if either may be at fault."""
+
+
+class HistoryEntry(Struct, frozen=True, gc=False):
+    """Something that happened, as this node saw it."""
+
+    time: float
+    """Seconds since 1970."""
+    kind: str
+    member: str
+    text: str
+
+
+class Diagnosis(Struct, frozen=True):
+    """The result of `serfctl doctor`."""
+
+    findings: list[NodeProblem]
+    tested: list[str]
+    """Members and seeds."""
+    untested: list[str]
+    """What could not be tested, and why."""
+
+
+Report: TypeAlias = Callable[[NodeProblem], Callable[[], None]]
+"""Lists a problem until its result is called."""
+
+
+class ProblemSlot:
+    """The one problem that a part may have at a time."""
+
+    def __init__(self, report: Report | None = None) -> None:
+        self._report = report
+        self._withdraw: Callable[[], None] | None = None
+        self.current: NodeProblem | None = None
+
+    def connect(self, report: Report) -> None:
+        """For a part that is built before the list: report from now on."""
+        self._report = report
+        self._withdraw = None if self.current is None else report(self.current)
+
+    def set(self, problem: NodeProblem | None) -> None:
+        """Replace the problem; None ends it."""
+        if problem != self.current:
+            self.current = problem
+            if self._withdraw is not None:
+                self._withdraw()
+            if self._report is not None:
+                self.connect(self._report)
+
+
+def unwritable(cause: str) -> NodeProblem:
+    """Return the problem of a file that cannot be written."""
+    return NodeProblem("file", cause, "check the free space, and the directory's owner and mode")

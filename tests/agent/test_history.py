@@ -1,0 +1,82 @@
+"""The history in memory and in its file, and what plugins add to it and to the problems."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from twisted.internet.defer import Deferred, execute
+
+from serfd.agent.history import FILE, MEMORY_MAX, READ_MAX, RETRY_GAP
+from serfd.problems import TEXT_MAX
+from tests.agent.test_joining import Network
+from tests.plugins.http_clients import ask, get
+
+
+@pytest.fixture
+def agent():
+    agent, _ = Network().agent("n1", "10.0.0.1")
+    agent.in_thread, agent.wall_clock = execute, agent.reactor.seconds
+    yield agent
+    Deferred.fromCoroutine(agent.history.stop())
+
+
+def texts(agent, member="m", since=None, limit=READ_MAX):
+    return [it.text for it in agent.history.read(member, since, limit).result if it.kind == "k"]
+
+
+@pytest.mark.parametrize("has_file", [False, True])
+def test_entries_are_selected_and_bounded(agent, tmp_path, monkeypatch, has_file):
+    monkeypatch.setattr("serfd.storage.history_file.ROWS_MAX", MEMORY_MAX)
+    agent.history.start(str(tmp_path) * has_file)
+    for text in "abc":
+        agent.reactor.run(10)
+        agent.record("k", text, "m")
+        agent.record("k", "\udcff" * 999, "\udcff")
+    assert texts(agent) == ["a", "b", "c"]
+    assert texts(agent, since=15) == texts(agent, limit=2) == ["b", "c"]
+    assert [len(each) for each in texts(agent, "\udcff")] == [TEXT_MAX] * 3
+    for _ in range(MEMORY_MAX):
+        agent.record("k", "new", "m")
+    agent.reactor.run(1)
+    assert texts(agent, "") == ["new"] * MEMORY_MAX
+
+
+@pytest.mark.parametrize("fault", ["damaged", "newer", "directory"])
+def test_an_unusable_file_is_a_problem_and_loses_nothing(agent, tmp_path, fault):
+    path = tmp_path / FILE
+    if fault == "damaged":
+        path.write_text("no database" * 100)
+    elif fault == "newer":
+        with closing(sqlite3.connect(path)) as database:
+            database.execute("PRAGMA user_version = 2")
+    else:
+        path.mkdir()
+    agent.history.start(str(tmp_path))
+    agent.record("k", "kept", "m")
+    agent.reactor.run(1)
+    (problem,) = agent.problems()
+    assert (str(path) in problem.cause, texts(agent)) == (True, ["kept"])
+    (path.with_suffix(".unreadable") if fault == "damaged" else path).rename(tmp_path / "away")
+    agent.reactor.run(RETRY_GAP)
+    assert (agent.problems(), texts(agent)) == ([], ["kept"])
+
+
+@pytest.mark.slow
+def test_http_shows_checks_owners_and_files(serf_cluster, tmp_path):
+    def problems():
+        return [each["kind"] for each in get(cluster, "/v1/status")["problems"]]
+
+    def recorded(kind):
+        entries = get(cluster, "/v1/history?since=1h")["entries"]
+        return [each["text"] for each in entries if each["kind"] == kind]
+
+    cluster = serf_cluster(3)
+    cluster.load("http")
+    cluster.load("health", checks={"disk": {"ttl": "2s"}})
+    cluster.run(5)
+    assert recorded("check") == ["check 'disk' is critical: no report for 3 s"]
+    assert problems() == ["check"]
+    cluster.unload("health")
+    assert problems() == []
+    for query in ("since=-1s", "since=x", "limit=0", "limit=x", "limit=10001"):
+        assert ask(cluster, "GET", f"/v1/history?{query}").status == 400

@@ -1,0 +1,192 @@
+"""Examinations and the list of problems, on virtual time."""
+
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from serfd.doctor.doctor import ROUTINE_INTERVAL, RUNNING_MAX, SAMPLE, TROUBLE_INTERVAL, Doctor
+from serfd.effects import Address, Connect, SendPacket
+from serfd.errors import CommandError
+from serfd.gossip.examiner import CALLS_BURST
+from serfd.wire.swim_messages import Ping, Suspect, encode
+from tests.agent import test_joining
+from tests.agent.test_joining import PORT, Udp, Wire
+
+
+class Network(test_joining.Network):
+    """n1, n2 … at 10.0.0.1, 10.0.0.2 …"""
+
+    def __init__(self):
+        super().__init__()
+        self.agents, self.doctors = {}, {}
+        self.loses = lambda source, to, size: False
+        self.closed = set()
+
+    def grow(self, count, **settings):
+        for number in range(len(self.agents) + 1, len(self.agents) + count + 1):
+            agent, join = self.agent(f"n{number}", f"10.0.0.{number}", **settings)
+            self.agents[number] = agent
+            self.doctors[number] = Doctor(agent, agent._config.gossip, join, Random(number))
+            agent.history.start("")
+            agent.join([f"10.0.0.{each}" for each in range(1, number)])
+            self.run(1)
+
+    def connectTCP(self, host, port, factory, timeout):
+        if host not in self.closed:
+            super().connectTCP(host, port, factory, timeout)
+        return SimpleNamespace(disconnect=lambda: None)
+
+    def examine(self, number, member=""):
+        found = []
+        self.doctors[number].examine(member, lambda _: None).addBoth(found.append)
+        self.run(9)
+        return found[0]
+
+
+@pytest.fixture
+def network(monkeypatch):
+    made, arrive = Network(), Udp._arrive
+
+    def unless_lost(udp, data, host):
+        if not made.loses(int(udp._host[-1]), int(host[-1]), len(data)):
+            arrive(udp, data, host)
+
+    monkeypatch.setattr(Udp, "_arrive", unless_lost)
+    monkeypatch.setattr(Wire, "getPeer", lambda _: Address("10.0.0.3", 50_000))
+    monkeypatch.setattr("time.time", made.seconds)
+    return made
+
+
+def blamed(problems):
+    return {(each.kind, *each.nodes) for each in problems}
+
+
+@pytest.mark.parametrize(
+    ("loses", "kind", "cause"),
+    [
+        (lambda source, to, size: to == 3, "udp", "from n1, n2 does not reach n3"),
+        (lambda source, to, size: source == 3, "udp", "from n3 does not reach n1, n2"),
+        (lambda source, to, size: to == 3 and size > 1399, "mtu", "over 1399 bytes"),
+        (lambda source, to, size: source == 3 and size > 548, "mtu", "over 548 bytes"),
+    ],
+)
+def test_a_fault_has_a_direction_and_a_node(network, loses, kind, cause):
+    network.grow(3)
+    network.loses = loses
+    inside, outside = network.examine(3).findings, network.examine(1).findings
+    assert blamed(inside) == blamed(outside) == {(kind, "n3")}
+    assert cause in inside[0].cause
+    assert network.agents[1].problems() == []
+
+
+def test_of_two_members_both_are_named(network):
+    network.grow(2)
+    network.closed.add("10.0.0.2")
+    (finding,) = network.examine(1).findings
+    assert (finding.nodes, finding.severity) == (("n1", "n2"), "error")
+    assert [each.severity for each in network.agents[1].problems()] == ["warning"]
+
+
+def test_clocks_and_settings_are_compared(network):
+    network.grow(2)
+    network.grow(1, gossip={"push_pull_interval": "0s", "gossip_nodes": 7})
+    agent = network.agents[3]
+    agent.wall_clock = lambda: network.seconds() + 90
+    clock, settings = found = network.examine(3).findings
+    assert blamed(found) == {("clock", "n3"), ("settings", "n3")}
+    assert "90 s ahead" in clock.cause
+    assert settings.cause.endswith(": gossip_nodes 7 and 3")
+
+
+def test_each_seed_is_tried(network):
+    network.grow(2)
+    network.grow(1, retry_join=["10.0.0.1", "10.0.0.9", "nowhere"])
+    found = network.examine(3)
+    assert blamed(found.findings) == {("unreachable", "10.0.0.9:7946"), ("seed", "n3")}
+    assert found.tested == ["n1", "n2", "seed 10.0.0.1:7946", "seed 10.0.0.9:7946"]
+
+
+@pytest.mark.slow
+def test_loss_is_no_fault(network):
+    network.grow(6)
+    rng = Random(1)
+    network.loses = lambda *_: rng.random() < 0.05
+    for _ in range(30):
+        found = network.examine(1, "n6")
+        assert (found.findings, found.untested, found.tested[SAMPLE - 1 :]) == ([], [], ["n6"])
+
+
+@pytest.mark.slow
+def test_a_node_finds_a_silent_fault_by_itself_and_notices_its_end(network):
+    network.grow(3)
+    network.doctors[3].start()
+    network.run(10)
+    network.closed.add("10.0.0.3")
+    network.run(ROUTINE_INTERVAL + 10)
+    assert blamed(network.agents[3].problems()) == {("tcp", "n3")}
+    assert network.agents[3].metrics.gauges["agent.problems"] == 1
+    network.closed.clear()
+    network.run(TROUBLE_INTERVAL + 10)
+    assert network.agents[3].problems() == []
+
+
+def test_a_deaf_node_blames_itself_and_the_others_agree(network, caplog):
+    network.grow(3)
+    network.loses = lambda source, to, size: to == 3
+    network.run(10)
+    assert [blamed(it.problems()) for it in network.agents.values()] == [
+        set(),
+        set(),
+        {("udp", "n3")},
+    ]
+    hints = [line.split() for line in caplog.messages if line.endswith("here")]
+    assert {(it[1], it[-1]) for it in hints} == {("n1", "here"), ("n2", "here"), ("n3", "there")}
+
+
+def test_repeated_suspicions_are_a_problem(network):
+    network.grow(2)
+    for incarnation in (10, 20, 30):
+        assert network.agents[1].problems() == []
+        rumour = encode(Suspect(incarnation, "n1", "n2"))
+        network.drivers["10.0.0.1"].packet_received(rumour, Address("10.0.0.2", PORT))
+        network.run(5)
+    assert blamed(network.agents[1].problems()) == {("suspected", "n1")}
+
+
+@pytest.mark.parametrize("stall", [0, 3])
+def test_the_history_explains_a_failure(network, stall):
+    network.grow(4)
+    network.advance(stall)
+    network.fail("10.0.0.4")
+    network.run(20)
+    _, failed, *_ = network.agents[1].history.read("n4", None, 10).result
+    assert all(f"{verb} by n" in failed.text for verb in ("suspected", "confirmed", "declared"))
+    assert ("stalled" in failed.text) == bool(stall)
+
+
+@pytest.mark.parametrize(
+    ("name", "host", "calls"), [("n2", 2, CALLS_BURST), ("n2", 9, 0), ("x", 2, 0)]
+)
+def test_only_a_members_address_is_called_back_and_not_often(network, name, host, calls):
+    network.grow(2)
+    node = network.agents[1]._node
+    for seq in range(100):
+        ping = Ping(seq, "n1", bytes([10, 0, 0, host]), PORT, name, exam=b"\x01")
+        node.memberlist.examiner.stream_pinged(ping, Address("10.0.0.8", 1))
+    sent = [each for each in node.take_effects() if isinstance(each, Connect | SendPacket)]
+    assert [each.to for each in sent] == [("10.0.0.2", PORT)] * int(3 * calls)
+
+
+def test_refusals_and_a_client_that_goes_away(network, caplog):
+    network.grow(2)
+    with pytest.raises(CommandError, match="nobody"):
+        network.examine(1, "nobody")
+    running = [network.doctors[1].examine("", print) for _ in range(RUNNING_MAX)]
+    with pytest.raises(CommandError, match="running"):
+        network.examine(1)
+    network.run(0.15)
+    for each in running:
+        each.addErrback(lambda _: None).cancel()
+    assert network.examine(1).findings == []
+    assert "ERROR" not in caplog.text
