@@ -1,5 +1,6 @@
 """Joins that the node's owner asked for (spec/serf 7)."""
 
+import math
 from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -10,6 +11,11 @@ from serfd.gossip.join import JoinRun
 from serfd.gossip.memberlist import Memberlist
 from serfd.serf.leaving import Leaving, Stage
 from serfd.serf.membership import Membership
+from serfd.timers import Time
+
+PAST_WINDOW = 1.0
+"""Seconds from the first answer to a join in which the events of further answers are past, too. A
+later answer may bring events that were sent when this node had already joined."""
 
 
 class Joined(NamedTuple):
@@ -38,11 +44,14 @@ class Joins:
         leaving: Leaving,
         *,
         effects: list[Effect],
+        time: Time,
     ) -> None:
         self._memberlist = memberlist
         self._membership = membership
         self._leaving = leaving
         self._effects = effects
+        self._time = time
+        self._past_until = math.inf
         self._running: Counter[bool] = Counter()
         """The joins in progress, by their `replay`."""
         self.skips_history = False
@@ -58,9 +67,11 @@ class Joins:
 
         A member that has known this node may send its state before this node could join.
         """
+        if join and self._memberlist.table.anyone_else:
+            self._past_until = min(self._past_until, self._time.now + PAST_WINDOW)
         if self.is_before_first and not self._running[True]:
             return True
-        return join and self._running[False] > 0
+        return join and self._running[False] > 0 and self._time.now <= self._past_until
 
     def start(self, addresses: Sequence[Address], *, replay: bool) -> Command[Joined]:
         """Exchange state with each address. With `replay`, recent user events are emitted."""
@@ -70,6 +81,8 @@ class Joins:
             self._effects.append(Finish(command, error))
             return command
         self._running[replay] += 1
+        if not replay:
+            self._past_until = math.inf
         self._memberlist.join(addresses, ticket=JoinAsked(command, replay))
         return command
 

@@ -150,7 +150,9 @@ class SerfLayer:
             time=time,
             log=log,
         )
-        self.joins = Joins(self.memberlist, self.membership, self.leaving, effects=effects)
+        self.joins = Joins(
+            self.memberlist, self.membership, self.leaving, effects=effects, time=time
+        )
         is_meant_to_join = bool(config.start_join or config.retry_join or config.discover)
         self.joins.skips_history = is_meant_to_join and not config.replay_on_join
         self.event_receiver = EventReceiver(

@@ -83,3 +83,15 @@ def test_messages_whose_marks_were_dropped_are_old_after_a_restart():
     assert all(one in after for one in marks)
     assert mark(7, b"new") not in after
     assert mark(5, b"new") not in before
+
+
+def test_an_address_that_answers_a_join_late_brings_new_events():
+    cluster = make(3, 1)
+    with cluster.partition(["n2"]):
+        process = cluster.restart("n0", rejoin=False)
+        cluster.join("n0", "n1", "n2")
+        cluster.run(1.5)
+        cluster.user_event("n2", "new")
+        cluster.run(1.4)
+    cluster.run(60)
+    assert handled(process) == ["new"]
