@@ -154,10 +154,12 @@ class Run:
             has_reporter = any(name in heard[one] for one in reporters)
             if judges("events are posted", has_reporter) and not posts[name]:
                 yield Complaint(at, f"lost post: {name}")
-            # Each further post needs a reason: a reporter that is new, or has had a fault.
+            # Each further post needs a reporter that is new, was reloaded, or had a fault.
             last = max((time for time, what in fleet.posts if what == name), default=at)
             spells = truth.during(at - RECOVERY, last)
             most = 1 + sum(key in self.plan.candidates for one in spells for key in one.who)
+            reloads = fleet.happened("reloads", about="webhook")
+            most += sum(at <= one.time <= last for one in reloads)
             is_limited = at > AFTERMATH + 2 and most < len(self.plan.candidates)
             if judges("events are not posted too often", is_limited) and posts[name] > most:
                 yield Complaint(at, f"repeated post: {name}, {posts[name]} times")
