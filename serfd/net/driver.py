@@ -13,7 +13,6 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred
-from twisted.internet.error import MessageLengthError
 from twisted.internet.interfaces import IDelayedCall, IUDPTransport
 
 from serfd.address import map_host
@@ -363,7 +362,7 @@ class Driver:
         host = map_host(to.host) if self._is_ipv6 else to.host
         try:
             self._udp.write(data, (host, to.port))
-        except (OSError, ValueError, MessageLengthError) as error:
+        except (OSError, ValueError) as error:
             # An unreachable address must not end a round of gossip.
             self.send_errors += 1
             _log.debug("cannot send %d bytes to %s: %s", len(data), to, error)

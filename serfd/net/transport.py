@@ -63,6 +63,11 @@ class UdpPort(udp.Port):
         """Return the socket that was taken over."""
         return self._bound
 
+    def write(self, datagram: bytes, addr: Any = None) -> None:
+        """Send a datagram, checking its address once rather than four times. Raises OSError."""
+        socket.inet_pton(self.addressFamily, addr[0].partition("%")[0])  # a name's lookup blocks
+        self.socket.sendto(datagram, addr)
+
     def doRead(self) -> None:
         """Read some of the datagrams that have arrived; the reactor calls again for the others."""
         for _ in range(DATAGRAMS_PER_TURN):

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.error import ConnectionDone, ConnectionRefusedError, MessageLengthError
+from twisted.internet.error import ConnectionDone, ConnectionRefusedError
 from twisted.internet.testing import FakeDatagramTransport, MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 from twisted.test.iosim import FakeTransport, connect
@@ -241,7 +241,7 @@ def alarm_is_set(harness: Harness) -> bool:
 
 @pytest.mark.parametrize(
     ("error", "send_errors", "internal_errors"),
-    [(MessageLengthError("message too long"), 1, 0), (ZeroDivisionError(), 0, 1)],
+    [(OSError("message too long"), 1, 0), (ZeroDivisionError(), 0, 1)],
     ids=["a packet longer than UDP carries", "a bug"],
 )
 def test_a_packet_that_cannot_be_sent_stops_neither_others_nor_the_clock(

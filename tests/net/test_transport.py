@@ -219,3 +219,13 @@ def test_an_aborted_connection_is_reset_immediately(reactor, run_until, recorder
         run_until(lambda: recorder.closed)
         with pytest.raises(ConnectionResetError):
             tcp.recv(1)
+
+
+def test_a_datagram_is_not_sent_to_a_name(reactor):
+    bound = socket.socket(type=socket.SOCK_DGRAM)
+    bound.bind(("127.0.0.1", 0))
+    port, number = UdpPort(bound, PacketProtocol(None), reactor), bound.getsockname()[1]
+    with pytest.raises(OSError, match="illegal IP address"):
+        port.write(b"name", ("localhost", number))
+    port.write(b"address", ("127.0.0.1", number))
+    assert bound.recv(9) == b"address"
