@@ -17,6 +17,8 @@ STARTUP = 12.0
 """Seconds in which a daemon that starts has joined, has run its checks, and is listed."""
 DETECTION = 40.0
 """Seconds in which a healthy node has noticed a crash."""
+PER_CRASH = 4.0
+"""Seconds more for each member that is down beyond two: the survivors probe them one by one."""
 RECOVERY = 60.0
 """Seconds in which healthy nodes have found each other again."""
 ORDERLY = frozenset({Kind.LEAVE, Kind.BOUNCE})
@@ -100,10 +102,12 @@ class Audit:
         truth, judges, had = self.truth, self.shares.judges, {}
         for now, lists in listings:
             unsettled = truth.ailing(now - RECOVERY, now)
-            recent = truth.during(now - AFTERMATH, now, SILENT | {Kind.SLOW})
-            dead = {
-                one.who[0] for one in truth.during(now, now, DOWN) if one.since < now - DETECTION
-            }
+            recent = truth.during(now - AFTERMATH, now, SILENT | {Kind.SLOW, Kind.NO_STREAMS})
+            down = truth.during(now, now, DOWN)
+            noticed = now - DETECTION - PER_CRASH * len(down[2:])
+            dead = {one.who[0] for one in down if one.since < noticed}
+            able = set(members) - truth.ailing(now - STARTUP, now, DOWN)
+            able -= truth.ailing(now - RECOVERY, now, SILENT - DOWN | {Kind.NO_STREAMS})
             for reader, listed in lists.items():
                 is_judged = not exempt(reader, now)
                 has_company = any(one != reader and one not in unsettled for one in members)
@@ -111,11 +115,12 @@ class Audit:
                 if is_well and listed is None:
                     yield Complaint(now, f"no answer: {reader} is well, but lists no backends")
                 # A file is never emptied.
-                if is_well and listed and listed & dead and set(backends) - unsettled:
+                can_drop = is_judged and {reader} < able and not able.isdisjoint(backends)
+                if can_drop and listed and listed & dead:
                     yield Complaint(now, f"dead backend: {reader} lists {min(listed & dead)}")
                 for backend in backends:
                     if backend in dead:
-                        judges("dead backends are not listed", is_well)
+                        judges("dead backends are not listed", can_drop)
                     own = [one for one in recent if backend in one.who]
                     if any(one.until > now for one in own):
                         continue
