@@ -44,7 +44,8 @@ def findings(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
         results = {visit.name: test(here, visit) for visit in visits}
         faults = {name: it for name, it in results.items() if isinstance(it, NodeProblem)}
         is_common = True not in results.values()
-        is_alike = len({fault.kind for fault in faults.values()}) == 1
+        kinds = {fault.kind for fault in faults.values()}
+        is_alike = len(kinds) == 1 and "unreachable" not in kinds  # they may all be down
         if faults and (test is _advertised or (is_common and is_alike and len(faults) > 1)):
             alike: dict[NodeProblem, list[str]] = {}
             for name, fault in faults.items():

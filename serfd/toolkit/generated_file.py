@@ -23,6 +23,7 @@ from serfd.config.durations import Seconds
 from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.specs import hookimpl
+from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage import atomic_file
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
@@ -162,6 +163,8 @@ class GeneratedFile:
         """Whether the thread is busy, perhaps with a rendering that was given up."""
         self._refusal = ""
         """The logged reason for leaving the file unchanged."""
+        self._problem = ProblemSlot(agent.report_problem)
+        self._has_failed = False
         self._reload_due = False
         self._reload_retry = RELOAD_RETRY_MIN
         self._has_ended: Deferred[None] | None = None
@@ -287,12 +290,15 @@ class GeneratedFile:
             self._has_ended.callback(None)
 
     async def _bring_up_to_date(self) -> None:
+        self._has_failed = False
         # A reload that is due is tried even if the content cannot be written.
         write = Deferred.fromCoroutine(self._write())
         retries = [
             await write.addErrback(self._not_written),
             await self._reload(),
         ]
+        if not self._has_failed:
+            self._problem.set(None)
         retry = min((each for each in retries if each is not None), default=None)
         # A change that came in the meantime has set the timer already, to an earlier time.
         if retry is not None and self._stop_timer is None and self._work is not _Work.STOPPING:
@@ -398,7 +404,9 @@ class GeneratedFile:
 
     def _count_failure(self, why: str) -> None:
         self._agent.metrics.count("failures")
-        self._agent.failed(f"{self._settings.target}: {why}")
+        self._agent.failed(cause := f"{self._settings.target}: {why}")
+        self._has_failed = True
+        self._problem.set(NodeProblem("file", cause, "correct that; serfd keeps trying"))
 
     # The programs.
 

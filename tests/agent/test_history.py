@@ -78,5 +78,18 @@ def test_http_shows_checks_owners_and_files(serf_cluster, tmp_path):
     assert problems() == ["check"]
     cluster.unload("health")
     assert problems() == []
+    cluster.load(
+        "owner", things={"backup": {"gained": ["true"], "lost": ["true"], "prefer": ["n1"]}}
+    )
+    cluster.run(30)
+    assert recorded("owner") == ["owner backup: elected owner none → n1", "backup: taken"]
+    (hosts := tmp_path / "etc/hosts").parent.mkdir()
+    with cluster.errors_allowed():
+        cluster.load("hosts", target=str(hosts), check=f"test -e {{}} -a -e {tmp_path}/fine")
+        cluster.run(5)
+    assert problems() == ["file"]
+    (tmp_path / "fine").touch()
+    cluster.run(61)
+    assert problems() == []
     for query in ("since=-1s", "since=x", "limit=0", "limit=x", "limit=10001"):
         assert ask(cluster, "GET", f"/v1/history?{query}").status == 400

@@ -88,6 +88,13 @@ def test_of_two_members_both_are_named(network):
     assert [each.severity for each in network.agents[1].problems()] == ["warning"]
 
 
+def test_the_last_survivor_is_not_blamed_alone(network):
+    network.grow(3)
+    network.fail("10.0.0.2")
+    network.fail("10.0.0.3")
+    assert [it.nodes for it in network.examine(1).findings[:2]] == [("n1", "n2"), ("n1", "n3")]
+
+
 def test_clocks_and_settings_are_compared(network):
     network.grow(2)
     network.grow(1, gossip={"push_pull_interval": "0s", "gossip_nodes": 7})

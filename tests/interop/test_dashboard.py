@@ -135,6 +135,18 @@ def test_a_failing_check_shows_in_every_view(dashboard: Dashboard, agents: Agent
     expect(page.get_by_text("h3: instance web passing → critical")).to_be_visible()
 
 
+@pytest.mark.long
+def test_a_problem_of_the_node_is_shown_and_stays_in_the_timeline(dashboard: Dashboard) -> None:
+    with connect(dashboard.agent.rpc_addr) as client:
+        client.register("db", check={"ttl": "1h"})
+        client.report("db", "critical", HOSTILE)
+        page = dashboard.open("events")
+        expect(page.locator(".problems")).to_contain_text(HOSTILE)
+        client.deregister("db")
+    expect(page.locator(".problems li")).to_have_count(0, timeout=30_000)
+    expect(page.locator(".events .critical", has_text=HOSTILE)).to_be_visible()
+
+
 def test_a_filter_selects_by_name_address_and_tags(dashboard: Dashboard, agents: Agents) -> None:
     for name in ("web1", "web2"):
         dashboard.agent.join(agents.start("serfd", name, LOCAL, f"-tag=disk={name}-ssd"))
@@ -228,7 +240,7 @@ def test_the_page_recovers_when_the_daemon_was_restarted(dashboard: Dashboard) -
 
 def test_every_view_shows_something(dashboard: Dashboard) -> None:
     for view, text in {
-        "events": "joined", "map": "There is a map", "node": "health score", "send": "Send event",
+        "events": "started", "map": "There is a map", "node": "health score", "send": "Send event",
     }.items():  # fmt: skip
         page = dashboard.open(view)
         expect(page.locator("main > :not([hidden])")).to_contain_text(text)

@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 import serfd
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
-from serfd.hooks import HttpAnswer, HttpLimits, HttpServer, hookimpl, pages
+from serfd.hooks import HttpAnswer, HttpLimits, HttpServer, NodeProblem, hookimpl, pages
 from serfd.host.loader import load
 from serfd.http import server as http_connection
 from serfd.metrics import BOUNDS, METRICS, NAMES_MAX
@@ -207,6 +207,7 @@ def fill(cluster) -> None:
 
 def test_the_documentation_lists_every_metric_with_type_labels_and_description(cluster, plugin):
     fill(cluster)
+    plugin._agent.report_problem(NodeProblem("mine", "a cause", "a remedy"))
     documented = [
         metrics.Family(name, kind, tuple(re.findall(r"`(\w+)`", labels)), text)
         for name, kind, labels, text in re.findall(

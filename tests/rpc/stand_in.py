@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from serfd.agent.agent import PluginStats
 from serfd.errors import CommandError, JoinFailed
-from serfd.events import Event, Member, Query, QueryAnswer, QueryDone, Status, UserEvent
+from serfd.events import Event, Member, Query, QueryAnswer, QueryDone, Status, Trust, UserEvent
 from serfd.metrics import Metrics
 from serfd.rpc.server import RpcFactory
 from serfd.serf.coordinates import Coordinate
@@ -77,6 +77,9 @@ class StandInAgent:
         self.metrics = Metrics()
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
         self.problems = list
+        self.trust, self.watches = Trust.TRUSTED, SimpleNamespace(rules=())
+        changes = ("register", "deregister", "report", "set_maintenance")
+        self.registry = SimpleNamespace(**dict.fromkeys(changes, lambda *_, **__: succeed(None)))
         self.history = SimpleNamespace(read=lambda *_: succeed([]))
         self.examine = lambda *_: Deferred()
         self.tags = dict(everybody[0].tags)

@@ -19,6 +19,7 @@ const VIEWS = {
 };
 
 const ROUND_TRIPS_INTERVAL = 30_000;
+const PROBLEMS_INTERVAL = 5000;
 
 const store = new Store();
 const details = h("member-details");
@@ -28,10 +29,12 @@ const nodeName = h("strong", {}, "serfd");
 const connection = h("span", { class: "connection", role: "status" });
 const alarm = h("a", { class: "alarm", href: "#services" });
 const notice = h("p", { class: "notice", role: "status" });
+const problemList = h("ul", { class: "problems", "aria-label": "Problems of this node" });
 
 document.body.append(
   h("header", {}, h("img", { src: "ui/icon.svg", alt: "" }), nodeName, connection, alarm, h("nav", {}, links)),
   notice,
+  problemList,
   h("main", {}, Object.values(views)),
   details,
 );
@@ -60,8 +63,20 @@ function choose() {
 addEventListener("hashchange", choose);
 choose();
 
+/** Show this node's problems, and return its name. */
+async function readStatus() {
+  const { name, problems } = await get("v1/status");
+  const items = problems.map(({ severity, cause, remedy, nodes }) =>
+    h("li", { class: severity === "error" ? "critical" : "warning" },
+      h("strong", {}, `${severity}: ${cause}`), h("br"), `On ${nodes.join(" or ")}: ${remedy}`));
+  // Replacing equal text would undo the user's selection.
+  if (items.map((item) => item.textContent).join("") !== problemList.textContent) problemList.replaceChildren(...items);
+  return name;
+}
+setInterval(() => document.hidden || readStatus().catch(() => {}), PROBLEMS_INTERVAL);
+
 async function greet() {
-  const { name } = await get("v1/status");
+  const name = await readStatus();
   nodeName.textContent = name;
   document.title = `${name} · serfd`;
   store.measured((await get(`v1/members?near=${encodeURIComponent(name)}&fields=name,rtt_ms`)).members);

@@ -12,7 +12,7 @@ export const HEALTHS = ["passing", "warning", "critical", "maint"];
 export class Store extends EventTarget {
   members = new Map();
   sorted = []; // trouble first, then by name
-  events = []; // the newest first
+  events = []; // user events and queries, the newest first
   isConnected = false;
   instances = []; // trouble first, then by name
   byService = new Map();
@@ -36,7 +36,7 @@ export class Store extends EventTarget {
     if (kind === "snapshot" || kind.startsWith("member-")) this.#sort();
     if (kind.startsWith("member-")) setTimeout(() => this.#changed(), FLASH); // highlights end
     if (kind === "reset") this.events = [];
-    else if (kind !== "snapshot" && data.changes?.length !== 0 && !this.events.some((event) => event.id === data.id)) {
+    else if (!data.members && !this.events.some((event) => event.id === data.id)) {
       this.events.unshift({ kind, ...data });
       this.events.length = Math.min(this.events.length, EVENTS_MAX);
     }

@@ -1,67 +1,74 @@
-// What has happened since the page was opened, and before as far as this node remembers.
+// This node's history, together with the user events and queries that it remembers.
 
+import { get } from "./api.js";
 import { age, clock, h, inNextFrame } from "./dom.js";
 
-const WORDS = {
-  "member-join": "joined", "member-leave": "left", "member-failed": "failed",
-  "member-reap": "was forgotten",
-};
-const NAMES_MAX = 8;
+const STYLES = { join: "member-join", failed: "member-failed", leave: "member-leave", reap: "member-reap" };
+const ENTRIES_MAX = 500;
+const READ_GAP = 500; // milliseconds
+const REFRESH = 5000; // checks and owners change without an event
 
 export class EventTimeline extends HTMLElement {
   #store;
+  #entries = [];
+  #error = "";
+  #isReading = false;
+  #isOutdated = false;
   #draw = inNextFrame(() => this.#drawNow());
 
   setUp(store) {
     this.#store = store;
     this.list = h("ol", { class: "events" });
-    this.empty = h("p", { class: "empty" }, "Nothing has happened yet. Changes appear here.");
-    this.append(this.list, this.empty);
-    store.addEventListener("change", this.#draw);
-    setInterval(this.#draw, 10_000);
+    this.empty = h("p", { class: "empty" });
+    this.append(this.empty, this.list);
+    store.addEventListener("change", () => this.#read());
+    setInterval(() => document.hidden || this.#read(), REFRESH);
+  }
+
+  async #read() {
+    this.#isOutdated = true;
+    if (this.#isReading) return;
+    this.#isReading = true;
+    while (this.#isOutdated && !this.hidden) {
+      this.#isOutdated = false;
+      try {
+        this.#entries = (await get(`v1/history?limit=${ENTRIES_MAX}`)).entries.reverse();
+        this.#error = "";
+      } catch (error) {
+        this.#error = error.message;
+      }
+      this.#draw();
+      await new Promise((resolve) => setTimeout(resolve, READ_GAP));
+    }
+    this.#isReading = false;
   }
 
   #drawNow() {
-    if (this.hidden) return;
-    const { events } = this.#store;
-    this.empty.hidden = events.length > 0;
+    const lines = [
+      ...this.#entries.map(({ time, kind, member, text }) =>
+        ({ time, style: STYLES[kind] ?? worstIn(text), text: `${member}: ${text}` })),
+      ...this.#store.events.map((event) => ({ time: event.time, style: event.kind, text: described(event) })),
+    ].sort((a, b) => Date.parse(b.time) - Date.parse(a.time));
+    this.empty.textContent = this.#error;
     this.list.replaceChildren(
-      ...events.map((event) =>
-        h("li", { class: `${event.kind} ${worstOf(event.changes)}` },
-          h("time", { datetime: event.time, title: clock(event.time) }, `${age(event.time)} ago`),
-          h("span", {}, described(event)))),
+      ...lines.map(({ time, style, text }) =>
+        h("li", { class: style },
+          h("time", { datetime: time, title: clock(time) }, `${age(time)} ago`),
+          h("span", {}, text))),
     );
   }
 }
 
-/** Return an event as a sentence. */
+/** Return a user event or a query as a sentence. */
 function described(event) {
-  if (event.changes) {
-    const shown = Map.groupBy(event.changes.slice(0, NAMES_MAX), ({ member }) => member);
-    const text = [...shown].map(([member, changes]) => `${member}: ${changes.map(difference).join(", ")}`).join("; ");
-    return event.changes.length > NAMES_MAX ? `${text}, and more` : text;
-  }
-  if (event.members) {
-    const names = event.members.map((member) => member.name);
-    const more = names.length - NAMES_MAX;
-    const shown = more > 0 ? [...names.slice(0, NAMES_MAX), `${more} more`] : names;
-    const verb = event.kind === "member-reap" && names.length > 1 ? "were forgotten" : WORDS[event.kind];
-    return `${shown.join(", ")} ${verb}`;
-  }
   const payload = event.payload ? `: ${event.payload}` : "";
   const source = event.source ? ` from ${event.source}` : "";
   return `${event.kind === "query" ? "query" : "event"} ${event.name}${source}${payload}`;
 }
 
-function difference({ kind, name, before, after }) {
-  if (after === null) return `${kind} ${name} removed`;
-  if (before === null) return kind === "tag" ? `tag ${name}=${after} added` : `${kind} ${name} added (${after})`;
-  return before === after ? `${kind} ${name} redefined` : `${kind} ${name} ${before} → ${after}`;
-}
-
-/** Return the worst health that these changes have led to, if any. */
-const worstOf = (changes = []) =>
+/** Return the worst health that an entry's changes have led to, if any. */
+const worstIn = (text) =>
   ["critical", "warning", "maint", "passing"].find((health) =>
-    changes.some(({ kind, name, after }) => after === health && (kind === "instance" || name === "health"))) ?? "";
+    text.includes(`→ ${health}`) || text.includes(` is ${health}:`)) ?? "";
 
 customElements.define("event-timeline", EventTimeline);

@@ -152,6 +152,20 @@ def test_a_signal_to_all_processes_stops_the_plugin_and_a_hanging_stop_is_ended(
     assert " in stop\n" in agent.log()
 
 
+@pytest.mark.long
+def test_a_problem_ends_with_the_process_that_reported_it(start):
+    agent = start("""
+from serfd.hooks import NodeProblem
+@hookimpl
+def start(agent): agent.report_problem(NodeProblem("mine", str(os.getpid()), "none"))
+""")
+    send_events(agent, "crash")
+    agent.wait_for_log("handled crash")
+    with agent.client() as client:
+        (problem,) = client.call("problems")["Problems"]
+    assert problem["cause"] == str(stats(agent)["Pid"])
+
+
 def test_a_stall_in_the_daemon_is_named_by_serfctl(start):
     agent = start(own_process=False, hook_timeout="200ms")
     send_events(agent, "sleep", "after")
