@@ -69,7 +69,7 @@ class Truth:
             current = [one for one in self.spells if one.until == inf and one.who == who]
             if what in _ENDS:
                 ended = [one for one in current if one.kind in _ENDS[what]]
-                for spell in ended if who else ended[:1]:
+                for spell in ended if what == STARTS else ended[:1]:
                     spell.until = time
             elif _BEGINS[what] not in DOWN or not any(one.kind in DOWN for one in current):
                 self.spells.append(Spell(_BEGINS[what], who, time))

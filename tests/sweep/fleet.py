@@ -1,7 +1,7 @@
 """A simulated cluster in which every node is a daemon with plugins, and joins by itself."""
 
 import json
-from collections import Counter
+from collections import Counter, defaultdict
 from errno import EAGAIN
 from math import inf
 from random import Random
@@ -11,6 +11,8 @@ from twisted.internet.defer import Deferred, fail
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
 from serfd.sim.cluster import Cluster
+from serfd.sim.faults import Fault, Kind
+from serfd.sim.inflict import inflict
 from serfd.sim.process import STARTS, End
 from serfd.sim.truth import SHUTS_DOWN
 from serfd.subprocesses.process import ProcessResult
@@ -116,8 +118,8 @@ class Fleet(Cluster):
         """Each second: the time, and what each machine that answers lists."""
         self.sent = {}
         """The time and the sending process of each user event, by its payload."""
-        self.posts = []
-        """The time of each accepted post, and the payload or the name of the failed member."""
+        self.posts = defaultdict(list)
+        """Time and reporter of the accepted posts, by payload or name of the failed member."""
         self.log = []
         """The time and the record of what the plugins and their host have logged."""
         self.receiver_back_at = 0.0
@@ -154,7 +156,7 @@ class Fleet(Cluster):
             return 503
         post = json.loads(body)
         for what in [one["name"] for one in post.get("members", ())] or [post["text"]]:
-            self.posts.append((self.now, what))
+            self.posts[what].append((self.now, post["node"]))
             self.record.note(post["node"], "posts", f"{post['event']} {what}")
         return 200
 
@@ -243,7 +245,26 @@ class Fleet(Cluster):
             if self.machines[key].takes_orders:
                 self.kill(key)
 
+    def cut_off_during_start(self):
+        """Let the holder start again, and lose its network just then: chance rarely does."""
+        for key in self._holders():
+            self.reload(key, "owner")
+            self.after(self.plan.takes["lost"] + 0.1, self._cut_off, key)
+
+    def cut_off_and_restart_voters(self):
+        for key in self._holders():
+            self._cut_off(key)
+            for other in self.plan.candidates:
+                if other != key:
+                    self.restart_daemon(other, 0.2)
+
     # Steps.
+
+    def _holders(self):
+        return [key for key, one in self.machines.items() if one.holding and one.takes_orders]
+
+    def _cut_off(self, key):
+        inflict(self, Fault(self.now, Kind.PARTITION, (key,), lasts=15.0), None)
 
     def _end(self, key, end):
         """End a process. None of its code runs any more, not even to clean up."""

@@ -72,6 +72,12 @@ class Plan:
         """The machines with `fail_after`."""
         self.declares = rng.random() < 0.4
         """Whether backends declare their service, which others then fetch, or have a role."""
+        self.settle = "10s"
+        if self.steps and not self.is_gentle and rng.random() < 0.1:
+            worst = rng.choice(("cut_off_during_start", "cut_off_and_restart_voters"))
+            self.steps.append(Errand(rng.uniform(0, 15), worst, ()))
+            # Neither `settle` nor the end of `gained` may be what keeps two holders apart.
+            self.settle, self.takes["gained"] = "1s", 7.0
 
     def __str__(self):
         return "\n".join(f"{key}: {value}" for key, value in vars(self).items() if key != "steps")
@@ -137,7 +143,7 @@ class Plan:
         thing = {
             "gained": ["gained", str(edits["owner"])], "lost": ["lost"], "tags": among,
             "quorum": f"majority of {len(self.candidates)}" if self.has_quorum else 0,
-            "sticky": self.sticky, "prefer": self.prefer,
+            "sticky": self.sticky, "prefer": self.prefer, "settle": self.settle,
         }  # fmt: skip
         job = {"every": f"{TURN}s", "tags": among, "timeout": f"{60 + edits['runner']}s"}
         jobs = {

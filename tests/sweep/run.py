@@ -3,10 +3,9 @@
 import os
 import re
 import traceback
-from collections import Counter
 from datetime import datetime
 from hashlib import sha256
-from itertools import combinations
+from itertools import combinations, product
 from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,7 +15,7 @@ from serfd.logs.formats import details_of
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
-from serfd.sim.truth import AFTERMATH, CUTS, Shares, Spell, Truth
+from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_daemon import EPOCH
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
@@ -27,6 +26,8 @@ SETTLING_MAX = 180.0
 """Seconds after the story until all must be well."""
 RESTORED = 60.0
 """Seconds in which a generated file comes back without a reload."""
+SETTLED = 32.0
+"""Seconds after which the first reporters rely on each other."""
 _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
@@ -36,6 +37,8 @@ class Run:
     def __init__(self, plan, only=None):
         self.plan, self.shares = plan, Shares()
         self._met_at = inf if plan.half else 0.0
+        self._torn = set()
+        """The machines that have lost the end of their snapshot."""
         with TemporaryDirectory(prefix="sweep-", dir=_IN_MEMORY) as folder:
             self.fleet = fleet = Fleet(plan, Path(folder))
             with stand_ins(fleet):
@@ -71,6 +74,8 @@ class Run:
         fleet = self.fleet
         if not all(fleet.machines[key].takes_orders for key in fault.who):
             return
+        if fault.kind is Kind.STALE_DISK:
+            self._torn.update(fault.who)
         if fault.kind in (Kind.LEAVE, Kind.RETURN):
             back_after = fault.lasts if fault.kind is Kind.RETURN else inf
             fleet.stop_daemon(fault.who[0], leaves=True, back_after=back_after)
@@ -115,7 +120,9 @@ class Run:
             if audit.shares.judges("lists are exact in the end", can_know) and listed != healthy:
                 yield Complaint(now, f"list in the end: {reader} has {listed and sorted(listed)}")
         yield from audit.turns(*self._turns(), plan.candidates)
-        yield from self._events(audit)
+        heard = {process: _heard(process) for process in fleet.started}
+        for check in self._posts, self._new_events, self._old_events:
+            yield from check(audit, heard)
 
     def _spoiled(self, audit):
         """Return a function that says whether a machine may still lack the file that it lost."""
@@ -144,52 +151,65 @@ class Run:
                 missed.update(turn for turn in times if ends[0] <= turn <= ends[-1])
         return runs, missed
 
-    def _events(self, audit):
-        """Audit how often each user event was handled and posted, and each crash was posted."""
-        fleet, truth, judges = self.fleet, audit.truth, audit.shares.judges
-        posts = Counter(what for _, what in fleet.posts)
-        heard = {process: _heard(process) for process in fleet.started}
-        reporters = [one for one in fleet.running if one.key in self.plan.candidates]
-        for name, (at, sender) in fleet.sent.items():
+    def _posts(self, audit, heard):
+        """Each user event and each crash is posted; by reporters without a fault, only once."""
+        fleet, candidates, judges = self.fleet, set(self.plan.candidates), audit.shares.judges
+        reporters = [one for one in fleet.running if one.key in candidates]
+        reloads = fleet.happened("reloads", about="webhook")
+        for name, (at, _) in fleet.sent.items():
+            posts = fleet.posts[name]
             has_reporter = any(name in heard[one] for one in reporters)
-            if judges("events are posted", has_reporter) and not posts[name]:
+            if judges("events are posted", has_reporter) and not posts:
                 yield Complaint(at, f"lost post: {name}")
-            # Each further post needs a reporter that is new, was reloaded, or had a fault.
-            last = max((time for time, what in fleet.posts if what == name), default=at)
-            spells = truth.during(at - RECOVERY, last)
-            most = 1 + sum(key in self.plan.candidates for one in spells for key in one.who)
-            reloads = fleet.happened("reloads", about="webhook")
-            most += sum(at <= one.time <= last for one in reloads)
-            is_limited = at > AFTERMATH + 2 and most < len(self.plan.candidates)
-            if judges("events are not posted too often", is_limited) and posts[name] > most:
-                yield Complaint(at, f"repeated post: {name}, {posts[name]} times")
-            is_known = any(name in heard[one] for one in fleet.running)
-            for process in fleet.running:
-                if process.started_at < at:
-                    is_due = is_known and max(_met_at(process), _met_at(sender)) + REACTION < at
-                    if judges("events are handled", is_due) and name not in heard[process]:
-                        yield Complaint(at, f"lost event: {process.key} never handles {name}")
-        for old, new in combinations(fleet.started, 2):
-            if old.key == new.key:
-                # Without its own record, a node has only the word of the member that it joins.
-                stops = truth.ailing(old.ended_at, new.started_at, {Kind.CRASH, Kind.LEAVE})
-                has_record = self.plan.snapshots and old.key not in stops
-                for name in sorted(heard[old]):
-                    sent_at, joined_at = fleet.sent[name][0], _met_at(new)
-                    others = truth.ailing(sent_at, joined_at) - {old.key}
-                    is_due = has_record or not (others or truth.during(sent_at, joined_at, CUTS))
-                    if judges("events are not handled again", is_due) and name in heard[new]:
-                        yield Complaint(new.started_at, f"repeated event: {name} on {new.key}")
+            last = posts[-1][0] if posts else at
+            steady = candidates - audit.truth.ailing(at - RECOVERY, last)
+            steady -= {one.who for one in reloads if at <= one.time <= last}
+            posters = [who for _, who in posts if who in steady]
+            if judges("events are not posted twice", steady and at > SETTLED) and posters[1:]:
+                yield Complaint(at, f"repeated post: {name}, by {' and '.join(posters)}")
         for gone in fleet.ended(End.CRASHED):
             saw = any(_met_at(one, gone.key) < gone.ended_at for one in reporters)
-            if judges("crashes are posted", saw) and not posts[gone.key]:
+            if judges("crashes are posted", saw) and not fleet.posts[gone.key]:
                 yield Complaint(gone.ended_at, f"lost post: the crash of {gone.key}")
+
+    def _new_events(self, audit, heard):
+        """A node handles every event that is sent after it has joined."""
+        running, judges = self.fleet.running, audit.shares.judges
+        for (name, (at, sender)), process in product(self.fleet.sent.items(), running):
+            if process.started_at < at:
+                is_known = any(name in heard[one] for one in running)
+                is_due = is_known and max(_met_at(process), _met_at(sender)) + REACTION < at
+                if judges("events are handled", is_due) and name not in heard[process]:
+                    yield Complaint(at, f"lost event: {process.key} never handles {name}")
+
+    def _old_events(self, audit, heard):
+        """A restarted node handles no event that its snapshot, or every other node, has seen."""
+        fleet, judges = self.fleet, audit.shares.judges
+        for old, new in combinations(fleet.started, 2):
+            if old.key != new.key:
+                continue
+            forgot = self._torn | audit.truth.ailing(old.ended_at, new.started_at, {Kind.LEAVE})
+            has_snapshot = self.plan.snapshots and old.key not in forgot
+            joined_at = _met_at(new)
+            others = [
+                one for one in fleet.started
+                if one is not new and one.started_at <= joined_at <= (one.ended_at or inf)
+            ]  # fmt: skip
+            for name, at in heard[old].items():
+                is_saved = has_snapshot and at + REACTION < old.ended_at
+                is_known = all(heard[one].get(name, inf) < new.started_at for one in others)
+                if (
+                    judges("events are not handled again", is_saved or is_known)
+                    and name in heard[new]
+                ):
+                    yield Complaint(new.started_at, f"repeated event: {name} on {new.key}")
 
 
 def _heard(process):
+    """Return when a process handled each of the story's events."""
     return {
-        event.payload.decode()
-        for _, event in process.events
+        event.payload.decode(): at
+        for at, event in process.events
         if isinstance(event, UserEvent) and event.name == "alert"
     }
 
