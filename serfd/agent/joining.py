@@ -1,6 +1,7 @@
 """How this node finds other members: at start, and later when it has lost them."""
 
 import logging
+import math
 import socket
 from collections.abc import Sequence
 from random import Random
@@ -63,6 +64,9 @@ class ClusterJoin:
         # What runs in the background; kept here because each Deferred must have an owner.
         self._looking: Deferred[None] | None = None
         self._joining_found: Deferred[None]
+        self._joining_again: Deferred[Any]
+        self._tried_at = math.inf
+        self._unsubscribe = agent.subscribe(self._join_again_when_met)
         self._mdns_interface = config.mdns.interface or config.interface
         if config.discover and self._mdns_interface:
             check_interface(self._mdns_interface)
@@ -202,6 +206,7 @@ class ClusterJoin:
 
     async def _join(self, targets: Sequence[str]) -> None:
         replay = self._config.replay_on_join
+        self._tried_at = self._reactor.seconds()
         _log.info("Joining cluster...(replay: %s)", str(replay).lower())
         texts, failures = [], []
         for target in targets:
@@ -235,6 +240,19 @@ class ClusterJoin:
             await self._agent.bootstrap()
         elif self._answered:
             _log.info("Waiting for another node; with bootstrap = true this one would serve alone")
+
+    def _join_again_when_met(self, _: Event) -> None:
+        """A node that has found this one may be as new: the list may lead to the real cluster."""
+        if not self._others():
+            return
+        self._unsubscribe()
+        config = self._config
+        is_stale = self._reactor.seconds() > self._tried_at + config.gossip.probe_timeout
+        if is_stale and self._agent.awaits_others and not self._is_over():
+            joining = self._agent.join(
+                config.start_join + config.retry_join, replay=config.replay_on_join
+            )
+            self._joining_again = joining.addErrback(lambda why: why.trap(CommandError))
 
     async def _lists_only_itself(self) -> bool:
         """Whether every configured address has answered, given that no other node has."""

@@ -89,10 +89,10 @@ class Contact:
         self._joins += change
         self.is_meeting &= self._joins > 0
 
-    def state_merged(self) -> None:
-        """Another node's full state was merged."""
+    def state_merged(self, *, asked: bool) -> None:
+        """Another node's full state was merged; if not `asked`, a join of this node may follow."""
         if self.lacks_state and not self.has_met:
-            self.is_meeting, self._met_at = self._joins > 0, self._time.now
+            self.is_meeting, self._met_at = self._joins > 0 or not asked, self._time.now
         self.has_met = True
         self.lacks_state = False
         self._state_asked_at = -math.inf

@@ -216,7 +216,7 @@ class Merges:
             return
         self._outbox.schedule()
         if self._is_from_another_node(merge):
-            self._contact.state_merged()
+            self._contact.state_merged(asked=merge.asked)
         if merge.with_join:
             self._rumours.claims.spread_open()
         if self._growth.calls_for_another(merge, self._table.present):

@@ -111,6 +111,10 @@ class Reconnector:
         self._log.info("attempting reconnect to %s %s", name, address)
         self._memberlist.join((address,), ticket=None)
 
+    def try_lost(self) -> None:
+        """Try a few lost members now."""
+        self._try_next_of(self._lost)
+
     def _try_next_of(self, places: Mapping[str, Address]) -> None:
         """Try a few members, in rounds of random order: each is tried once in a round."""
         left = [name for name in self._round if name in places]

@@ -340,6 +340,8 @@ class SerfLayer:
         self, state: bytes, source: Address, *, join: bool, asked: bool
     ) -> Iterator[None]:
         """Merge Serf's part of a peer's state, step by step."""
+        if not asked and not self.memberlist.contact.has_met and self.memberlist.table.anyone_else:
+            self.reconnector.try_lost()  # The peer may be as new as this node.
         return self.push_pull.merge(state, source, join=join, asked=asked)
 
     def member_joined(self, peer: Peer, *, is_news: bool = True) -> None:

@@ -50,7 +50,8 @@ class TrustRule:
         if is_alone and not self._reconnector.sought:
             is_waiting = self._is_meant_to_join and not contact.has_met
             return Trust.JOINING if is_waiting else Trust.TRUSTED
-        if contact.is_meeting or (contact.lacks_state and not contact.has_met):
+        is_meeting = contact.is_meeting and self._reported is Trust.JOINING
+        if is_meeting or (contact.lacks_state and not contact.has_met):
             return Trust.JOINING
         if is_alone:
             return Trust.ISOLATED

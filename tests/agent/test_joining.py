@@ -440,3 +440,15 @@ def test_two_halves_behind_one_name_meet(network):
     network.names["seeds"] = halves[0] + halves[1]
     network.run(31)
     assert len(agent.members()) == 4
+
+
+def test_a_node_that_is_joined_by_a_newcomer_tries_its_own_list_before_it_serves(network):
+    agent, joining = network.agent("n1", "10.0.0.1", retry_join=["10.0.0.2"])
+    seen: list[Any] = []
+    agent.subscribe(lambda _: seen.append((bool(agent.trust), len(agent.members()))))
+    start(joining)
+    network.run(5)
+    network.agent("n2", "10.0.0.2")
+    start(network.agent("n3", "10.0.0.3", start_join=["10.0.0.1"])[1])
+    network.run(0.1)
+    assert seen == [(False, 2), (True, 3)]

@@ -105,3 +105,15 @@ def test_nodes_that_restart_together_do_not_take_each_other_for_the_cluster(snap
             cluster.join(key, "n0", "n1", "n2", "n3")
     cluster.run(0.1)
     assert [{alive for trust, alive in seen if trust} for seen in followed] == [{5}] * 3
+
+
+def test_a_node_that_is_joined_by_a_newcomer_tries_its_snapshot_before_it_serves():
+    cluster = make(3, 1, snapshots=True)
+    with cluster.partition(["n0"]):
+        cluster.restart("n0", rejoin=False)
+        cluster.run(45)
+    seen = follow(cluster, "n0")
+    cluster.start("new")
+    cluster.join("new", "n0")
+    cluster.run(0.1)
+    assert {alive for trust, alive in seen if trust} == {4}
