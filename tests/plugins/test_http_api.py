@@ -111,7 +111,7 @@ def test_the_status_shows_the_cluster_at_a_glance(cluster):
     assert status == {
         "name": "n1", "version": serfd.__version__, "status": "alive", "isolated": False,
         "encrypted": True, "members": {"alive": 2, "leaving": 0, "left": 0, "failed": 1},
-        "plugins": [{"name": "http", "state": "running"}],
+        "plugins": [{"name": "http", "state": "running"}], "problems": [],
     }  # fmt: skip
 
 
