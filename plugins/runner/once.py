@@ -7,11 +7,11 @@ with as the lease's mark. The next holder goes on from there.
 import math
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
-from serfd.hooks import Agent, Owners, Struct, write_atomically
+from serfd.hooks import Agent, Meta, Owners, Selection, Struct, write_atomically
 
 from .jobs import Job
 
@@ -19,8 +19,12 @@ CLOCK_CHECK: Final = 60.0
 """The longest time, in seconds, until a timer looks at the clock again."""
 PUNCTUAL: Final = 2.0
 """Seconds by which a turn may be late even without `catch_up`."""
+FETCH_TIME: Final = 0.1
+"""Seconds in which this node's own vote arrives."""
 SKEW_MAX: Final = 300
 """A mark that is more seconds in the future comes from a wrong clock."""
+WITNESSES_MAX: Final = 32
+"""Members of a job whose names are saved with its mark."""
 COUNTED_MAX: Final = 1000
 """Missed turns that are counted at a time."""
 
@@ -30,7 +34,7 @@ class _Saved(Struct):
 
     version: Literal[1]
     schedule: str
-    mark: int
+    mark: Annotated[int, Meta(ge=0, lt=2**36)]
     witnesses: list[str]
 
 
@@ -57,11 +61,15 @@ class OnceJob:
         self._asked_at = -math.inf
         """When the voters were last asked whether a turn may begin."""
         self._was_held = False
+        self._saved_turn = 0.0
+        """The first turn after the mark on disk."""
         self._old_witnesses: set[str] | None = None
         """The members that may have gone on with the job after this one saved its mark."""
         self._served_at = now()
         """Until when some member could run the job."""
         self._cancel: Callable[[], None] = lambda: None
+        self._members = agent.watch(Selection(tags=job.tags), trusted=False)
+        """Those that have failed or left too."""
         self.owners = Owners(agent, tags=job.tags, quorum=job.quorum, allowance=0)
         self._lease = self.owners.lease(name, self._lease_changed)
         if job.runs_by_itself:
@@ -94,7 +102,10 @@ class OnceJob:
         self._report_unserved(now, oldest)
         turn = job.next_time(lease.mark or now)
         if not lease.is_held:
-            self._wake_in(CLOCK_CHECK)
+            # This member may be the only one that returns, and must then know what was missed.
+            lease.fetch_mark()
+            self._agent.later(FETCH_TIME, self._save_mark)
+            self._wake_in(job.next_time(now) - now + PUNCTUAL + FETCH_TIME)
         elif turn > now:
             self._raise_mark(now)
             self._wake_in(turn - now)
@@ -132,8 +143,8 @@ class OnceJob:
 
     def _known_since(self, now: float) -> float:
         """Return the time from which every turn that has begun is in the mark."""
-        witnesses = self._lease.witnesses
-        if self._old_witnesses is not None and self._old_witnesses <= witnesses.keys():
+        witnesses, old = self._lease.witnesses, self._old_witnesses
+        if old is not None and old.union(self._members.by_name) <= witnesses.keys():
             return -math.inf
         return now - max(uptime or 0.0 for uptime in witnesses.values())
 
@@ -152,9 +163,13 @@ class OnceJob:
         self._lease.raise_mark(int(mark), limit=int(self._now()) + SKEW_MAX)
 
     async def _save_mark(self) -> None:
-        content = msgspec.json.encode(
-            _Saved(1, self._schedule, self._lease.mark, sorted(self._lease.witnesses))
-        )
+        lease = self._lease
+        if not lease.mark or (turn := self._job.next_time(lease.mark)) == self._saved_turn:
+            return
+        self._saved_turn = turn
+        members = self._members.by_name
+        witnesses = sorted(members) if len(members) <= WITNESSES_MAX else []
+        content = msgspec.json.encode(_Saved(1, self._schedule, lease.mark, witnesses))
         try:
             await self._agent.in_thread(write_atomically, self._file, content)
         except OSError as error:
@@ -171,4 +186,5 @@ class OnceJob:
         if saved.schedule != self._schedule:
             return 0
         self._old_witnesses = set(saved.witnesses) or None
+        self._saved_turn = self._job.next_time(saved.mark)
         return saved.mark

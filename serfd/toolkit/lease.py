@@ -71,6 +71,11 @@ class Lease:
         """How far this holder and those before it have got; 0 if nobody knows."""
         return self._state.mark
 
+    def fetch_mark(self) -> None:
+        """Ask for the mark that the holder has left with this node; `mark` has it in a moment."""
+        self._is_urgent = True
+        self._step()
+
     def raise_mark(self, mark: int, *, limit: int) -> None:
         """Leave a mark for later holders. Marks above `limit` are wrong, and are discarded."""
         state = self._state

@@ -131,7 +131,7 @@ class LeaseState:
         to = list(self.voters) if is_active else []
         if not duration:
             to += [name for name in self._claimed if name not in to]
-        if self.mark != last.mark and not to:
+        if (is_urgent or self.mark != last.mark) and not to:
             to = [self._name]
         is_news = (duration, self.mark, self.voters) != (
             last.duration,

@@ -403,6 +403,18 @@ def test_a_turn_that_an_absent_member_may_have_run_is_not_made_up(serf_cluster, 
     assert "00:01:00Z" in cluster.log
 
 
+def test_a_member_that_never_ran_the_job_reports_what_was_missed(serf_cluster, monkeypatch):
+    cluster = serf_cluster(3)
+    cluster.update_tags("n3", role="other")
+    _, owner = once(cluster, monkeypatch, tags={"role": ""})
+    (standby,) = {"n1", "n2"} - {owner}
+    cluster.stop(standby)
+    cluster.fail(owner)
+    cluster.restart(standby)
+    cluster.run(3)
+    assert "turn of 1970-01-01T00:01:00Z" in cluster.log
+
+
 def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatch):
     cluster = serf_cluster(1)
     turns, _ = once(cluster, monkeypatch, catch_up="15s")
