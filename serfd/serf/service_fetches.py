@@ -30,10 +30,12 @@ DIRECT_MAX = 32
 """Members up to which everybody asks the owner first."""
 TELLER_TRIES = 3
 """Tries that go to the member that told the rumour: it may still be fetching itself."""
-OWNER_AFTER = 12
+OWNER_AFTER = 16
 """Tries after which every other one goes to the owner in a cluster of any size."""
-PATIENCE = 17
+PATIENCE = 21
 """Tries, in about five seconds, after which definitions count as unavailable."""
+ACKS_FREE = 24
+"""Requests to agents that merely ack which do not count as tries, in a large cluster."""
 DRAWS = 3
 """Random members among which one with services is preferred, because it is no Serf agent."""
 PAUSE_MAX = 30.0
@@ -54,11 +56,11 @@ class FetchListener(Protocol):
 
 
 class _Want:
-    __slots__ = ("is_denied", "owners", "tries")
+    __slots__ = ("acks", "is_denied", "owners", "tries")
 
     def __init__(self) -> None:
         self.owners: dict[str, Peer] = {}
-        self.tries = 0
+        self.tries = self.acks = 0
         self.is_denied = False
         """Whether an owner or a serfd node has answered that it lacks them."""
 
@@ -150,7 +152,7 @@ class ServiceFetches:
 
     def _source(self, want: _Want) -> Peer:
         table, owner, tries = self._memberlist.table, want.owner, want.tries
-        if table.present <= DIRECT_MAX or tries >= OWNER_AFTER:
+        if not self._spares_owner(want):
             if tries % 2 == 0:
                 return owner
         elif tries < TELLER_TRIES:
@@ -163,6 +165,9 @@ class ServiceFetches:
             key=lambda peer: (self._may_answer(peer), SERVICES_TAG in tags_of(peer.meta)),
             default=owner,
         )
+
+    def _spares_owner(self, want: _Want) -> bool:
+        return self._memberlist.table.present > DIRECT_MAX and want.tries < OWNER_AFTER
 
     def _may_answer(self, peer: Peer) -> bool:
         return self._avoided.get(peer.address, self._time.now) <= self._time.now
@@ -179,6 +184,9 @@ class ServiceFetches:
                 else:
                     self._turns.set(digest, self._time.now + PAUSE_MAX)
             elif position:
+                self._turns.set(digest, self._time.now)
+            elif fetch.is_acked and want.acks < ACKS_FREE and self._spares_owner(want):
+                want.acks += 1
                 self._turns.set(digest, self._time.now)
             else:
                 is_no_serfd = fetch.is_acked and source == want.owner.address

@@ -133,7 +133,7 @@ class Services:
             self.lacking[name] = announced
             self._store.retain(announced.digest)
             self.fetches.want(announced.digest, record.peer)
-            self._trust_rule.services_lacking(name)
+            self._trust_rule.services_lacking(name, has_previous=name in self._shown)
 
     def give_up(self, name: str) -> None:
         """Fetch nothing more for a member."""

@@ -59,9 +59,11 @@ class TrustRule:
             return Trust.ISOLATED if contact.is_lost else Trust.RECOVERING
         return Trust.FETCHING if self._awaited else Trust.TRUSTED
 
-    def services_lacking(self, name: str) -> None:
+    def services_lacking(self, name: str, *, has_previous: bool) -> None:
         """A member's services are being fetched. That delays trust, but does not end it."""
-        if self._reported not in (Trust.TRUSTED, Trust.FETCHING):
+        # Otherwise members that keep changing could delay it for ever.
+        may_be_stale = has_previous and self._reported is Trust.FETCHING
+        if not (self._reported or may_be_stale):
             self._awaited.add(name)
 
     def services_settled(self, name: str) -> None:

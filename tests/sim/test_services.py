@@ -153,6 +153,20 @@ def test_a_newcomer_distrusts_its_view_until_any_member_has_sent_the_services(mo
     assert node.member("n0").services == (WEB,)
 
 
+def test_a_newcomer_also_waits_for_services_of_which_it_learns_meanwhile(monkeypatch):
+    cluster = make(2, 1)
+    for process in cluster.running:
+        hangs_up(process, monkeypatch)
+    publish(cluster, "n0", WEB)
+    node = newcomer(cluster)
+    cluster.run_until(lambda: node.trust is Trust.FETCHING, 5)
+    publish(cluster, "n1", API)
+    cluster.pass_time(1)
+    publish(cluster, "n0")
+    cluster.pass_time(1)
+    assert node.trust is Trust.FETCHING
+
+
 @pytest.mark.parametrize("owner", ["is no serfd", "is unreachable for all", "dies"])
 def test_services_that_nobody_has_do_not_withhold_trust_for_ever(owner, monkeypatch):
     cluster = make(2, 1)
