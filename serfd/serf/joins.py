@@ -13,6 +13,8 @@ from serfd.serf.leaving import Leaving, Stage
 from serfd.serf.membership import Membership
 from serfd.timers import Time
 
+ECHO_TIME = 5.0
+"""Seconds after a start in which gossip may still repeat what this node handled before."""
 PAST_WINDOW = 1.0
 """Seconds from the first answer to a join in which the events of further answers are past, too. A
 later answer may bring events that were sent when this node had already joined."""
@@ -51,6 +53,7 @@ class Joins:
         self._leaving = leaving
         self._effects = effects
         self._time = time
+        self._started_at = time.now
         self._past_until = math.inf
         self._running: Counter[bool] = Counter()
         """The joins in progress, by their `replay`."""
@@ -61,6 +64,11 @@ class Joins:
     def is_before_first(self) -> bool:
         """Whether this node cannot tell past events from new ones until it has met another."""
         return self.skips_history and not self._memberlist.contact.has_met
+
+    @property
+    def ignores_gossip(self) -> bool:
+        """Whether gossiped events and queries may be from before a restart."""
+        return self.is_before_first and self._time.now < self._started_at + ECHO_TIME
 
     def ignores_past_events(self, *, join: bool) -> bool:
         """Whether the events in a peer's state are ignored; `join`: it belongs to a join.

@@ -481,7 +481,7 @@ class SerfLayer:
                 topic = Topic.INTENT
             case JoinIntent() if self.membership.join_intent(message):
                 topic = Topic.INTENT
-            case UserEventMessage() | QueryMessage() if self.joins.is_before_first:
+            case UserEventMessage() | QueryMessage() if self.joins.ignores_gossip:
                 pass  # It may have been handled before a restart.
             case UserEventMessage() if self.event_receiver.heard(UserEvent(*message)):
                 topic = Topic.EVENT

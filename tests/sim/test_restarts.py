@@ -95,3 +95,11 @@ def test_an_address_that_answers_a_join_late_brings_new_events():
         cluster.run(1.4)
     cluster.run(60)
     assert handled(process) == ["new"]
+
+
+def test_gossip_reaches_a_node_whose_join_keeps_failing():
+    one = OneNode("n2", retry_join=["n2"])
+    one.hear_serf(user_event(7))
+    one.run_until(6.0, answering=["n2"])
+    one.hear_serf(user_event(8))
+    assert [event.ltime for event in one.user_events()] == [8]
