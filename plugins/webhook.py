@@ -269,6 +269,8 @@ class Plugin:
             report = self._report(event.name, event.members)
             if event.name in ("member-failed", "member-leave"):
                 self._take_over(self._reporters.gone(event))
+            elif event.name == "member-join":
+                self._reporters.joined(event.members)
         if report is not None:
             own = self._reporters.own_part(report)
             self._has_reported |= own is not None
@@ -448,6 +450,12 @@ class Reporters:
         self._agent = agent
         self._owners = Owners(agent, tags=tags, settle=SETTLED)
         self._left: deque[Left] = deque(maxlen=LEFT_TO_OTHERS_MAX)
+        self._joined: dict[str, float] = {}
+        """This node's uptime when each living member joined."""
+
+    def joined(self, members: Sequence[Member]) -> None:
+        """Members have joined."""
+        self._joined |= {member.name: self._agent.uptime for member in members}
 
     def own_part(self, report: Report, *, besides: Collection[str] = ()) -> Report | None:
         """Return the part that this node reports, if any; the rest is left to others."""
@@ -477,7 +485,15 @@ class Reporters:
     def answered(self, reporter: str, intact: float, *, is_idle: bool) -> list[Report]:
         """A reporter has lost nothing for `intact` seconds; return what this node takes over."""
         lost_at = self._agent.wall_clock() - intact
-        own = self._inherit({reporter}, lambda it: not it.is_confirmed and it.report.time < lost_at)
+        known_for = self._agent.uptime - self._joined.get(reporter, 0.0)
+        has_restarted = intact < known_for - CONFIRMATION
+
+        def is_lost(each: Left) -> bool:
+            # A node that starts never learns of a member that is already suspected, or gone.
+            may_not_know = has_restarted and each.report.event in ("member-failed", "member-leave")
+            return not each.is_confirmed and each.report.time < lost_at + TAKEOVER * may_not_know
+
+        own = self._inherit({reporter}, is_lost)
         arrived = self._agent.reactor.seconds() - CONFIRMATION
         for each in self._left:
             each.is_confirmed |= is_idle and each.reporter == reporter and each.at <= arrived
@@ -489,6 +505,8 @@ class Reporters:
         has_failed = event.name == "member-failed"
         doubtful = self._agent.reactor.seconds() - TAKEOVER if has_failed else math.inf
         names = {member.name for member in event.members}
+        for name in names:
+            self._joined.pop(name, None)
         return self._inherit(names, lambda each: not each.is_confirmed or each.at >= doubtful)
 
     def _inherit(self, reporters: Collection[str], is_lost: Callable[[Left], bool]) -> list[Report]:

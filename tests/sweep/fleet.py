@@ -16,7 +16,7 @@ from serfd.sim.inflict import inflict
 from serfd.sim.process import STARTS, End
 from serfd.sim.truth import SHUTS_DOWN
 from serfd.subprocesses.process import ProcessResult
-from serfd.testing.virtual_daemon import VirtualDaemon
+from serfd.testing.virtual_daemon import EPOCH, VirtualDaemon
 from tests.sweep.audits import Span
 from tests.sweep.outputs import OUTPUTS, File
 from tests.sweep.plan import NAME, WARM_UP
@@ -166,6 +166,7 @@ class Fleet(Cluster):
         machine = self.machines[key]
         self.config = config = machine.config()
         process = super().start(key, **where)
+        process.node.clock_read(self.now, EPOCH + self.now)
         machine.daemon = daemon = VirtualDaemon(self, process, config)
         self.daemons.append(daemon)
         rng = Random(f"{self.seed} {process.number} joining")

@@ -164,6 +164,10 @@ class Run:
             last = posts[-1][0] if posts else at
             steady = candidates - audit.truth.ailing(at - RECOVERY, last)
             steady -= {one.who for one in reloads if at <= one.time <= last}
+            if any(
+                one.who[1:] for one in audit.truth.during(at - RECOVERY, last, {Kind.PARTITION})
+            ):
+                steady.clear()  # each group takes the other for failed
             posters = [who for _, who in posts if who in steady]
             if judges("events are not posted twice", steady and at > SETTLED) and posters[1:]:
                 yield Complaint(at, f"repeated post: {name}, by {' and '.join(posters)}")

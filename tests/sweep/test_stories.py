@@ -1,0 +1,22 @@
+"""Stories beyond the hundred of `make ci` in which the sweep has found a fault."""
+
+import subprocess
+import sys
+
+import pytest
+
+REGRESSIONS = {
+    "a restarted node answers before it has fetched the services": 121,
+    "a late answer to a join makes new events past ones": 308,
+    "the only member that knows the last turn leaves": 481,
+    "a node trusts the empty state of another that is joining": 759,
+    "a restarted reporter never knew the member that failed": 1543,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", REGRESSIONS)
+def test_a_story_that_once_failed_passes(name):
+    sweep = [sys.executable, "-m", "tests.sweep", f"--seed={REGRESSIONS[name]}"]
+    done = subprocess.run(sweep, capture_output=True, text=True, timeout=300, check=False)
+    assert done.stdout.endswith("all checks hold\n"), done.stdout + done.stderr
