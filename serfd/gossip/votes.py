@@ -54,6 +54,7 @@ class Ballot(Struct, frozen=True, array_like=True):
     """How far the holders have got with their work. A voter keeps the highest mark."""
     mark_max: _Number = 0
     """A higher mark is wrong, and is discarded."""
+    is_holding: bool = False
 
 
 class Vote(Struct, frozen=True):
@@ -66,6 +67,8 @@ class Vote(Struct, frozen=True):
     mark: int = 0
     uptime: float | None = None
     """How many seconds the voter's memory reaches back; None if it knows no ballots."""
+    knows_holder: bool = False
+    """Whether it has heard from a holder in that time, so that older claims no longer matter."""
 
 
 class _Claim(NamedTuple):
@@ -77,6 +80,7 @@ class _Entry(Struct):
     claims: dict[tuple[str, int], _Claim] = {}
     """By member and session, oldest first; also those that have ended, for their numbers."""
     mark: int = 0
+    knows_holder: bool = False
 
 
 class ClaimTable:
@@ -109,7 +113,9 @@ class ClaimTable:
         ahead = list(claims.items())[: list(claims).index(own)]
         rivals = {name: None for (name, _), claim in ahead if claim.until > now and name != member}
         entry.mark = max(ballot.mark, entry.mark if entry.mark <= ballot.mark_max else 0)
-        return Vote(self._name, ballot, tuple(rivals)[:RIVALS_MAX], entry.mark, now - self._started)
+        entry.knows_holder |= ballot.is_holding
+        named, uptime = tuple(rivals)[:RIVALS_MAX], now - self._started
+        return Vote(self._name, ballot, named, entry.mark, uptime, entry.knows_holder)
 
     def _entry(self, now: float, key: bytes) -> _Entry | None:
         entries = self._entries
@@ -168,7 +174,9 @@ class Votes:
         ):
             return
         if vote := self._claims.vote(self._time.now, peer.name, _decode(ping.ballot, Ballot)):
-            answer = _Answer(tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0)
+            answer = _Answer(
+                tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder
+            )
             ack = Ack(ping.seq, _VERSION + msgpack.encode(answer))
             self._sender.send((encode(ack),), peer.address)
 
@@ -183,7 +191,7 @@ class Votes:
         if ack.payload.startswith(_VERSION[:1]):
             answer = _decode(ack.payload, _Answer)
             rivals = tuple(each.decode("utf-8", "surrogateescape") for each in answer.rivals)
-            vote = Vote(name, ballot, rivals, answer.mark, answer.uptime)
+            vote = Vote(name, ballot, rivals, answer.mark, answer.uptime, answer.knows_holder)
         self._effects.append(Notify(partial(voted, vote)))
 
 
@@ -193,6 +201,7 @@ class _Answer(Struct, array_like=True):
     rivals: Annotated[tuple[bytes, ...], Meta(max_length=RIVALS_MAX)]
     mark: _Number
     uptime: float
+    knows_holder: bool
 
 
 def _decode(data: bytes, kind: type[T]) -> T:

@@ -46,7 +46,9 @@ class Terms(NamedTuple):
     start_max: float
     """How long starting may take."""
     memory: float
-    """A voter that started less than this long ago may have forgotten a claim."""
+    """How long the claim of any holder lasts once its start has ended."""
+    candidates: int
+    """How many candidates there are at most."""
 
 
 class Phase(Enum):
@@ -133,16 +135,14 @@ class LeaseState:
             to += [name for name in self._claimed if name not in to]
         if (is_urgent or self.mark != last.mark) and not to:
             to = [self._name]
-        is_news = (duration, self.mark, self.voters) != (
-            last.duration,
-            last.mark,
-            self._last_voters,
-        )
+        is_holding = self.phase is Phase.HOLDING
+        news = duration, self.mark, is_holding, self.voters
+        is_news = news != (last.duration, last.mark, last.is_holding, self._last_voters)
         is_sent = to and (is_urgent or is_news or not self._sent or now >= self._next_ballot())
         if is_sent:
             number = last.number + 1
             self._last = Ballot(
-                self._key, self._session, number, duration, self.mark, self.mark_max
+                self._key, self._session, number, duration, self.mark, self.mark_max, is_holding
             )
             self._last_voters, self._sent_at = self.voters, now
             # If the term has become shorter, this ballot shortens the claims of those before it.
@@ -155,7 +155,7 @@ class LeaseState:
             for name in to if duration else ():
                 self._claimed[name] = max(now + duration, self._claimed.get(name, now))
         self.due = self._next_ballot() if to else math.inf
-        if self.phase is Phase.HOLDING:
+        if is_holding:
             self.due = min(self.due, self.expiry)
         return (to, self._last) if is_sent else None
 
@@ -213,16 +213,21 @@ class LeaseState:
         votes = [vote for vote in votes if not vote.rivals]  # of former voters too
         if self.rivals or not votes:
             return False
-        reliable = sum(vote.uptime is None or vote.uptime >= self.terms.memory for vote in votes)
+        reliable = sum(map(self._is_reliable, votes))
         # If all have answered, a holder is among them, and knows its own claim.
-        if reliable < quorum and len(votes) < 2 * quorum - 1:
+        if reliable < quorum and len(votes) < self.terms.candidates:
             return False
         is_majority = 2 * quorum > len(self.voters)
         return is_majority or self.votes.keys() >= set(self.voters) or now >= self._patient_until
 
+    def _is_reliable(self, vote: Vote) -> bool:
+        """Whether every claim that the voter may have forgotten in a restart has expired."""
+        longest = self.terms.memory + (0.0 if vote.knows_holder else self.terms.start_max)
+        return vote.uptime is None or vote.uptime >= longest
+
     def _duration(self) -> float:
         """Return for how long the voters are to keep the claim."""
-        quorum, term, allowance, start_max, _ = self.terms
+        quorum, term, allowance, start_max, *_ = self.terms
         if self.phase is not Phase.HOLDING and not self.work:
             self._has_held = False
         if self.phase is not Phase.BIDDING and not self._has_held:

@@ -94,6 +94,8 @@ class Owners:
         self._quorum = quorum_size(quorum)
         self._preferred = {name: -place for place, name in enumerate(prefer)}
         self._sticky = sticky
+        self._everybody = int(quorum.split()[-1]) if isinstance(quorum, str) else 2 * quorum - 1
+        """The number of candidates of which the quorum is a majority."""
         self._candidates_max = 2 * self._quorum - 1 if isinstance(quorum, str) else math.inf
         """With more candidates, the quorum is not the majority that it is meant to be."""
         self._keys: dict[str, None] = {}
@@ -203,7 +205,7 @@ class Owners:
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
     ) -> Lease:
         memory = MARGIN * self._term + self._allowance
-        terms = Terms(self._quorum, self._term, self._allowance, start_max, memory)
+        terms = Terms(self._quorum, self._term, self._allowance, start_max, memory, self._everybody)
 
         def report() -> None:
             self._plan(0)

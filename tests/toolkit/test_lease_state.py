@@ -17,7 +17,7 @@ class World:
 
     def __init__(self, seed=1, quorum=2, start=0.0):
         self.rng, self.now, self.agenda, self.order = Random(seed), 0.0, [], count()
-        self.terms = Terms(quorum, term=4, allowance=3, start_max=start, memory=7.2)
+        self.terms = Terms(quorum, term=4, allowance=3, start_max=start, memory=7.2, candidates=3)
         self.stop = self.terms.allowance
         self.states = {name: LeaseState(name, b"k", n, self.terms) for n, name in enumerate(NAMES)}
         self.tables = {name: ClaimTable(name, -100) for name in NAMES}
@@ -126,14 +126,16 @@ def test_a_holder_that_hears_nothing_does_not_block_the_others():
     assert world.run(7.5) == ["b"]
 
 
-def test_voters_that_have_restarted_wait_for_the_claims_that_they_may_have_forgotten():
-    world = World()
+@pytest.mark.parametrize(("start", "heard", "wait"), [(0, 0, 7.6), (20, 0, 27.6), (20, 17, 7.6)])
+def test_restarted_voters_wait_for_the_claims_that_they_may_have_forgotten(start, heard, wait):
+    world = World(start=start)
     world.want("a")
-    world.run(5)
-    world.cut = {("a", "b"), ("a", "c")}
+    world.run(5.5)
     world.tables |= {name: ClaimTable(name, world.now) for name in "bc"}
+    world.run(heard)
+    world.cut = {("a", "b"), ("a", "c")}
     world.want("a", "b")
-    assert world.run(7.6) == ["b"]
+    assert world.run(wait) == ["b"]
 
 
 def test_members_that_know_no_leases_count_while_they_answer():
