@@ -163,7 +163,7 @@ class Run:
                 yield Complaint(at, f"lost post: {name}")
             last = posts[-1][0] if posts else at
             steady = candidates - audit.truth.ailing(at - RECOVERY, last)
-            steady -= {one.who for one in reloads if at <= one.time <= last}
+            steady -= {one.who for one in reloads if at - RECOVERY <= one.time <= last}
             if any(
                 one.who[1:] for one in audit.truth.during(at - RECOVERY, last, {Kind.PARTITION})
             ):
