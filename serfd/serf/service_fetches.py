@@ -22,10 +22,12 @@ from serfd.serf.members import tags_of
 from serfd.serf.serf_log import SerfLog
 from serfd.text import shown
 from serfd.timers import Time, Timers
-from serfd.wire.service_messages import BATCH_MAX, decode_answer
+from serfd.wire.service_messages import decode_answer
 
 FETCHES_MAX = 3
 """Fetches that a node makes at the same time."""
+BATCH = 32
+"""Digests in one fetch; its answer is decoded in one turn of the reactor."""
 DIRECT_MAX = 32
 """Members up to which everybody asks the owner first."""
 TELLER_TRIES = 3
@@ -94,6 +96,8 @@ class ServiceFetches:
         self._turns: Timers[bytes] = Timers()
         """When to ask for each digest; those being asked for are missing."""
         self._running = 0
+        self._teller: Peer | None = None
+        """The last one, because finding a member by its address is slow."""
         self._avoided: dict[Address, float] = {}
         """Until when."""
         self._fruitless = Bucket(FRUITLESS_RATE, FRUITLESS_RATE)
@@ -133,7 +137,7 @@ class ServiceFetches:
     def due(self) -> None:
         """Start a fetch. Its first digest decides who is asked; the others ride along."""
         batch: dict[bytes, _Want] = {}
-        while len(batch) < BATCH_MAX and (digest := self._turns.pop_due(self._time.now)):
+        while len(batch) < BATCH and (digest := self._turns.pop_due(self._time.now)):
             batch[digest] = self._wants[digest]
         if batch:
             first, config = next(iter(batch.values())), self._config
@@ -156,8 +160,10 @@ class ServiceFetches:
             if tries % 2 == 0:
                 return owner
         elif tries < TELLER_TRIES:
-            # A state that a peer has pushed comes from a port at which no member lives.
-            teller = (owner.told_by and table.at(owner.told_by)) or owner
+            teller = self._teller
+            if not (teller and teller.is_present and teller.address == owner.told_by):
+                # A state that a peer has pushed comes from a port at which no member lives.
+                teller = self._teller = (owner.told_by and table.at(owner.told_by)) or owner
             if self._may_answer(teller):
                 return teller
         return max(

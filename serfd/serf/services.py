@@ -23,7 +23,7 @@ from serfd.timers import Time
 from serfd.wire import service_messages as wire
 from serfd.wire.service_messages import DEFINITIONS_MAX, INSTANCES_MAX, Announcement
 
-SLICE = 64
+SLICE = 32
 """Members that get their fetched services in one turn of the reactor."""
 
 
