@@ -116,6 +116,8 @@ class Fleet(Cluster):
         self.programs, self.holdings = [], []
         self.listings = []
         """Each second: the time, and what each machine that answers lists."""
+        self.joined_at = {}
+        """When each process had first exchanged states with another, to the next second."""
         self.sent = {}
         """The time and the sending process of each user event, by its payload."""
         self.posts = defaultdict(list)
@@ -140,6 +142,9 @@ class Fleet(Cluster):
         """Let time pass, while clients read the backends."""
         for _ in range(round(seconds)):
             self.pass_time(1.0)
+            for process in self.running:
+                if process.machine.contact.has_met:
+                    self.joined_at.setdefault(process, self.now)
             lists = {key: one.read() for key, one in self.machines.items() if one.takes_orders}
             self.listings.append((self.now, lists))
 

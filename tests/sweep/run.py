@@ -182,7 +182,8 @@ class Run:
         for (name, (at, sender)), process in product(self.fleet.sent.items(), running):
             if process.started_at < at:
                 is_known = any(name in heard[one] for one in running)
-                is_due = is_known and max(_met_at(process), _met_at(sender)) + REACTION < at
+                joined_at = max(self.fleet.joined_at.get(one, inf) for one in (process, sender))
+                is_due = is_known and joined_at < at
                 if judges("events are handled", is_due) and name not in heard[process]:
                     yield Complaint(at, f"lost event: {process.key} never handles {name}")
 
