@@ -360,7 +360,7 @@ def test_relative_paths_are_looked_up_beside_the_file_first(tmp_path: Path) -> N
         "[rpc_tls]\ncertificate = 'rpc.pem'\nprivate_key = 'key.pem'"
     )
     config = load([write(folder / "serfd.toml", text)], flags={"tags_file": "plugins"})
-    assert config.plugin_dirs == [str(folder / "plugins"), "none", "/abs"]
+    assert config.plugin_dirs == [str(folder / "plugins"), "none", "/abs", "plugins"]
     assert config.rpc_tls.certificate == str(folder / "rpc.pem")
     # Relative to the working directory: files that do not exist there, and files serfd writes.
     assert config.rpc_tls.private_key == "key.pem"

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
+from random import Random
 from typing import Any, ClassVar
 
 from twisted.internet.defer import Deferred, execute, succeed
@@ -74,6 +75,7 @@ class Node(Agent):
 
     def __init__(self) -> None:
         self.reactor = Clock()
+        self.random = Random(1)
         self.known: dict[str, Member] = {}
         self.started: list[Started] = []
         self.held: list[tuple[Deferred[Any], Callable[[], Any]]] = []

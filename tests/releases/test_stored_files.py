@@ -98,7 +98,7 @@ def test_the_runner_shows_a_past_run_and_refuses_its_request(cluster, stored):
     (run,) = json.loads((stored / "state/runner/requests.json").read_text())
     secret = "correct horse battery staple"
     runner = cluster.load("runner", secret=secret, jobs={"greet": {"command": ["true"]}})
-    body = json.dumps({"job": "greet", "id": run, "time": int(runner._now())})
+    body = json.dumps({"job": "greet", "id": run, "time": int(runner._signing_clock())})
     signature = hmac.new(secret.encode(), body.encode(), "sha256").hexdigest()
     assert b"received before" in cluster.query("run", f"{signature} {body}")["n1"]
     cluster.load("http")
