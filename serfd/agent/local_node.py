@@ -13,7 +13,6 @@ from random import Random
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import LoopingCall
 from twisted.internet.threads import deferToThreadPool
 
 from serfd.agent.agent import Agent
@@ -23,6 +22,7 @@ from serfd.config.value_checks import decode_key
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError, UnavailableError
 from serfd.metrics import Metrics
+from serfd.net.alarm import repeat
 from serfd.net.driver import Driver
 from serfd.net.sockets import bind_gossip
 from serfd.net.transport import AcceptFactory, PacketProtocol, UdpPort
@@ -101,8 +101,7 @@ class LocalNode:
         if snapshot is not None:
             snapshot.problem.connect(self.agent.report_problem)
         self._ports: list[Any] = []
-        self._watch = LoopingCall(lambda: Deferred.fromCoroutine(self._check_address()))
-        self._watch.clock = reactor
+        self._watch: Deferred[None] | None = None
 
     @property
     def bound(self) -> Address:
@@ -121,7 +120,9 @@ class LocalNode:
         is_ipv6 = self._udp.family == socket.AF_INET6
         self.driver.start(self._listen(), self.agent.publish, is_ipv6=is_ipv6)
         if self._bound.is_watched or self._advertised.is_watched:
-            _ = self._watch.start(CHECK_INTERVAL, now=False).addErrback(
+            self._watch = repeat(
+                self._reactor, CHECK_INTERVAL, lambda: Deferred.fromCoroutine(self._check_address())
+            ).addErrback(
                 lambda failure: _log.error(
                     "Watching the address failed", extra={"details": failure}
                 )
@@ -133,8 +134,8 @@ class LocalNode:
         Commands fail with `reason` from now on.
         """
         self.driver.stop(reason)
-        if self._watch.running:
-            self._watch.stop()
+        if self._watch is not None:
+            self._watch.cancel()
         self._close()
 
     def _listen(self) -> UdpPort:

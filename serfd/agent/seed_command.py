@@ -3,9 +3,9 @@
 from typing import Any
 
 from twisted.internet.process import reapAllProcesses
-from twisted.internet.task import LoopingCall
 
 from serfd.config.durations import Seconds
+from serfd.net.alarm import repeat
 from serfd.net.resolve import ADDRESSES_MAX
 from serfd.subprocesses.process import inherited_environment, last_lines, run_process
 from serfd.text import cut
@@ -22,9 +22,7 @@ async def printed_addresses(reactor: Any, command: str) -> list[str]:
     Raises ValueError, which does not repeat the command, because it may contain credentials.
     """
     # In an application's asyncio loop, nothing tells Twisted that a child has ended.
-    reaping = LoopingCall(reapAllProcesses)
-    reaping.clock = reactor
-    _ = reaping.start(_REAP_INTERVAL, now=False)
+    reaping = repeat(reactor, _REAP_INTERVAL, reapAllProcesses)
     try:
         result = await run_process(
             reactor,
@@ -36,7 +34,7 @@ async def printed_addresses(reactor: Any, command: str) -> list[str]:
     except OSError as error:
         raise ValueError(f"cannot run it: {error.strerror}") from None
     finally:
-        reaping.stop()
+        reaping.cancel()
     if result.timed_out:
         raise ValueError(f"it took longer than {TIMEOUT:g} s")
     words = decode(result.stdout).replace(",", " ").split()

@@ -1,9 +1,12 @@
-"""`Alarm`: calls the driver when the node's next timer is due."""
+"""Timers on a given clock: the driver's `Alarm`, and `repeat`."""
 
 from collections.abc import Callable
-from typing import Protocol
+from contextlib import suppress
+from typing import Any, Protocol
 
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.task import deferLater
 
 STALL = 0.005
 """Seconds. An alarm that is later than this means that the process was stalled."""
@@ -19,6 +22,20 @@ class Clock(Protocol):
         self, delay: float, function: Callable[..., object], /, *args: object
     ) -> IDelayedCall:
         """Call `function` after `delay` seconds."""
+
+
+def repeat(clock: Any, interval: float, function: Callable[[], object]) -> "Deferred[None]":
+    """Wait, call `function` and wait for its Deferred, until that fails or this is cancelled.
+
+    Unlike `LoopingCall`, it does not install the global reactor in an embedding application.
+    """
+
+    async def loop() -> None:
+        with suppress(CancelledError):
+            while True:
+                await deferLater(clock, interval, function)
+
+    return Deferred.fromCoroutine(loop())
 
 
 class Alarm:

@@ -107,6 +107,9 @@ from serfd.aio import Cluster
 async def main():
     async with Cluster("a", bind="127.0.0.1:0") as cluster:
         await cluster.update_tags({"a": "1"})
+        seeds = [f"exec=echo {cluster.me.address}"]
+        async with Cluster("b", bind="127.0.0.1:0", start_join=seeds) as other:
+            assert len(other.members()) == 2
 asyncio.run(main())
 print("twisted.internet.reactor" in sys.modules)
 """

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from types import ModuleType
 from random import Random
+from types import ModuleType
 from typing import Any, ClassVar
 
 from twisted.internet.defer import Deferred, execute, succeed
