@@ -108,8 +108,10 @@ async def main():
     async with Cluster("a", bind="127.0.0.1:0") as cluster:
         await cluster.update_tags({"a": "1"})
         seeds = [f"exec=echo {cluster.me.address}"]
-        async with Cluster("b", bind="127.0.0.1:0", start_join=seeds) as other:
-            assert len(other.members()) == 2
+        async with Cluster("b", bind="127.0.0.1:0", retry_join=seeds) as other:
+            async with asyncio.timeout(60):
+                while len(other.members()) < 2:
+                    await asyncio.sleep(0.01)
 asyncio.run(main())
 print("twisted.internet.reactor" in sys.modules)
 """
