@@ -21,7 +21,7 @@ test test-system check lowest newest: export PYTHONHASHSEED = 1
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd check lowest newest lock format docs man sim sim-nightly \
 	sweep experiments mutants storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
-	formatted lint types
+	ci-background formatted lint types
 
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
@@ -158,7 +158,13 @@ test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookw
 test-container: wheel  ## build the container image and run it; needs root and Podman
 	scripts/test-container
 
-ci: test test-system lowest sim wheel  ## everything that .ci/run runs after installing system packages
+ci: test  ## everything that .ci/run runs after installing system packages
+	$(MAKE) --jobs 2 --output-sync=recurse test-system ci-background
+	$(MAKE) lowest
+
+# These use the CPU time that the system tests leave while they wait.
+ci-background:
+	nice -n 19 $(MAKE) --jobs 1 sim sweep wheel
 
 clean:  ## remove the environment and everything that was built
 	rm -rf .venv .venv-lowest .venv-newest build dist htmlcov .coverage .hypothesis

@@ -326,9 +326,13 @@ class Row(NamedTuple):
         return self.unit not in ("%", "1/s", "events")
 
     def __str__(self) -> str:
+        return f"{self.measured()} {self._goal_reached()} |"
+
+    def measured(self) -> str:
+        """The row without its goal, as the manual shows it."""
         values = ["–" if each is None else _value(each, self.unit) for each in self[1:3]]
         ratio = "–" if self.ratio is None else f"{self.ratio:.2f}"
-        return f"| {self.what} | {' | '.join(values)} | {ratio} | {self._goal_reached()} |"
+        return f"| {self.what} | {' | '.join(values)} | {ratio} |"
 
     def _goal_reached(self) -> str:
         if not self.goal:

@@ -8,13 +8,14 @@ from collections.abc import Sequence
 from html import escape
 from pathlib import Path
 
-from cluster import TABLE_HEAD, Row
+from cluster import Row
 
 import serfd
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = ROOT / "docs" / "benchmarks.md"
 PLOT = PAGE.with_suffix(".svg")
+TABLE_HEAD = "| what | serf | serfd | ratio |\n|---|---:|---:|---:|"
 START, END = "<!-- measured: start -->\n", "<!-- measured: end -->\n"
 """The lines of the page between which `bench/compare.py --page` writes."""
 
@@ -33,7 +34,7 @@ def write(rows: Sequence[Row], *, quick: bool, minutes: float) -> None:
     part = [
         f"{_origin()} This {'quick' if quick else 'complete'} run took {minutes:.0f} minutes.",
         f"![serfd's values divided by serf's]({PLOT.name})",
-        "\n".join([TABLE_HEAD, *map(str, rows)]),
+        "\n".join([TABLE_HEAD, *map(Row.measured, rows)]),
     ]
     PAGE.write_text(before + START + "\n" + "\n\n".join(part) + "\n\n" + end + after)
     PLOT.write_text(plot(rows))
