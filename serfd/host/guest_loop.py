@@ -18,6 +18,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from serfd.net import nested_loops
+
 T = TypeVar("T")
 
 log = logging.getLogger("serfd.hooks.asyncio")
@@ -61,6 +63,7 @@ class GuestLoop(asyncio.SelectorEventLoop):
         self._turn: IDelayedCall | None = None
         self._timers: dict[int, IDelayedCall] = {}
         self._afterwards: list[Callable[[], object]] = []
+        self._blocking: asyncio.AbstractEventLoop | None = None
         self._is_eager = False
         self._is_stock = True
         """Whether code of the stock loop runs that expects a loop at rest."""
@@ -127,9 +130,19 @@ class GuestLoop(asyncio.SelectorEventLoop):
     def add_signal_handler(self, sig: Any, callback: Any, *args: Any) -> None:  # type: ignore[override]
         raise NotImplementedError("serfd handles the signals; use the hooks reload and stop")
 
+    @property
+    def run_until_complete(self) -> Callable[..., Any]:  # type: ignore[override]
+        """That of a stock loop, for blocking code that got this one from `get_event_loop`."""
+        self._blocking = self._blocking or asyncio.new_event_loop()
+        return self._blocking.run_until_complete
+
     def close(self) -> None:
-        self._is_stock = True
-        super().close()
+        if self._blocking is not None:
+            self._blocking.close()
+            self._blocking = None
+        if asyncio._get_running_loop() is not self:  # a hook must not end the loop of all plugins
+            self._is_stock = True
+            super().close()
 
     def __del__(self, *_: object) -> None:
         """Do not warn: the only descriptor closes itself."""
@@ -216,6 +229,9 @@ class GuestLoop(asyncio.SelectorEventLoop):
 
     def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         self.call_soon_threadsafe(lambda: self.create_task(generator.aclose()))
+
+
+nested_loops.allow_inside(GuestLoop)
 
 
 class Steps(Coroutine[Any, Any, Any]):

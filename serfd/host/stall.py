@@ -136,6 +136,8 @@ def _safe_error(frame: FrameType | None) -> type[BaseException] | None:
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
         package = module.partition(".")[0]
+        if module == "serfd.net.nested_loops" and callee.startswith("asyncio."):
+            package = "asyncio"
         if package in _NOT_INTERRUPTED:
             if module in _CALLERS:
                 return Interrupted if is_foreign else None

@@ -109,6 +109,26 @@ def test_a_plain_hook_can_still_run_a_loop_of_its_own(run):
     assert "async def" in cluster.stats().last_error
 
 
+@pytest.mark.parametrize(
+    "blocking",
+    [
+        "asyncio.run(work())",
+        "with asyncio.Runner() as runner: runner.run(work())",
+        "loop = asyncio.new_event_loop(); loop.run_until_complete(work()); loop.close()",
+        "loop = asyncio.get_event_loop(); loop.run_until_complete(work()); loop.close()",
+    ],
+)
+def test_an_async_hook_can_still_run_a_loop_of_its_own(run, blocking):
+    _, seen = run(f"""
+        async def work():
+            seen.extend(await asyncio.gather(asyncio.sleep(0.001, "inner")))
+        task = asyncio.current_task()
+        {blocking}
+        seen.append(await asyncio.sleep(1, asyncio.current_task() is task))
+    """)
+    assert seen == ["inner", True]
+
+
 def test_virtual_time_waits_for_a_real_socket(run):
     _, seen = run("""
         import socket, threading

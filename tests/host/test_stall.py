@@ -104,12 +104,15 @@ def test_a_step_that_does_not_end_is_reported_repeatedly() -> None:
 
 
 @pytest.mark.parametrize("define", ["def", "async def"])
-@pytest.mark.parametrize("block", ["pass", "time.sleep(60)", "serfd_code(self.agent.seen)"])
+@pytest.mark.parametrize(
+    "block",
+    ["pass", "time.sleep(60)", "serfd_code(self.agent.seen)", "asyncio.run(asyncio.sleep(60))"],
+)
 def test_a_hook_that_blocks_is_interrupted_but_not_in_serfd(agent, clock, plugins, define, block):
     source = f"""
     @hookimpl
     {define} user_event(self):
-        import time
+        import asyncio, time
         names = dict(__name__="serfd.serf.node", time=time)
         exec("def code(seen): seen.append(1); time.sleep(0.2); seen.pop()", names)
         serfd_code, until = names["code"], time.monotonic() + 20
