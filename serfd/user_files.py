@@ -6,7 +6,7 @@ import codecs
 import os
 
 SIZE_MAX = 1 << 20
-"""Bytes of a configuration, tags, keyring or secret file."""
+"""Bytes of a tags, keyring or secret file."""
 
 # UTF-32 comes first, because its little-endian mark starts with that of UTF-16.
 _MARKS = {

@@ -5,8 +5,7 @@ import os
 
 import pytest
 
-from serfd import user_files
-from serfd.config import toml
+from serfd.config import files, toml
 from serfd.config.load import load
 from serfd.ctl.invocation import Failure, read_secret, variable
 from serfd.daemon.setup import warn_of_settings
@@ -101,7 +100,7 @@ def test_a_plugins_folder_may_have_litter_but_no_dangling_link(tmp_path):
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        ("#" * (user_files.SIZE_MAX + 1), "longer than"),
+        ("#" * (files.FILE_SIZE_MAX + 1), "longer than"),
         ("a = " + "[{a = " * 20, "too deeply"),
         ("'=' . " * 1000 + "a = 1", "too deeply"),
         ("[[a]]\n" * toml.TABLES_MAX, "tables and lists"),
@@ -113,6 +112,12 @@ def test_an_oversized_configuration_does_not_reach_the_parser(tmp_path, monkeypa
     (tmp_path / "a.toml").write_text(text)
     with pytest.raises(ConfigError, match=cause):
         load([tmp_path])
+
+
+def test_a_large_generated_configuration_loads(tmp_path):
+    (tmp_path / "a.json").write_text('{"role": "web"' + " " * 2_000_000 + "}")
+    (tmp_path / "b.toml").write_text(f"plugins.a.b = [{'[],' * 25_000}] #{'c' * 2_000_000}")
+    assert files.read([tmp_path]).merged == {"role": "web", "plugins": {"a": {"b": [[]] * 25_000}}}
 
 
 @pytest.mark.parametrize("quote", ["'", '"', "'''", '"""'])

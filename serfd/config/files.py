@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
+FILE_SIZE_MAX = 1 << 24
+"""Bytes of a configuration file."""
+
 
 class Tables:
     """The tables of all sources, by the keys of `serfd.config.settings`, and their merged table."""
@@ -94,14 +97,14 @@ def _parse(path: str) -> tuple[dict[str, Any], bool]:
     """Return the table of a file, and whether the file is one of Serf's."""
     try:
         with open(path, "rb") as file:
-            content = file.read(user_files.SIZE_MAX + 1)
+            content = file.read(FILE_SIZE_MAX + 1)
         # Serf tolerates bytes that are not UTF-8.
-        text = user_files.decode(content, errors="surrogateescape")
+        text = user_files.decode(content, size_max=FILE_SIZE_MAX, errors="surrogateescape")
         if serf_json.is_one(path, text):
             return serf_json.read(text), True
         from serfd.config import toml  # not needed for Serf's files
 
-        return toml.read(user_files.decode(content)), False
+        return toml.read(user_files.decode(content, size_max=FILE_SIZE_MAX)), False
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {user_files.why_unreadable(error)}") from None
     except ValueError as error:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 DEPTH_MAX = 32
 """Tables and lists inside each other."""
-TABLES_MAX = 20_000
+TABLES_MAX = 200_000
 """Tables and lists that a file names. The parser needs about 1 kB for each."""
 
 _TOO_DEEP = (
@@ -70,13 +70,14 @@ def value_text(value: object) -> str:
 
 def _check_outline(text: str) -> None:
     """Refuse what the parser would spend seconds on: a dotted key costs the square of its parts."""
-    outline = re.sub(_STRING_OR_COMMENT, "", text)
-    marks = re.sub(r"[^][{}.,=\n]+", "", outline)
-    depths = accumulate(1 if mark in "[{" else -1 for mark in marks if mark in "[]{}")
-    if "." * (DEPTH_MAX + 1) in marks or any(depth > DEPTH_MAX for depth in depths):
-        raise ValueError(_TOO_DEEP)
-    if sum(map(marks.count, ".[{")) > TABLES_MAX:
+    outline = re.sub(_STRING_OR_COMMENT, "", text).encode("ascii", "ignore")
+    if sum(map(outline.count, b".[{")) > TABLES_MAX:
         raise ValueError(f"not a configuration: it has more than {TABLES_MAX} tables and lists")
+    marks = outline.translate(None, bytes(set(range(256)) - set(b"[]{}.,=\n")))
+    brackets = marks.translate(None, b".,=\n")[: 2 * TABLES_MAX]
+    depths = accumulate(1 if bracket in b"[{" else -1 for bracket in brackets)
+    if b"." * (DEPTH_MAX + 1) in marks or any(depth > DEPTH_MAX for depth in depths):
+        raise ValueError(_TOO_DEEP)
 
 
 def _check_values(found: Any, depth: int) -> None:
