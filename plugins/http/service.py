@@ -97,14 +97,17 @@ class Service:
                 raise Refused(403, f"this needs the right {needed.text!r}, {has}")
             why = f"this needs a token with the right {needed.text!r}"
             raise Refused(401, why, headers=_ASK_TOKEN)
-        media = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+        headers = request.headers
+        media = headers.get("content-type", "").partition(";")[0].strip().lower()
+        # A browser lets foreign pages send this type only after a preflight request, as any PUT,
+        # for which Consul's clients name no type. A bare POST needs no preflight, and Origin
+        # alone does not tell a proxy of this server from another port of its host.
+        may_be_foreign = "origin" in headers and "sec-fetch-site" not in headers
         if (
             request.method not in (*READING, "PUT")
-            and (media or request.body)
+            and (media or request.body or (request.method == "POST" and may_be_foreign))
             and media not in BODY_TYPES
         ):
-            # A browser lets foreign pages send this type only after a preflight request, as any
-            # PUT, for which Consul's clients name no type.
             raise Refused(415, "the header Content-Type must be application/json")
         return caller
 

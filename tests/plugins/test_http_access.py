@@ -250,6 +250,30 @@ def test_a_refused_write_leaves_the_cluster_unchanged(cluster, options, status):
             assert reply.status == status, (request, reply)
 
 
+@pytest.mark.parametrize(
+    ("page", "status"),
+    [
+        ({"origin": "http://evil.example"}, 403),
+        ({"origin": "null"}, 403),
+        ({"origin": "http://127.0.0.1:8000"}, 403),
+        ({"origin": "http://ops.example:8000", "sec_fetch_site": "same-site"}, 403),
+        ({"origin": "http://ops.example:8000"}, 415),
+    ],
+)
+def test_a_foreign_page_cannot_write_without_a_body_either(cluster, page, status):
+    cluster.load("http", tokens=TOKENS, anonymous="write", hosts=["ops.example"], consul={})
+    with unchanged(cluster):
+        for path, token in (("/v1/leave", "admin"), ("/v1/runner/jobs/a", "")):
+            assert ask(cluster, "POST", path, token=token, content_type="", **page).status == status
+        for path in ("/v1/instances/a", "/v1/agent/maintenance?enable=true"):
+            assert {ask(cluster, each, path, **page).status for each in ("GET", "POST")} <= {
+                403,
+                405,
+            }
+            preflight = ask(cluster, "OPTIONS", path, **page)
+            assert "Access-Control-Allow-Origin" not in preflight.headers
+
+
 def test_other_pages_may_read_only_if_they_are_configured(cluster):
     cluster.load("http", origins=["https://ops.example.org"])
     for origin, shared in (("https://ops.example.org", True), ("http://evil.example", False)):
@@ -301,7 +325,7 @@ def test_a_client_has_the_rights_of_its_certificate(cluster, tmp_path):
     ("table", "said"),
     [
         ({"listen": []}, "listen is empty"),
-        ({"anonymous": "write"}, "anonymous"),
+        ({"anonymous": "admin"}, "anonymous"),
         ({"hosts": ["serf.example.org:80"]}, "hosts contains 'serf.example.org:80'"),
         ({"origins": ["ops.example.org"]}, "origins contains 'ops.example.org'"),
         ({"origins": ["https://ops.example.org/"]}, "origins contains"),
