@@ -20,10 +20,12 @@ Sources: TypeAlias = Sequence[tuple[str, Mapping[str, Any]]]
 
 _FREE_FORM = ("plugins", "services")
 _SECRET_KEYS = ("headers", "env", "environment", "body", "sha256", "credentials")
+_COMMANDS = ("command", "check", "reload", "gained", "lost")
+_COMMAND_LISTS = ("event_handlers", "handlers", "start_join", "retry_join")
 _SECRET_IN_TEXT = re.compile(
     rf"(?:{SECRET_NAME.pattern}|bearer)[\w-]{{,32}}[=: ]|\s(?:-u|--user)[ =]\S+:", re.IGNORECASE
 )
-_URL = re.compile(r"://([^\s/]*@)?([^\s/?]*)(\S*)")
+_URL = re.compile(r"://([^\s/?#]*@)?([^\s/?#]*)(\S*)")
 
 
 def render(config: Config, sources: Sources) -> str:
@@ -65,6 +67,8 @@ def _shown(path: tuple[str, ...], value: object) -> object:
             return value
         case dict():
             return {key: _shown((*path, key), each) for key, each in value.items()}
+        case [str(program), _, *_] if path[-1] in _COMMANDS:
+            return [_shown(path, program), HIDDEN]
         case [str(), *_] if path[0] in _FREE_FORM and _SECRET_IN_TEXT.search(
             " ".join(map(str, value))
         ):
@@ -73,6 +77,10 @@ def _shown(path: tuple[str, ...], value: object) -> object:
             return [_shown(path, each) for each in value]
         case _ if _is_secret(path):
             return HIDDEN
+        case str() if path[-1] in (*_COMMANDS, *_COMMAND_LISTS) and len(value.split()) > 1:
+            # Any argument may be a secret (`redis-cli -a ...`), and so may a leading variable.
+            name, equals, _ = value.split()[0].partition("=")
+            return f"{name}{equals or ' '}{HIDDEN}"
         case str():
             return HIDDEN if _SECRET_IN_TEXT.search(value) else _URL.sub(_host_only, value)
         case _:
@@ -88,4 +96,6 @@ def _is_secret(path: tuple[str, ...]) -> bool:
 def _host_only(url: re.Match[str]) -> str:
     """The path is hidden too, because it is the secret of many webhooks."""
     user, host, rest = url.groups()
+    if "@" in rest:  # the host may be the start of a password that is not escaped
+        return f"://{HIDDEN}"
     return f"://{f'{HIDDEN}@' if user else ''}{host}{f'/{HIDDEN}' if rest.strip('/') else rest}"

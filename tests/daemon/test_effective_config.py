@@ -70,3 +70,25 @@ def test_secrets_are_hidden(printed):
 def test_the_secrets_of_checks_are_hidden(printed):
     check = '{ http = "http://me:sesame@db/?sesame", headers.X = "sesame", body = "sesame" }'
     assert "sesame" not in printed(f"services.a.check = {check}\nservices.b.checks = [{check}]")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'services.a.check.command = "redis-cli -a sesame ping"',
+        'plugins.health.checks.a.command = ["mysqladmin", "-psesame", "ping"]',
+        'plugins.owner.things.a = { gained = "MYSQL_PWD=sesame up", lost = ["down", "sesame"] }',
+        'plugins.template = { check = "try sesame", reload = "curl example.org/sesame" }',
+        'plugins.runner = { secret = "sesame", jobs.a.command = ["sh", "-c", "a sesame"] }',
+        'plugins.script.handlers = ["user:a=notify sesame"]',
+        'plugins.http.tokens.a.sha256 = "sesame"',
+        'plugins.webhook.url = "https://me:sesame/1@example.org"',
+        'plugins.webhook.url = "https://example.org?a@sesame"',
+        'plugins.webhook.url = "https://example.org#sesame"',
+        'plugins.a.env.A = "sesame"',
+        'event_handlers = ["notify sesame"]',
+        'retry_join = ["exec=doctl -t sesame compute"]',
+    ],
+)
+def test_secrets_without_a_telling_name_are_hidden(printed, text):
+    assert "sesame" not in printed(text)
