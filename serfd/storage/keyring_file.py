@@ -108,10 +108,13 @@ class RotatedKeys(KeyringFile):
 
     def __init__(self, state_dir: str, configured: bytes, reactor: Reactor) -> None:
         """Read the file, if there is one. Raises ConfigError."""
-        from hashlib import sha256  # loads OpenSSL, 3 MB that an agent without keys does not need
+        # A node with a key loads this package anyway; hashlib would load a second OpenSSL, 3 MB.
+        from cryptography.hazmat.primitives.hashes import SHA256, Hash
 
         super().__init__(os.path.join(state_dir, ROTATED_KEYS), reactor)
-        self._digest = sha256(configured).hexdigest()
+        digest = Hash(SHA256())
+        digest.update(configured)
+        self._digest = digest.finalize().hex()
         self.keys = [configured]
         """The keys to start with."""
         self._is_outdated = False

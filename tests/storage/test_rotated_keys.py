@@ -1,5 +1,8 @@
 """The keys that take the place of encrypt_key."""
 
+import sys
+from hashlib import sha256
+
 import pytest
 from twisted.internet.task import Clock
 
@@ -38,3 +41,9 @@ def test_an_unreadable_file_is_named_and_kept(start, tmp_path, old, new):
     with pytest.raises(ConfigError, match=ROTATED_KEYS):
         start(A)
     assert file.read_text() == damaged
+
+
+def test_the_digest_is_made_without_hashlib(start, tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "hashlib", None)
+    start(A).save((B,))
+    assert sha256(A).hexdigest() in (tmp_path / "state" / ROTATED_KEYS).read_text()
