@@ -74,3 +74,8 @@ def test_neither_a_client_nor_a_programs_output_can_name_a_command(nodes, join, 
 def test_consuls_providers_point_to_exec(join):
     with pytest.raises(ConfigError, match="exec=COMMAND"):
         join("provider=aws tag_key=a tag_value=b")
+
+
+def test_a_command_that_hangs_is_given_up(join, monkeypatch):
+    monkeypatch.setattr("serfd.agent.seed_command.TIMEOUT", 0.1)
+    assert "longer than 0.1 s" in join("exec=sleep 60 | cat").getErrorMessage()

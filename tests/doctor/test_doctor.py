@@ -197,3 +197,19 @@ def test_refusals_and_a_client_that_goes_away(network, caplog):
         each.addErrback(lambda _: None).cancel()
     assert network.examine(1).findings == []
     assert "ERROR" not in caplog.text
+
+
+def test_a_node_that_keeps_failing_is_told_to_raise_fail_after(network):
+    def remedies():
+        return [each.remedy for each in network.agents[3].problems() if each.kind == "fail_after"]
+
+    network.grow(2, reconnect_timeout="1h")
+    network.grow(1, reconnect_timeout="1h", fail_after="1s")
+    network.run(5)
+    assert remedies() == []
+    for _ in range(3):
+        network.loses = lambda source, to, size: 3 in (source, to)
+        network.run(1.5)
+        network.loses = lambda source, to, size: False
+        network.run(5)
+    assert ["raise fail_after" in each for each in remedies()] == [True]
