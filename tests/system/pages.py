@@ -13,7 +13,7 @@ from tests.system.hosts import Host
 from tests.system.processes import BIN, LIMIT, until, until_is
 
 DOCS = Path(__file__).parents[2] / "docs"
-STAYING = ("serfd ", "haproxy -W", "python3 -m http.server")
+STAYING = ("serfd ", "python3 -m http.server")
 """Commands that do not end: each gets a terminal of its own."""
 _COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 _SAVED = re.compile(r"\bas\s+`([^`]+)`:\s*$")
@@ -102,7 +102,8 @@ class Reader:
         assert shell.stdin is not None
         shell.stdin.write(commands.encode())
         shell.stdin.close()
-        if not any(line.startswith(STAYING) for line in commands.splitlines()):
+        foreground = [line for line in commands.splitlines() if not line.endswith("&")]
+        if not any(line.startswith(STAYING) for line in foreground):
             assert shell.wait(LIMIT) == 0, f"{commands}\n{screen.read_text()}"
             return
 

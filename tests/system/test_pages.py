@@ -15,6 +15,8 @@ pytestmark = pytest.mark.daemon
 ELSEWHERE = {
     "containers.md": "`make test-container`, except the command that publishes ports",
     "debian.md": "`make test-deb`",
+    "how-we-test.md": "`make sweep`",
+    "install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
     "migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
     "rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",
 }
@@ -59,8 +61,7 @@ def test_the_tutorial(reader: Reader) -> None:
         skipped={
             "apt-get install": "changes this machine",
             "python3 -m venv": "`make wheel` tests the installation",
-            "cd /tmp/tutorial": "all commands run there anyway",
-            "rm -r /tmp/tutorial": "pytest removes the directory",
+            "kill $(jobs -p)": "the fixture cleans up",
         },
     )
 
@@ -79,6 +80,11 @@ def test_moving_from_consul(reader: Reader) -> None:
     reader.type('kill -HUP "$(cat web1.pid)"')
     answers = first("migrating-from-consul.md", "console")
     reader.see(answers.replace("7353", "8600").replace("7380", "8500"))
+
+
+def test_services(reader: Reader) -> None:
+    reader.start("web1", "10.0.0.7", first("services.md"))
+    reader.follow("services.md", skipped={})
 
 
 def test_encryption(reader: Reader) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.system.pages import DOCS
 from tests.system.processes import BIN, LIMIT, SERFCTL, until
 
 pytestmark = pytest.mark.daemon
@@ -27,16 +28,14 @@ def blocks(section: str, kind: str) -> list[str]:
 
 
 DAEMONS = [
-    line
-    for block in blocks("A cluster in three terminals", "sh")
+    line.removesuffix(" &")
+    for block in blocks("Two agents", "sh")
     for line in block.splitlines()
     if line.startswith("serfd ")
 ]
-"""The commands for the first and the second terminal."""
-COMMANDS = re.findall(
-    r"^\$ (.*)\n((?:[^$\n].*\n)*)", blocks("A cluster in three terminals", "console")[0], re.M
-)
-"""The commands for the third terminal, each with its output."""
+"""The commands that start the two agents."""
+COMMANDS = re.findall(r"^\$ (.*)\n((?:[^$\n].*\n)*)", blocks("Two agents", "console")[0], re.M)
+"""The commands of serfctl, each with its output."""
 
 
 class Terminal:
@@ -92,7 +91,7 @@ def terminals(tmp_path: Path) -> Iterator[Terminals]:
 
 
 def output(line: str) -> str:
-    """Run a command in the third terminal, and return its output."""
+    """Run a command and return its output."""
     done = subprocess.run(shlex.split(line), env=ENV, timeout=LIMIT, capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, ""), line
     return done.stdout
@@ -105,13 +104,12 @@ def status(name: str) -> str:
     return line.split()[2]
 
 
-def test_the_cluster_in_three_terminals_works(terminals):
+def test_two_agents_join_leave_fail_and_return(terminals):
     first, second = DAEMONS
     one, two = terminals.run(first), terminals.run(second)
     [(join, join_output), (members, members_output)] = COMMANDS
     assert output(join) == join_output
     assert output(members) == members_output
-    # Ctrl-C in the second terminal.
     two.process.send_signal(signal.SIGINT)
     assert two.process.wait(LIMIT) == 0
     until("agent-two has left", lambda: status("agent-two") == "left")
@@ -135,7 +133,7 @@ def test_serfctl_help_lists_the_other_commands():
 
 def test_a_configuration_can_be_checked_used_and_reloaded(terminals):
     serfd = "serfd --config my.toml"
-    assert serfd in "\n".join(blocks("Configuration", "sh"))
+    assert serfd in (DOCS / "install.md").read_text()
     path = terminals.folder / "my.toml"
     path.write_text('node_name = "mine"\nbind = "127.0.0.1:7946"\n')
     done = subprocess.run(
@@ -150,12 +148,12 @@ def test_a_configuration_can_be_checked_used_and_reloaded(terminals):
 
 
 def test_the_example_plugin_greets_every_node_that_joins(terminals):
-    [plugin], [settings] = blocks("Plugins", "python"), blocks("Plugins", "toml")
+    [plugin], [settings] = blocks("A plugin", "python"), blocks("A plugin", "toml")
     (terminals.folder / "plugins.d").mkdir()
     (terminals.folder / "plugins.d" / "greeter.py").write_text(plugin)
     (terminals.folder / "my.toml").write_text(settings)
     first, second = DAEMONS
-    one = terminals.run(f"{first.partition('#')[0]} --config my.toml")
+    one = terminals.run(f"{first} --config my.toml")
     one.shows("agent-one greets agent-one at 127.0.0.1:7946")
     terminals.run(second)
     output("serfctl join 127.0.0.1:7947")

@@ -1,4 +1,4 @@
-"""Two machines on which serfd is installed as README.md describes."""
+"""Two machines on which serfd is installed as docs/install.md describes."""
 
 import os
 import re
@@ -29,18 +29,16 @@ rm -rf /var/lib/serfd
 
 
 def installation() -> tuple[str, str]:
-    """Return README.md's commands: those that install files, and those that start the service."""
-    text = (SOURCE / "README.md").read_text(encoding="utf-8")
-    section = text.partition("\n## As a systemd service\n")[2].partition("\n## ")[0]
-    blocks = re.findall(r"^```sh\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
-    commands = next(block for block in blocks if block.startswith("python3 -m venv "))
-    files, first, rest = commands.partition("systemctl ")
+    """Return the page's commands: those that install files, and those that start the service."""
+    text = (SOURCE / "docs/install.md").read_text(encoding="utf-8")
+    with_pip, as_a_service, *_ = re.findall(r"^```sh\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
+    files, first, rest = (with_pip + as_a_service).partition("systemctl ")
     return files, first + rest
 
 
 @pytest.fixture(scope="session")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Machine, Machine]]:
-    """Two machines, both as README.md's commands have left them."""
+    """Two machines, both as docs/install.md's commands have left them."""
     if os.geteuid():
         unavailable("needs root: systemd-nspawn boots machines")
     try:
