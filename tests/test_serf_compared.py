@@ -1,4 +1,4 @@
-"""docs/serf-compared.md lists exactly the commands, options and settings that exist."""
+"""docs/serf-compatibility.md lists exactly the RPC commands, options and settings that exist."""
 
 import re
 from collections.abc import Iterable
@@ -8,12 +8,11 @@ import pytest
 
 from serfd.config import serf_json as serf_config
 from serfd.config.settings import Config, GossipConfig, MdnsConfig, TlsFiles
-from serfd.ctl import command_table
 from serfd.daemon.main import OPTIONS
 from serfd.rpc.commands import COMMANDS
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs" / "serf-compared.md"
+PAGE = ROOT / "docs" / "serf-compatibility.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 
 TABLES = {"gossip": GossipConfig, "mdns": MdnsConfig, "rpc_tls": TlsFiles}
@@ -49,28 +48,7 @@ def test_every_row_has_a_cell_for_each_column() -> None:
 
 
 def test_the_rows_about_rpc_match_its_commands() -> None:
-    firsts = [first for first, *_ in rows("RPC")]
-    commands = [first.strip("`") for first in firsts if re.fullmatch("`[a-z-]+`", first)]
-    assert sorted(commands) == sorted(COMMANDS)
-
-
-def test_the_rows_about_serfctl_match_its_commands_and_options() -> None:
-    agents = {option.name for option in command_table.AGENT_OPTIONS}
-    expected = {
-        name: {f"-{option.name}" for option in command.options if option.name not in agents}
-        for name, command in command_table.COMMANDS.items()
-    }
-    found: dict[str, set[str]] = {}
-    for first, *_ in rows("Command line"):
-        command = re.match("`([a-z-]+)", first)
-        if command is not None:
-            found[command[1]] = {name for name in names([first]) if name.startswith("-")}
-    assert found.pop("agent") == set()  # part of Serf's program; serfd is a separate one
-    assert found == expected
-    (common,) = [
-        first for first, *_ in rows("Command line") if first.startswith("all commands that")
-    ]
-    assert names([common]) == {f"-{name}" for name in agents}
+    assert names(first for first, *_ in rows("RPC")) == set(COMMANDS)
 
 
 def test_the_rows_about_the_agent_match_the_options_of_serfd() -> None:
@@ -84,11 +62,6 @@ def test_the_rows_about_the_agent_match_its_settings() -> None:
     for table, kind in TABLES.items():
         settings.update(f"{table}.{key}" for key in kind.__struct_fields__)
     assert {name for name in found if not name.startswith("-")} == settings
-
-
-def test_every_bundled_plugin_is_listed() -> None:
-    bundled = {path.stem for path in (ROOT / "plugins").glob("*.py")}
-    assert bundled <= names(first for first, *_ in rows("What serfd has beyond Serf"))
 
 
 def test_every_defect_names_a_test_that_exists() -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.reference_pages import kept_pages
 from serfd.ctl.command_table import COMMANDS
 from serfd.daemon.main import HELP
 from tests.programs import require
@@ -58,6 +59,11 @@ def options(usage: str) -> set[str]:
     found = set(re.findall(r"^  (-[\w-]+)", usage, re.MULTILINE))
     assert found
     return found
+
+
+def test_the_command_references_are_current() -> None:
+    for page, content in kept_pages().items():
+        assert page.read_text(encoding="utf-8") == content, "run python -m scripts.reference_pages"
 
 
 def test_the_start_page_leads_to_every_page() -> None:

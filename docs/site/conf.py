@@ -1,7 +1,7 @@
 """How Sphinx makes the documentation site (`make docs`) and the man pages (`make man`).
 
 The pages are the repository's Markdown files. Files of other kinds that they link to become pages
-too; those that define options, commands and settings become their reference.
+too; those that define the plugin API and the settings become their reference.
 """
 
 import os
@@ -18,8 +18,6 @@ from scripts import api_reference, reference_pages
 ROOT = Path(__file__).parents[2]
 HOME = "docs/README"
 REFERENCE = {
-    "serfd/daemon/main": lambda text: reference_pages.serfd(),
-    "serfd/ctl/command_table": lambda text: reference_pages.serfctl(),
     "serfd/hooks/__init__": lambda text: api_reference.plugin_api(),
     "conf/serfd": reference_pages.settings,
 }
@@ -62,8 +60,8 @@ html_css_files = ["style.css"]
 html_show_copyright = False
 
 man_pages = [
-    ("serfd/daemon/main", "serfd", "a cluster agent that speaks Serf's protocol", [], 8),
-    ("serfd/ctl/command_table", "serfctl", "control a cluster agent", [], 1),
+    ("docs/serfd", "serfd", "a cluster agent that speaks Serf's protocol", [], 8),
+    ("docs/serfctl", "serfctl", "control a cluster agent", [], 1),
     ("conf/serfd", "serfd.toml", "configuration of serfd", [], 5),
     ("docs/plugins", "serfd-plugins", "write plugins for serfd", [], 7),
     ("docs/rpc", "serfd-rpc", "control serfd over RPC", [], 7),
