@@ -12,6 +12,7 @@ PACKAGES = {
     "dnsmasq": "dnsmasq-base",
     "ip": "iproute2",
     "man": "man-db",
+    "nft": "nftables",
     "nginx": "nginx-light",
     "pkaction": "polkitd",
     "promtool": "prometheus",
