@@ -474,7 +474,8 @@ def test_every_metric_has_the_kind_that_the_table_says():
 
 def test_the_documentation_contains_the_table():
     page = (ROOT / "docs/metrics.md").read_text()
-    rows = re.findall(r"^\| `([^`]+)` \| (\w+) \| (.*?) \| (.*) \|$", page, re.MULTILINE)
+    row = r"^\| `([^`]+)` \| `\S+` \| (\w+)(?:, (\w+))? \| (.*) \|$"
+    rows = re.findall(row, page, re.MULTILINE)
     assert rows == [
-        (name, metric.kind, metric.unit or "–", metric.text) for name, metric in METRICS.items()
+        (name, metric.kind, metric.unit or "", metric.text) for name, metric in METRICS.items()
     ]

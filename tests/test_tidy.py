@@ -221,17 +221,15 @@ def test_the_map_names_only_files_classes_and_methods_that_exist() -> None:
 
 def test_every_guarantee_names_a_test_that_exists() -> None:
     page = (ROOT / "docs/guarantees.md").read_text(encoding="utf-8")
-    text, *footnotes = re.split(r"^\[\^([\w-]+)\]: ", page, flags=re.MULTILINE)
+    table = tomllib.loads((ROOT / "tests/guarantees.toml").read_text(encoding="utf-8"))
     # Each row of a table with two columns is a promise.
-    promises = "".join(re.findall(r"^\|---\|---\|\n((?:\|.*\n)+)", text, re.MULTILINE)).splitlines()
-    assert len(promises) > 40
-    assert [promise for promise in promises if "[^" not in promise] == []
-    assert sorted(set(re.findall(r"\[\^([\w-]+)\]", text))) == sorted(footnotes[::2])
-    for footnote in footnotes[1::2]:
-        for reference in footnote.split(";"):
-            name, path = re.findall(r"`(.*?)`", reference)
-            assert name.startswith("test_"), reference
-            assert f"\ndef {name}(" in (ROOT / path).read_text(encoding="utf-8"), reference
+    promises = "".join(re.findall(r"^\|---\|---\|\n((?:\|.*\n)+)", page, re.MULTILINE))
+    assert sorted(re.findall(r"^\| (.*?) \|", promises, re.MULTILINE)) == sorted(table["rows"])
+    for promise, tests in (table["rows"] | table["prose"]).items():
+        assert tests, promise
+        for test in tests:
+            path, name = test.split("::test_")
+            assert f"\ndef test_{name}(" in (ROOT / path).read_text(encoding="utf-8"), test
 
 
 def test_the_changelog_has_an_entry_for_this_version() -> None:

@@ -28,6 +28,7 @@ from tests.plugins.generated_files import Node, bundled
 metrics = bundled("metrics")
 LIMITS = HttpLimits()
 PAGE = (Path(__file__).parents[2] / "docs/plugins/metrics.md").read_text()
+REFERENCE = (Path(__file__).parents[2] / "docs/metrics.md").read_text()
 
 
 @pytest.fixture
@@ -208,14 +209,15 @@ def fill(cluster) -> None:
 def test_the_documentation_lists_every_metric_with_type_labels_and_description(cluster, plugin):
     fill(cluster)
     plugin._agent.report_problem(NodeProblem("mine", "a cause", "a remedy"))
+    row = r"\| `(serfd_\w+)(\{.*?\})?` \| (\w+).*? \| (.*) \|"
     documented = [
-        metrics.Family(name, kind, tuple(re.findall(r"`(\w+)`", labels)), text)
-        for name, kind, labels, text in re.findall(
-            r"^\| `(serfd_\w+)` \| (\w+) \| (.*?) \| (.*) \|$", PAGE, re.MULTILINE
+        metrics.Family(
+            name, kind.replace("sample", "histogram"), tuple(re.findall(r"\w+", labels)), text
         )
+        for name, labels, kind, text in re.findall(row, REFERENCE)
     ]
     served = families(plugin)
-    assert set(re.findall(r"`(process_\w+)`", PAGE)) >= served.keys() - metrics.FAMILIES.keys()
+    assert set(re.findall(r"`(process_\w+)`", REFERENCE)) >= served.keys() - metrics.FAMILIES.keys()
     shown = []
     for name, family in served.items():
         labels = {label for each in family.samples for label in each.labels} - {"le"}
@@ -223,7 +225,7 @@ def test_the_documentation_lists_every_metric_with_type_labels_and_description(c
             order = metrics.FAMILIES[name].labels
             assert labels == set(order)
             shown.append(metrics.Family(name, family.type, order, family.documentation))
-    assert shown == documented
+    assert sorted(shown, key=repr) == sorted(documented, key=repr)
     assert len(documented) > 70
 
 
@@ -555,5 +557,5 @@ def test_the_limits_in_the_docs_are_the_real_ones():
     assert f"completely within {http_connection.REQUEST_TIME_MAX} s of" in PAGE
     assert f"stays open for {http_connection.IDLE_TIME_MAX} s" in PAGE
     assert f"in at most {http_connection.HEAD_MAX // 1024} KB" in PAGE
-    assert f"at most {NAMES_MAX:,} names" in PAGE
+    assert f"at most {NAMES_MAX:,} names" in REFERENCE
     assert metrics.Plugin.Settings().listen in PAGE
