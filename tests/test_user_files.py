@@ -126,6 +126,14 @@ def test_strings_and_comments_have_no_depth(quote):
     assert toml.read(f"# it's {deep}\na = {quote}#{deep}{quote} # {deep}") == {"a": f"#{deep}"}
 
 
+@pytest.mark.parametrize("string", [r'"\\"', r'"\""', r"'\'", r'"""\"""a""""', r'"""a\\"""'])
+def test_an_escape_hides_no_depth(monkeypatch, string):
+    assert toml.read(f'a = [{string}, "{"[" * 50}"]')["a"][1] == "[" * 50
+    monkeypatch.delattr("tomli.loads")
+    with pytest.raises(ValueError, match="too deeply"):
+        toml.read(f"a = [{string}, {'[' * 50}")
+
+
 def test_a_message_does_not_repeat_a_huge_value():
     with pytest.raises(ConfigError, match=r"log_level 'x{,500}…x{,500}' .* WARN, ERR"):
         load([], flags={"log_level": "x" * 100_000})

@@ -25,8 +25,8 @@ _TOO_DEEP = (
 _TOO_LARGE = "not valid TOML: a number is larger than 64 bits"
 # Closing quotes are optional, so that no text is scanned twice.
 _STRING_OR_COMMENT = (
-    r'(?s)"""(?:[^"\\]+|\\.|"(?!""))*"{0,5}|"(?:[^"\\\n]+|\\.)*"?'
-    r"|'''(?:[^']+|'(?!''))*'{0,5}|'[^'\n]*'?|#[^\n]*"
+    r'(?s)"{3}.*?(?:"{3,5}|\Z)|"[^"\n]*"?'
+    r"|'{3}.*?(?:'{3,5}|\Z)|'[^'\n]*'?|#[^\n]*"
 )
 
 
@@ -70,7 +70,8 @@ def value_text(value: object) -> str:
 
 def _check_outline(text: str) -> None:
     """Refuse what the parser would spend seconds on: a dotted key costs the square of its parts."""
-    outline = re.sub(_STRING_OR_COMMENT, "", text).encode("ascii", "ignore")
+    unescaped = text.replace("\\\\", "_").replace('\\"', "_")
+    outline = re.sub(_STRING_OR_COMMENT, "", unescaped).encode("ascii", "ignore")
     if sum(map(outline.count, b".[{")) > TABLES_MAX:
         raise ValueError(f"not a configuration: it has more than {TABLES_MAX} tables and lists")
     marks = outline.translate(None, bytes(set(range(256)) - set(b"[]{}.,=\n")))
