@@ -5,6 +5,8 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
+from serfd.text import cut, escape_line
+
 Severity: TypeAlias = Literal["error", "warning"]
 
 TEXT_MAX = 512
@@ -69,6 +71,11 @@ class ProblemSlot:
                 self._withdraw()
             if self._report is not None:
                 self.connect(self._report)
+
+
+def printable(text: str) -> str:
+    """Return a cause, a remedy or an entry as it is kept."""
+    return cut(escape_line(text), TEXT_MAX)
 
 
 def unwritable(cause: str) -> NodeProblem:

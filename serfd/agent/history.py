@@ -14,8 +14,7 @@ from twisted.internet.task import deferLater
 from serfd import __version__
 from serfd.agent.differences import Difference, differences
 from serfd.events import Event, MemberEvent, MemberEventKind
-from serfd.problems import TEXT_MAX, HistoryEntry, ProblemSlot, unwritable
-from serfd.text import cut, escape_line
+from serfd.problems import HistoryEntry, ProblemSlot, printable, unwritable
 
 if TYPE_CHECKING:
     from serfd.agent.agent import Agent
@@ -65,7 +64,7 @@ class History:
 
     def add(self, kind: str, text: str, member: str = "") -> None:
         """Record something about a member, by default this node."""
-        texts = map(_printable, (kind, member or self._agent.name, text))
+        texts = map(printable, (kind, member or self._agent.name, text))
         self._memory.append(HistoryEntry(self._agent.wall_clock(), *texts))
         if self._file is not None and not self._is_writing:
             self._is_writing = True
@@ -80,7 +79,7 @@ class History:
         start = 0.0 if since is None else self._agent.wall_clock() - since
         # Cancelling must not release the lock while the thread uses the file.
         result: Deferred[list[HistoryEntry]] = Deferred()
-        reading = Deferred.fromCoroutine(self._read(_printable(member), start, limit))
+        reading = Deferred.fromCoroutine(self._read(printable(member), start, limit))
         _ = reading.addCallbacks(result.callback, result.errback)
         return result
 
@@ -92,7 +91,7 @@ class History:
                     found = await self._agent.in_thread(self._file.read, member, start, limit)
             except OSError as error:
                 now = self._agent.wall_clock()
-                found = [HistoryEntry(now, "problem", "", _printable(f"incomplete: {error}"))]
+                found = [HistoryEntry(now, "problem", "", printable(f"incomplete: {error}"))]
             found += [it for it in self._memory if it.time >= start and member in ("", it.member)]
         return found[-limit:]
 
@@ -146,10 +145,6 @@ class History:
                 for old, new in zip(event.before, event.members, strict=False):
                     if text := ", ".join(map(_described, differences(old, new))):
                         self.add("update", text, new.name)
-
-
-def _printable(text: str) -> str:
-    return cut(escape_line(text), TEXT_MAX)
 
 
 def _described(change: Difference) -> str:

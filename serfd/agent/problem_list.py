@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from serfd.effects import Address
 from serfd.events import Status, Trust
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
-from serfd.problems import TEXT_MAX, NodeProblem
+from serfd.problems import NodeProblem, printable
 from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:
@@ -92,10 +92,7 @@ class ProblemList:
     def _printable(self, problem: NodeProblem) -> NodeProblem:
         if problem.severity not in ("error", "warning"):
             raise ValueError(f"the severity is {problem.severity!r}, expected error or warning")
-        kind, cause, remedy = (
-            cut(escape_line(text), TEXT_MAX)
-            for text in (problem.kind, problem.cause, problem.remedy)
-        )
+        kind, cause, remedy = map(printable, (problem.kind, problem.cause, problem.remedy))
         nodes = tuple(map(escape_line, problem.nodes or [self._agent.name]))
         return NodeProblem(kind, cause, remedy, problem.severity, nodes)
 

@@ -73,9 +73,9 @@ def _convert(table: dict[str, Any], source: str) -> Config:
         held = {name: getattr(profile, name) for name in profile.__struct_fields__}
         table = {**table, "gossip": {**held, **gossip}}
     try:
-        return msgspec.convert(table, Config, dec_hook=_duration)
-    except msgspec.ValidationError as error:
-        raise ConfigError(f"{source}: {_explain(error, table)}") from None
+        return convert(table, Config)
+    except ValueError as error:
+        raise ConfigError(f"{source}: {error}") from None
 
 
 def _duration(kind: type, value: Any) -> Any:
@@ -89,7 +89,7 @@ def _duration(kind: type, value: Any) -> Any:
     return kind(parse_duration(value, signed=kind is SignedSeconds))
 
 
-def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: type = Config) -> str:
+def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: type) -> str:
     """Return the error with the value that was found, or the key nearest to an unknown one."""
     invalid = msgspec_errors.parse(error, table, kind, _duration)
     place = invalid.place

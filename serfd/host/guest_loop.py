@@ -131,7 +131,7 @@ class GuestLoop(asyncio.SelectorEventLoop):
         raise NotImplementedError("serfd handles the signals; use the hooks reload and stop")
 
     @property
-    def run_until_complete(self) -> Callable[..., Any]:  # type: ignore[override]
+    def run_until_complete(self) -> Callable[..., Any]:
         """That of a stock loop, for blocking code that got this one from `get_event_loop`."""
         self._blocking = self._blocking or asyncio.new_event_loop()
         return self._blocking.run_until_complete
