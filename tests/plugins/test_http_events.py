@@ -24,6 +24,7 @@ def kinds(client: Client) -> list[str]:
 def test_events_arrive_as_they_happen(cluster):
     client = follow(cluster)
     reply = client.reply()
+    assert reply.headers.pop("Date").endswith(" GMT")
     assert reply.headers == {
         "Content-Type": "text/event-stream", "Cache-Control": "no-store",
         "X-Accel-Buffering": "no", "Connection": "close",

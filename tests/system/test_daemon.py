@@ -81,7 +81,7 @@ def test_an_error_in_the_file_is_reported_with_the_file_and_what_was_expected(
         ({}, ["-encrypt=AAAA"], "encrypt_key holds 3 bytes, expected 16, 24 or 32"),
         ({}, [f"-encrypt={'A' * 22}==", "-keyring-file=k"], "exclude each other: give one"),
         ({}, ["-tag=web"], "Invalid tag: 'web', expected KEY=VALUE"),
-        ({"t": b""}, ["-tags-file=t"], "tags_file t: Failed to decode tags file: Expecting value"),
+        ({"t": b"x"}, ["-tags-file=t"], "tags_file t: Failed to decode tags file: Expecting value"),
         ({"t": b'{"a": "%s"}' % (b"x" * 600)}, ["-tags-file=t"], "Encoded length of tags exceeds"),
         ({}, ["-tags-file=t", "-tag=a=b"], "Tags config not allowed while using tag files: "),
         ({}, ["-tags-file=t", "-role=web"], "Tags config not allowed while using tag files: "),
