@@ -489,9 +489,11 @@ class Reporters:
         has_restarted = intact < known_for - CONFIRMATION
 
         def is_lost(each: Left) -> bool:
-            # A node that starts never learns of a member that is already suspected, or gone.
-            may_not_know = has_restarted and each.report.event in ("member-failed", "member-leave")
-            return not each.is_confirmed and each.report.time < lost_at + TAKEOVER * may_not_know
+            # A node that starts never learns of a member that is already suspected, or gone,
+            # and takes an event that is still on its way to others for a past one.
+            is_end = each.report.event in ("member-failed", "member-leave")
+            unaware = (TAKEOVER if is_end else SETTLED) * has_restarted
+            return not each.is_confirmed and each.report.time < lost_at + unaware
 
         own = self._inherit({reporter}, is_lost)
         arrived = self._agent.reactor.seconds() - CONFIRMATION

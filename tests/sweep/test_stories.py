@@ -11,6 +11,7 @@ REGRESSIONS = {
     "the only member that knows the last turn leaves": 481,
     "a node trusts the empty state of another that is joining": 759,
     "a restarted reporter never knew the member that failed": 1543,
+    "a restarted reporter takes a delayed event for a past one": 4894,
 }
 
 
