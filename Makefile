@@ -49,7 +49,7 @@ check: formatted lint types  ## format, lint, types and the fast tests: what you
 
 lowest: .venv-lowest/dev  ## tests that depend on third-party packages, with their lowest allowed versions
 	.venv-lowest/bin/pytest -n 2 --dist loadfile --ignore tests/sim --ignore tests/test_site.py \
-		-m "not daemon and not interop"
+		-m "not daemon and not interop and not long"
 	.venv-lowest/bin/pytest tests/system/test_rpc_ways.py tests/system/test_plugins.py
 
 newest: .venv-newest/dev  ## the fast tests with another Python: make newest NEWEST=python3.14

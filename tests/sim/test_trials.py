@@ -1,5 +1,7 @@
 """The trials, with a few seeds; `python -m serfd.sim --trial NAME --seeds 1-1000` runs many."""
 
+from statistics import median
+
 import pytest
 
 from serfd.sim.trials import leave, mass_join, mass_restart, one_way, survivor
@@ -32,8 +34,8 @@ def test_a_node_with_a_one_way_network_suspects_no_other_when_it_is_back(*, deaf
 
 
 def test_a_lone_survivor_sees_all_others_fail() -> None:
-    # Its health score and the timeouts determine this time.
-    assert survivor(1).took <= 178.0
+    # Its health score, the timeouts and the random order of its probes determine this time.
+    assert median(survivor(seed).took for seed in range(1, 6)) <= 178.0
 
 
 @pytest.mark.parametrize("seed", range(1, 6))

@@ -93,16 +93,21 @@ def size_limit(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
+def open_files() -> int:
+    """Sockets do not count: they reserve ports beyond the end of a test."""
+    return sum(not path.is_socket() for path in Path("/proc/self/fd").iterdir())
+
+
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Disk]:
     disk = Disk(tmp_path)
-    files = len(os.listdir("/proc/self/fd"))
+    files = open_files()
     yield disk
     for file in disk.opened:
         file.close()
     disk.threads.run()
     assert disk.clock.getDelayedCalls() == []
-    assert len(os.listdir("/proc/self/fd")) == files
+    assert open_files() == files
 
 
 def logged_errors(caplog: pytest.LogCaptureFixture) -> list[str]:
@@ -166,10 +171,10 @@ def test_a_file_of_several_megabytes_is_read_completely(disk: Disk) -> None:
 
 def refused(path: str) -> str:
     clock, threads = Clock(), Threads()
-    files = len(os.listdir("/proc/self/fd"))
+    files = open_files()
     with pytest.raises(ConfigError) as raised:
         SnapshotFile(path, clock, threads.defer, Metrics())
-    assert len(os.listdir("/proc/self/fd")) == files
+    assert open_files() == files
     return str(raised.value)
 
 

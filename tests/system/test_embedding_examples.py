@@ -24,7 +24,7 @@ from tests.system.processes import (
     until,
 )
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 DOCS = Path(__file__).parents[2] / "docs"
 BLOCKS = re.findall(r"^```python\n(.*?)^```$", (DOCS / "embedding.md").read_text(), re.M | re.S)

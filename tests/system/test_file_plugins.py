@@ -9,7 +9,7 @@ import pytest
 
 from tests.system.processes import LOCAL, toml, until, until_is
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 
 def content(path: Path) -> str:

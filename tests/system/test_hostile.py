@@ -25,7 +25,7 @@ from tests.system.processes import (
     until_is,
 )
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 GROWTH_MAX = 100 << 20
 """Bytes of memory that an attack may cost: twice what the largest legal message needs."""

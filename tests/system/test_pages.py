@@ -10,7 +10,7 @@ import pytest
 
 from tests.system.pages import DOCS, Reader, blocks
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 ELSEWHERE = {
     "containers.md": "`make test-container`, except the command that publishes ports",
@@ -175,7 +175,6 @@ def test_ansible(reader: Reader) -> None:
     reader.follow("ansible.md", here={'"$@"': "--list"}, skipped={})
 
 
-@pytest.mark.long
 def test_production(reader: Reader) -> None:
     def start(name: str, address: str) -> None:
         options = f"-config-dir {name} -node {name} -bind {address} -rpc-addr unix:$PWD/{name}.sock"

@@ -11,7 +11,7 @@ import pytest
 
 from tests.system.processes import AgentProcess, Agents, Records, all_see_exactly, until
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 EVENTS, QUERIES = 1500, 20
 """More events than any queue holds, and more queries than scripts that run at the same time."""

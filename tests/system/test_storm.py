@@ -9,7 +9,7 @@ import pytest
 
 from tests.system import storm
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 SECONDS = 15.0
 

@@ -19,7 +19,7 @@ from tests.system.processes import (
     until_is,
 )  # fmt: skip
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 __all__ = ["switch"]
 
 ADDRESS, ADDRESS_6 = "10.9.0.100", "fd09::100"

@@ -14,7 +14,7 @@ import pytest
 from tests.system.pages import DOCS
 from tests.system.processes import BIN, LIMIT, SERFCTL, until
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 ENV = {**os.environ, "PATH": f"{BIN}{os.pathsep}{os.environ['PATH']}"}

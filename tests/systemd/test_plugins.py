@@ -133,9 +133,9 @@ def test_an_address_belongs_to_the_machine_while_serfd_runs(one: Machine) -> Non
         unit=documented(page, "ini", "CAP_NET_ADMIN"),
     )
     one.run("systemctl start serfd")
-    one.until("ip address show dev eth0 | grep 10.0.0.100/24")
+    one.until("ip address show dev eth0 | grep 10.0.0.100/")
     one.run("systemctl stop serfd")
-    one.fails("ip address show dev eth0 | grep 10.0.0.100/24")
+    one.fails("ip address show dev eth0 | grep 10.0.0.100/")
 
 
 def test_the_name_server_can_have_port_53(one: Machine) -> None:

@@ -212,7 +212,8 @@ def parted(serf_cluster, seed, **options):
     yield [{name: keeper for name, keeper in nodes.items() if name != few[0]}]
 
 
-SEEDS = [1, 6, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(32, 232))]
+LONG = [pytest.mark.slow, pytest.mark.long]
+SEEDS = [1, 6, *(pytest.param(seed, marks=LONG) for seed in range(32, 232))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
