@@ -66,7 +66,7 @@ def idle(quick: bool) -> None:
     for kind in KINDS:
         with agents(kind, 1) as made:
             rss[kind] = made[0].rss()
-    row("bare agent, resident memory", rss["serf"], rss["serfd"], "MB", "≤ 36 MB")
+    row("bare agent, resident memory", rss["serf"], rss["serfd"], "MiB", "≤ 36 MiB")
 
 
 def join(quick: bool) -> None:

@@ -116,4 +116,4 @@ def connections(quick: bool) -> None:
             return 1024 * (connect(200) - before) / 200
 
     serf, serfd, _ = both(once, 3 if quick else 7, "memory of an idle connection")
-    row("memory of an idle RPC connection", serf, serfd, "kB", "≤ 12 kB")
+    row("memory of an idle RPC connection", serf, serfd, "KiB", "≤ 12 KiB")

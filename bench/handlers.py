@@ -152,7 +152,7 @@ def plugins(quick: bool) -> None:
     with _daemon(own_process=True, stamps=STAMPS) as (agent, _):
         pages = Path(f"/proc/{agent.client.plugins()[0]['Pid']}/statm").read_text().split()[1]
         memory = int(pages) * os.sysconf("SC_PAGESIZE") / 2**20
-        row("memory of a plugin's own process", None, memory, "MB", "≤ 32")
+        row("memory of a plugin's own process", None, memory, "MiB", "≤ 32")
     alone, beside = [], []
     for _ in range(rounds):
         alone += _latencies(slow=False)

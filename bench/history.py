@@ -24,7 +24,7 @@ def measure(what: str, *options: str) -> None:
             time.sleep(1 / RATE)
         share, rss = (agent.cpu() - before) / SECONDS, agent.rss()
         entries = len(client.call("history", {})["Entries"])
-        say(f"{what}: {share:.2%} of a core, {rss:.1f} MB, {entries} entries")
+        say(f"{what}: {share:.2%} of a core, {rss:.1f} MiB, {entries} entries")
 
 
 if __name__ == "__main__":

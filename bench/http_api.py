@@ -78,7 +78,7 @@ def follow(port: int) -> socket.socket:
 
 
 def measure_streams(served: Daemon, times: int) -> tuple[float, float]:
-    """Return the CPU seconds of one record for one client, and the memory of all clients in MB."""
+    """Return the CPU seconds of one record for one client, and the memory of all clients in MiB."""
     alone, before = served.cost(served.send_event, times), served.agent.rss()
     with ExitStack() as stack:
         stack.enter_context(follow(served.port))  # it never reads again
@@ -107,7 +107,7 @@ def main() -> None:
             row(f"`GET {path}`, {FEW} members", None, 1e6 * took, "µs", goal)
         each, memory = measure_streams(served, times // 10)
         row(f"a record, for each of {STREAMS} streams", None, 1e6 * each, "µs", "≤ 50 µs")
-        row(f"{STREAMS} streams and one that never reads", None, memory, "MB", "≤ 20 MB")
+        row(f"{STREAMS} streams and one that never reads", None, memory, "MiB", "≤ 20 MiB")
     with daemon(MANY) as served:
         took = served.cost(lambda: served.get("/v1/members"), times // 20)
         row(f"`GET /v1/members`, {MANY:,} members", None, 1e3 * took, "ms", "≤ 3 ms")

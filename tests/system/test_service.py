@@ -29,7 +29,7 @@ from tests.system.processes import (
     until_is,
 )
 
-pytestmark = pytest.mark.daemon
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 __all__ = ["own_network"]
 
