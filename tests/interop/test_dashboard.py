@@ -10,7 +10,7 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_play
 from serfd.client import connect
 from tests.plugins.http_clients import TOKENS
 from tests.programs import require
-from tests.system.processes import LIMIT, LOCAL, AgentProcess, Agents, free_port
+from tests.system.processes import LIMIT, LOCAL, AgentProcess, Agents, free_port, until
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 
@@ -222,8 +222,7 @@ def test_everything_can_be_read_on_a_phone(dashboard: Dashboard) -> None:
     for member in members:
         name = page.locator("cluster-map text", has_text=str(member["name"]))
         expect(name).to_be_in_viewport(ratio=1)
-        box = name.bounding_box()
-        assert box is not None
+        box = until("the map is not being redrawn", name.bounding_box)
         assert box["height"] > 12
 
 
