@@ -51,5 +51,5 @@ def test_a_reply_of_another_shape_is_an_error() -> None:
 def test_help_shows_the_parameters_of_commands(module):
     text = pydoc.plain(pydoc.render_doc(module.Client))
     assert "join(self, /, addresses" in text
-    assert "query(self, /, name" in text
+    assert "query(self,/,name" in "".join(text.replace("|", "").split())  # pydoc may wrap it
     assert "kwargs" not in text
