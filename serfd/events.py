@@ -153,7 +153,7 @@ def ip_text(addr: bytes) -> str:
     """Return the usual notation of 4 or 16 address bytes; for other lengths, `?` and the hex."""
     addr = unmap_ipv4(addr)
     if len(addr) == 4:
-        return ".".join(map(str, addr))
+        return f"{addr[0]}.{addr[1]}.{addr[2]}.{addr[3]}"
     if len(addr) == 16:
         return str(ipaddress.IPv6Address(addr))
     return "?" + addr.hex()
@@ -197,9 +197,7 @@ class MemberEvent(Struct, frozen=True):
 
     def with_more(self, other: "MemberEvent") -> "MemberEvent":
         """Return one event for both, which are of the same kind."""
-        return MemberEvent(
-            self.kind, (*self.members, *other.members), (*self.before, *other.before)
-        )
+        return MemberEvent(self.kind, self.members + other.members, self.before + other.before)
 
 
 class UserEvent(Struct, frozen=True):

@@ -5,7 +5,7 @@ Names are Serf's, without the prefix `serf-agent.`. Only the reactor's thread ma
 
 import re
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf, sqrt
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -193,13 +193,15 @@ class Series:
 class Metrics:
     """Counters, gauges and samples by name, with totals since the start."""
 
-    __slots__ = ("_names", "_raw", "counters", "gauges", "samples")
+    __slots__ = ("_names", "_raw", "counters", "gauges", "samples", "sources")
 
     def __init__(self) -> None:
         self.counters: dict[str, float] = {}
         """Totals that only grow. Read them here, but change them only by `count`."""
         self.gauges: dict[str, float] = {}
         """Current values."""
+        self.sources: dict[str, Callable[[], float]] = {}
+        """Gauges that are only measured when somebody is about to read them."""
         self.samples: dict[str, Series] = {}
         self._names = 0
         """The number of kept names that are not in `METRICS`."""

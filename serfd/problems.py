@@ -75,7 +75,8 @@ class ProblemSlot:
 
 def printable(text: str) -> str:
     """Return a cause, a remedy or an entry as it is kept."""
-    return cut(escape_line(text), TEXT_MAX)
+    is_fine = len(text) <= TEXT_MAX and text.isprintable()
+    return text if is_fine else cut(escape_line(text), TEXT_MAX)
 
 
 def unwritable(cause: str) -> NodeProblem:

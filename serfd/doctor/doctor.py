@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from msgspec import structs
 from twisted.internet.defer import CancelledError, Deferred, FirstError, TimeoutError, gatherResults
-from twisted.internet.task import LoopingCall, deferLater
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from serfd.agent.agent import Agent
@@ -30,12 +30,15 @@ T = TypeVar("T")
 
 SAMPLE = 4
 """Members that one examination visits."""
+DRAWN = 32
+"""Members of a large cluster among which it chooses them."""
 SEEDS_MAX = 32
 """Addresses of seeds that it tries."""
 RESOLVE_TIMEOUT = 4.0
 RUNNING_MAX = 4
 """Examinations that clients may run at the same time."""
-TICK = 5.0
+TICK, CALM_TICK = 5.0, 15.0
+"""Seconds between two looks at the symptoms; the second after an examination found nothing."""
 ROUTINE_INTERVAL, TROUBLE_INTERVAL = 600.0, 30.0
 """Seconds between the node's own examinations; the second after a finding or a symptom."""
 
@@ -56,9 +59,8 @@ class Doctor:
 
     def start(self) -> None:
         """Examine this node soon after it has met others, and again from time to time."""
-        ticks = LoopingCall(lambda: Deferred.fromCoroutine(self._tick()))
-        ticks.clock = self._agent.reactor
-        _ = ticks.start(TICK, now=False).addErrback(_logged)
+        self._agent.metrics.sources["agent.problems"] = lambda: len(self._agent.problems())
+        self._tick_later()
 
     def examine(self, member: str, progress: Callable[[str], None]) -> Deferred[Diagnosis]:
         """Test the seeds and some members, `member` among them. Raises CommandError."""
@@ -92,19 +94,32 @@ class Doctor:
         tested = [each.name for each in visits] + seeds.tested
         return Diagnosis(list(dict.fromkeys(found)), tested, gaps)
 
-    async def _tick(self) -> None:
+    def _tick_later(self, _: object = None) -> None:
+        is_calm = self._examined_at > -math.inf and not self._agent.problem_list.examined
+        self._agent.reactor.callLater(CALM_TICK if is_calm else TICK, self._tick)
+
+    def _tick(self) -> None:
+        if self._take_turn():
+            routine = Deferred.fromCoroutine(self._examine_itself())
+            _ = routine.addErrback(_logged).addBoth(self._tick_later)
+        else:
+            self._tick_later()
+
+    def _take_turn(self) -> bool:
         agent, problems = self._agent, self._agent.problem_list
-        agent.metrics.gauge("agent.problems", len(agent.problems()))
-        others = min(agent.status_counts()[Status.ALIVE] - 1, SAMPLE)
+        others = min(problems.table.present - 1, SAMPLE)
         if others < 1 or agent.trust is Trust.LEFT:
             problems.examined = []
-            return
+            return False
         situation = problems.symptoms.count, others
         is_calm = situation == self._situation and not problems.examined
         waited = agent.reactor.seconds() - self._examined_at
         if waited < (ROUTINE_INTERVAL if is_calm else TROUBLE_INTERVAL):
-            return
+            return False
         self._situation, self._examined_at = situation, agent.reactor.seconds()
+        return True
+
+    async def _examine_itself(self) -> None:
         found = self._own(await self._visit(self._sample()))
         if (kinds := {each.kind for each in found}) - {each.kind for each in problems.examined}:
             # A member that stops in the middle of a visit looks like a firewall.
@@ -129,7 +144,10 @@ class Doctor:
 
     def _sample(self, wanted: str = "") -> list[Visit]:
         agent = self._agent
-        others = [each for each in agent.members() if each.name != agent.name]
+        # Listing thousands of members would stall the daemon, so gossip draws a few.
+        names = {peer.name for peer in agent.problem_list.table.choose_alive(DRAWN, self._rng)}
+        drawn = map(agent.member, sorted(names | {wanted})) if len(names) == DRAWN else None
+        others = [each for each in drawn or agent.members() if each and each.name != agent.name]
         chosen = [each for each in others if each.name == wanted]
         status = Status.ALIVE if any(it.status is Status.ALIVE for it in others) else Status.FAILED
         rest = [each for each in others if each.status is status and each.name != wanted]

@@ -118,7 +118,7 @@ class MemberTable:
     @property
     def anyone_else(self) -> bool:
         """Whether another member is alive or suspect."""
-        return self._present > (1 if self.local.is_present else 0)
+        return self._present > 1 or self._present > self.local.is_present
 
     # Rumours.
 
@@ -416,7 +416,8 @@ class MemberTable:
             return f"its address has {len(rumour.addr)} bytes, expected 4 or 16"
         if len(rumour.meta) > META_SIZE_MAX:
             return f"its tags have {len(rumour.meta)} bytes, at most {META_SIZE_MAX} are possible"
-        return versions_misfit(rumour.vsn, self.local.versions)
+        ours = self.local.versions
+        return None if rumour.vsn == ours else versions_misfit(rumour.vsn, ours)
 
     def _drop(self, peer: Peer) -> None:
         del self._peers[peer.name]

@@ -454,16 +454,10 @@ class Memberlist:
         match message:  # The most frequent first.
             case User():
                 self._delegate.message_received(message.payload, source)
-            case Ping() if message.ballot:
-                self._vote(message, source)
+            case Ping():
+                self._pinged(message, source, packet_size)
             case Ack() if self.votes.awaits(message):
                 self._vote(message, source)
-            case Ping() if message.watch:
-                self._watch(message, source)
-            case Ping() if message.exam:
-                self.examiner.echo(message, source, packet_size)
-            case Ping():
-                self._prober.answer_ping(message, source)
             case Ack():
                 self._prober.acked(message)
                 self.watcher.acked(message.seq)
@@ -478,6 +472,16 @@ class Memberlist:
                 self._prober.relay_ping(message, source)
             case Nack(seq):
                 self._prober.nacked(seq)
+
+    def _pinged(self, ping: Ping, source: Address, packet_size: int) -> None:
+        if ping.ballot:
+            self._vote(ping, source)
+        elif ping.watch:
+            self._watch(ping, source)
+        elif ping.exam:
+            self.examiner.echo(ping, source, packet_size)
+        else:
+            self._prober.answer_ping(ping, source)
 
     def _vote(self, message: Ping | Ack, source: Address) -> None:
         try:

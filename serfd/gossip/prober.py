@@ -238,7 +238,8 @@ class Prober:
         self._probe = None
         self._timers.cancel(AckOverdue(seq))
         self._timers.cancel(ProbeOverdue(seq))
-        self.change_health(health_change)
+        if health_change > 0 or self.awareness.score:
+            self.change_health(health_change)
         if self._turn_missed:
             self._turn_missed = False
             self._timers.set(Due.PROBE, self._time.now)

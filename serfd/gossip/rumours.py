@@ -242,7 +242,17 @@ class Rumours:
         """
         if rumour.port == 0:
             rumour = rumour._replace(port=self._local.port)
-        match self._decide(rumour, moves=moves):
+        match self._decide(rumour, moves=moves):  # The most frequent first.
+            case Revived(peer, joined, before):
+                peer.told_by = source
+                self._forget_suspicion(peer.name)
+                self.spread(rumour)
+                self._metrics.count("memberlist.msg.alive")
+                if joined:
+                    self.claims.forget(peer.name)
+                    self._listener.member_joined(peer)
+                elif before is not None:
+                    self._listener.member_updated(peer, before)
             case Ignored():
                 pass
             case Refused(why) | Crowded(_, why):
@@ -259,16 +269,6 @@ class Rumours:
                     self._listener.name_conflict(held, claim)
                 else:
                     self.claims.raised(held, claim)
-            case Revived(peer, joined, before):
-                peer.told_by = source
-                self._forget_suspicion(peer.name)
-                self.spread(rumour)
-                self._metrics.count("memberlist.msg.alive")
-                if joined:
-                    self.claims.forget(peer.name)
-                    self._listener.member_joined(peer)
-                elif before is not None:
-                    self._listener.member_updated(peer, before)
 
     def _alive_known_to_all(self, rumour: Alive, source: Address) -> None:
         decision = self._decide(rumour)

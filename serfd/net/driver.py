@@ -331,8 +331,8 @@ class Driver:
 
     def _do(self, effect: Effect) -> None:
         match effect:
-            case SendPacket(data, to):
-                self._send(data, to)
+            case SendPacket():
+                self._send(effect.data, effect.to)
             case Emit(event):
                 self._publish(event)
             case Notify(listener):
@@ -419,9 +419,11 @@ class Driver:
             link.abort()
 
     def _set_alarm(self) -> None:
-        dues = [due for due in (self._node.next_wakeup(), self._beat_due) if due is not None]
-        if dues and self._state is _State.IDLE:
-            self._alarm.set(min(dues))
+        due, beat = self._node.next_wakeup(), self._beat_due
+        if due is None or (beat is not None and beat < due):
+            due = beat
+        if due is not None and self._state is _State.IDLE:
+            self._alarm.set(due)
 
     def _time_passed(self, now: float) -> None:
         is_due = self._beat_due is not None and now >= self._beat_due

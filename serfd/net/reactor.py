@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.main import installReactor
-from twisted.python import runtime
+from twisted.python import log, runtime
 
 from serfd.net.resolve import install_resolver
 
@@ -16,8 +16,11 @@ seconds_since_boot = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 
 PRIVATE_NAMES = (
     "_insertNewDelayedCalls", "_pendingTimedCalls", "_cancellations", "_doReadOrWrite", "_POLL_OUT",
+    "_poller", "_selectables",
 )  # fmt: skip
-"""What the shortcuts in `addWriter` and `timeout` need; without one, both act as Twisted's do."""
+"""What the reactor's shortcuts need; without one of them, it acts as Twisted's does."""
+WAIT_MAX = 86_400.0
+"""Seconds of the longest wait for sockets; epoll refuses more than 24 days."""
 
 
 class MonotonicReactor(EPollReactor):
@@ -69,7 +72,19 @@ class MonotonicReactor(EPollReactor):
             else:
                 call.activate_delay()
                 heappush(pending, call)
-        return super().timeout()
+        return min(max(pending[0].time - self.seconds(), 0.0), WAIT_MAX) if pending else None
+
+    def doIteration(self, delay: float | None) -> None:
+        """Wait for sockets and serve them, without Twisted's log context, which nothing reads."""
+        if not self._takes_shortcuts:
+            self.doPoll(delay)  # type: ignore[no-untyped-call]
+            return
+        for fd, event in self._poller.poll(delay, len(self._selectables)):
+            if (selectable := self._selectables.get(fd)) is not None:
+                try:
+                    self._doReadOrWrite(selectable, fd, event)
+                except BaseException:  # noqa: BLE001 - as in Twisted: the others are still served
+                    log.err()
 
     def runUntilCurrent(self) -> None:
         """Make the calls that are due, then write. What a socket has no room for waits for it."""

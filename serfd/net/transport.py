@@ -3,6 +3,7 @@
 import os
 import socket
 from collections.abc import Callable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.internet import udp
@@ -187,6 +188,7 @@ def _read_error(reason: Failure) -> str:
     return reason.getErrorMessage()
 
 
+@lru_cache(maxsize=256)
 def peer_address(host: str, port: int) -> Address:
     """Return the address of a peer: an IPv6 socket shows an IPv4 peer as `::ffff:10.0.0.1`."""
     return Address(unmap_host(host), port)

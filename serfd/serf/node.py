@@ -340,7 +340,7 @@ class Node:
         gossip, own = self._memberlist.next_wakeup(), self._timers.next_deadline()
         if gossip is None or own is None:
             return own if gossip is None else gossip
-        return min(gossip, own)
+        return gossip if gossip < own else own
 
     # State.
 

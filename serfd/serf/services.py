@@ -119,6 +119,8 @@ class Services:
         """A member is new or has changed: give it its services, or fetch them."""
         name, meta = record.peer.name, record.peer.meta
         has_tag = SERVICES_TAG.encode() in meta
+        if not (has_tag or name in self._shown or name in self.lacking):
+            return
         announced = wire.decode_tag(tags_of(meta).get(SERVICES_TAG, "")) if has_tag else None
         if announced is None or announced.digest in self._store:
             self._show(name, announced)

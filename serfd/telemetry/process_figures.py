@@ -31,7 +31,9 @@ def runtime_stats() -> dict[str, str]:
 
 
 def measure_process(metrics: Metrics) -> None:
-    """Set the gauges of memory, threads and garbage collections."""
+    """Set the gauges of memory, threads and garbage collections, and those that have a source."""
+    for name, source in metrics.sources.items():
+        metrics.gauge(name, source())
     _, resident, shared = map(int, _STATM.read_text().split()[:3])
     metrics.gauge("runtime.num_goroutines", threading.active_count())
     metrics.gauge("runtime.alloc_bytes", (resident - shared) * _PAGE_SIZE)

@@ -9,6 +9,7 @@ from serfd.doctor.doctor import ROUTINE_INTERVAL, RUNNING_MAX, SAMPLE, TROUBLE_I
 from serfd.effects import Address, Connect, SendPacket
 from serfd.errors import CommandError
 from serfd.gossip.examiner import CALLS_BURST
+from serfd.telemetry.process_figures import measure_process
 from serfd.wire.swim_messages import Ping, Suspect, encode
 from tests.agent import test_joining
 from tests.agent.test_joining import PORT, Udp, Wire
@@ -132,6 +133,7 @@ def test_a_node_finds_a_silent_fault_by_itself_and_notices_its_end(network):
     network.closed.add("10.0.0.3")
     network.run(ROUTINE_INTERVAL + 10)
     assert blamed(network.agents[3].problems()) == {("tcp", "n3")}
+    measure_process(network.agents[3].metrics)
     assert network.agents[3].metrics.gauges["agent.problems"] == 1
     network.closed.clear()
     network.run(TROUBLE_INTERVAL + 10)
