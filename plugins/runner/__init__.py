@@ -63,6 +63,8 @@ ANSWER_MAX: Final = 800
 BEFORE_DEADLINE: Final = 1.0
 """Seconds before the end of a query at which a job that is still running is reported as such."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+HANDOVER_WAIT: Final = 5.0
+"""Seconds that a request waits for a job with `once` to be handed over."""
 LOG_PAUSE: Final = 10.0
 """Seconds until the next refused request is logged."""
 
@@ -112,6 +114,8 @@ class Plugin:
         agent.on_trust_change(self._trust_changed)
         self._running: dict[str, str] = {}
         """The id of the current run of each job that runs or waits for its turn."""
+        self._awaited: set[str] = set()
+        """The jobs for which a request waits until they are handed over to this member."""
         self._refused = 0
         """Refused requests since the last log line about them."""
         self._gate: Gate
@@ -226,11 +230,34 @@ class Plugin:
             answer({"error": f"refused: {error}"})
             return ""
         identity = start.id if is_signed and start.id else _digest(payload, start, occasion)
-        if why := self._why_not_here(start.job):
-            answer({"id": identity, "skipped": why})
-        else:
-            self._begin(identity, start.job, argv, answer)
+        deadline = self._agent.reactor.seconds() + HANDOVER_WAIT
+        self._begin_if_here(identity, start.job, argv, answer, deadline)
         return identity
+
+    def _begin_if_here(
+        self, identity: str, name: str, argv: Sequence[str], answer: Answer, deadline: float
+    ) -> None:
+        """Run a job that was asked for, unless another member should; wait for its handover."""
+        agent, once = self._agent, self._once.get(name)
+        owner = once.owners.owner(name) if once else None
+        if not self._selections[name](agent.me):
+            answer({"id": identity, "skipped": "this member's tags do not match"})
+        elif once is None or name in self._running or once.owners.mine(name):
+            self._begin(identity, name, argv, answer)
+        elif owner is not None and owner.name != agent.name:
+            answer({"id": identity, "skipped": f"{owner.name} runs it"})
+        elif owner is not None and agent.reactor.seconds() < deadline and name not in self._awaited:
+
+            def again() -> None:
+                self._awaited.remove(name)
+                self._begin_if_here(identity, name, argv, answer, deadline)
+
+            self._awaited.add(name)
+            agent.later(HANDOVER_WAIT / 50, again)
+        else:
+            why = agent.trust.reason or "it has not been handed over to this member"
+            agent.logger.warning("Job %r is not run here: %s", name, why)
+            answer({"id": identity, "skipped": why})
 
     def _checked(self, payload: bytes) -> tuple[Start, Job, bool]:
         """Return a request, its job, and whether it is signed. Raises Refused."""
@@ -347,19 +374,6 @@ class Plugin:
                 self._once[name].set_running(is_running=True)
             ended = Deferred.fromCoroutine(self._take_part(identity, name, job, argv, answer))
             self._watch(ended, f"Job {name!r}")
-
-    def _why_not_here(self, name: str) -> str:
-        if not self._selections[name](self._agent.me):
-            return "this member's tags do not match"
-        once = self._once.get(name)
-        if once is None or name in self._running or once.owners.mine(name):
-            return ""
-        owner = once.owners.owner(name)
-        if owner is not None and owner.name != self._agent.name:
-            return f"{owner.name} runs it"
-        why = self._agent.trust.reason or "it has not been handed over to this member"
-        self._agent.logger.warning("Job %r is not run here: %s", name, why)
-        return why
 
     async def _take_part(
         self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer

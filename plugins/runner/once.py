@@ -25,6 +25,8 @@ SKEW_MAX: Final = 300
 """A mark that is more seconds in the future comes from a wrong clock."""
 WITNESSES_MAX: Final = 32
 """Members of a job whose names are saved with its mark."""
+UNSEEN_TIME: Final = 600.0
+"""Seconds after a start from which a member of the saved mark that has not appeared is gone."""
 COUNTED_MAX: Final = 1000
 """Missed turns that are counted at a time."""
 
@@ -55,7 +57,7 @@ class OnceJob:
     ) -> None:
         """`begin(turn)` runs a turn, and `missed(turns, why)` reports those that are not run."""
         self._agent, self._name, self._job, self._file = agent, name, job, file
-        self._now, self._may_act, self._begin, self._missed = now, may_act, begin, missed
+        self._now, self._node_may_act, self._begin, self._missed = now, may_act, begin, missed
         self._schedule = f"{job.every:.0f} {job.cron} {job.timezone}"
         self._running_since: float | None = None
         self._asked_at = -math.inf
@@ -65,6 +67,8 @@ class OnceJob:
         """The first turn after the mark on disk."""
         self._old_witnesses: set[str] | None = None
         """The members that may have gone on with the job after this one saved its mark."""
+        self._unseen: set[str] = set()
+        """Those of them that this node has not listed since."""
         self._served_at = now()
         """Until when some member could run the job."""
         self._cancel: Callable[[], None] = lambda: None
@@ -81,6 +85,14 @@ class OnceJob:
         self._running_since = self._now() if is_running else None
         self._lease.use(self, is_running=is_running)
         self._wake_in(0)
+
+    def _may_act(self) -> bool:
+        """A node that has lost the only peer it lists may know of others from before a restart."""
+        agent = self._agent
+        if agent.trust and agent.uptime > UNSEEN_TIME:
+            self._unseen.clear()
+        self._unseen = {name for name in self._unseen if agent.member(name) is None}
+        return self._node_may_act() and bool(agent.trust or not self._unseen)
 
     def _lease_changed(self) -> None:
         lease = self._lease
@@ -168,7 +180,7 @@ class OnceJob:
             return
         self._saved_turn = turn
         members = self._members.by_name
-        witnesses = sorted(members) if len(members) <= WITNESSES_MAX else []
+        witnesses = sorted({*members, *self._unseen}) if len(members) <= WITNESSES_MAX else []
         content = msgspec.json.encode(_Saved(1, self._schedule, lease.mark, witnesses))
         try:
             await self._agent.in_thread(write_atomically, self._file, content)
@@ -185,6 +197,7 @@ class OnceJob:
             return 0
         if saved.schedule != self._schedule:
             return 0
+        self._unseen = set(saved.witnesses)
         self._old_witnesses = set(saved.witnesses) or None
         self._saved_turn = self._job.next_time(saved.mark)
         return saved.mark

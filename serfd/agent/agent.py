@@ -47,6 +47,7 @@ from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.gossip.examiner import Listener, Trial
+    from serfd.gossip.member_table import MemberTable
     from serfd.serf.joins import Joined
     from serfd.serf.node import Node
 
@@ -200,6 +201,11 @@ class Agent:
     def member(self, name: str) -> Member | None:
         """Return the member of that name, if there is one."""
         return self._node.member(name)
+
+    @property
+    def table(self) -> "MemberTable":
+        """The members as gossip knows them; for searches that `members` is too slow for."""
+        return self._node.memberlist.table
 
     def status_counts(self) -> Mapping[Status, int]:
         """Return the number of members in each status, including 0."""

@@ -4,6 +4,7 @@ import logging
 import math
 import socket
 from collections.abc import Sequence
+from ipaddress import ip_address
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -95,7 +96,7 @@ class ClusterJoin:
             self._service(),
             families=[family for family, is_disabled in families.items() if not is_disabled],
             interface=self._mdns_interface,
-            known=lambda: self._others() | {_address(self._me())},
+            known=lambda: {_address(it) for it in self._agent.members() if _is_alive(it)},
             found=self._found,
             rng=self._rng,
         )
@@ -243,7 +244,7 @@ class ClusterJoin:
 
     def _join_again_when_met(self, _: Event) -> None:
         """A node that has found this one may be as new: the list may lead to the real cluster."""
-        if not self._others():
+        if not self._others:
             return
         self._unsubscribe()
         config = self._config
@@ -277,9 +278,9 @@ class ClusterJoin:
             await deferLater(self._reactor, min(self._wait, LOOK_INTERVAL))
             if self._is_over():
                 return
-            if self._others() and self._reactor.seconds() < due:
+            if self._others and self._reactor.seconds() < due:
                 continue
-            pause = min(2 * pause, LOOK_INTERVAL) if self._others() else self._wait
+            pause = min(2 * pause, LOOK_INTERVAL) if self._others else self._wait
             due = self._reactor.seconds() + pause * self._rng.uniform(0.5, 1)
             for target in self._targets:
                 try:
@@ -292,7 +293,7 @@ class ClusterJoin:
 
     async def _look_for(self, entry: str) -> None:
         target = _shown(entry)
-        is_looker = self._rng.random() * len(self._others()) <= LOOKERS
+        is_looker = self._rng.random() * self._others <= LOOKERS
         if entry.startswith(_EXEC) and not is_looker:
             return  # a cloud's API limits its rate
         try:
@@ -300,11 +301,11 @@ class ClusterJoin:
         except ValueError as error:
             _log.debug("looking for %s again: %s", target, error)
             return
-        others, mine = self._others(), _address(self._me())
+        before, others, mine = self._others, self._others_at(addresses), _address(self._me())
         wanted = [address for address in addresses if address != mine and address not in others]
         if not wanted or self._is_over():
             return
-        if not others.isdisjoint(addresses) and not is_looker:
+        if others and not is_looker:
             return
         # Events that this node missed while it was apart from these members are not past ones.
         replay = self._config.replay_on_join or not self._agent.awaits_others
@@ -313,7 +314,7 @@ class ClusterJoin:
         except CommandError as error:
             _log.debug("looking for %s again: %s", target, error)
             return
-        if new := len(self._others() - others):
+        if (new := self._others - before) > 0:
             _log.info("found %d members again through %s", new, target)
         else:
             _log.debug("looking for %s again: %s", target, "; ".join(joined.failures) or "no news")
@@ -346,13 +347,21 @@ class ClusterJoin:
         assert me is not None
         return me
 
-    def _others(self) -> set[Address]:
-        """Return the addresses of the other members that are alive."""
-        return {
-            _address(member)
-            for member in self._agent.members()
-            if member.status is Status.ALIVE and member.name != self._agent.name
-        }
+    @property
+    def _others(self) -> int:
+        """The number of other members that are alive."""
+        return self._agent.status_counts()[Status.ALIVE] - _is_alive(self._me())
+
+    def _others_at(self, addresses: Sequence[Address]) -> set[Address]:
+        """Return the addresses at which other members are alive, without listing all members."""
+        agent, ends = self._agent, {ip_address(it.host).packed[-4:] for it in addresses}
+        names = {peer.name for peer in agent.table if peer.addr[-4:] in ends} - {agent.name}
+        members = filter(_is_alive, filter(None, map(agent.member, names)))
+        return set(map(_address, members)).intersection(addresses)
+
+
+def _is_alive(member: Member) -> bool:
+    return member.status is Status.ALIVE
 
 
 def _address(member: Member) -> Address:

@@ -11,7 +11,6 @@ from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:
     from serfd.agent.agent import Agent, NodeDriver
-    from serfd.gossip.member_table import MemberTable
     from serfd.serf.node import Node
 
 REPORTED_MAX = 1024
@@ -70,11 +69,6 @@ class ProblemList:
         return self._node.memberlist.symptoms
 
     @property
-    def table(self) -> "MemberTable":
-        """The members as gossip knows them."""
-        return self._node.memberlist.table
-
-    @property
     def advertised(self) -> Address:
         """The address that other members are given."""
         return self._node.memberlist.local.address
@@ -93,8 +87,9 @@ class ProblemList:
 
     def on_loopback(self) -> NodeProblem | None:
         """Return the problem if members on other machines cannot reach this node's address."""
-        remote = (peer for peer in self.table if not peer.addr.startswith(_LOOPBACK_PREFIXES))
-        hosts = (peer.address.host for peer in remote if peer is not self.table.local)
+        table = self._agent.table
+        remote = (peer for peer in table if not peer.addr.startswith(_LOOPBACK_PREFIXES))
+        hosts = (peer.address.host for peer in remote if peer is not table.local)
         return loopback_problem(self.bound, self.advertised, hosts)
 
     def _printable(self, problem: NodeProblem) -> NodeProblem:
@@ -113,7 +108,7 @@ class ProblemList:
         is_explained = any(
             each.kind in ("udp", "address") and each.severity == "error" for each in self.examined
         )
-        if is_deaf and self.table.anyone_else and not is_explained:
+        if is_deaf and self._agent.table.anyone_else and not is_explained:
             remedy = f"check that {self.advertised} leads here and is open for UDP; {_DOCTOR}"
             yield NodeProblem("udp", "no UDP arrives, although TCP works", remedy, "error")
         if accusers := self.symptoms.accusers:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import Struct
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, gatherResults
 
 from serfd.agent.definitions import NODE, RATE_MAX, Definitions
 from serfd.agent.node_health import MAINTENANCE, TAG, NodeHealth
@@ -62,7 +62,7 @@ class Registry:
         self._owner = _CheckOwner(agent)
         self._node = NodeHealth(agent)
         self._configured = self._registered = self._all = Definitions()
-        self._file = StateFile(None, dict, agent.in_thread)
+        self._file = StateFile(None, dict, agent.in_thread, agent.reactor)
         self._reports: Path | None = None
         self._rounds: Rounds | None = None
         self._published: Sequence[Service] = []
@@ -157,7 +157,10 @@ class Registry:
             folder = Path(state_dir)
             self._reports = folder / "service-reports.json"
             self._file = StateFile(
-                folder / "services.json", lambda: self._registered.as_json(), self._agent.in_thread
+                folder / "services.json",
+                lambda: self._registered.as_json(),
+                self._agent.in_thread,
+                self._agent.reactor,
             )
             self._file.problem.connect(self._agent.report_problem)
             self._registered = self._file.load(Definitions.from_json) or Definitions()
@@ -193,7 +196,7 @@ class Registry:
         """End all checks; fires when their reports are stored."""
         while self._removals:
             self._removals.popitem()[1]()
-        return succeed(None) if self._rounds is None else self._rounds.stop()
+        return gatherResults([self._file.stop(), *([self._rounds.stop()] if self._rounds else [])])
 
     # Steps.
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from msgspec import Struct, convert
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from serfd.checks.check import Check, CheckOwner, TlsContexts
@@ -56,7 +56,9 @@ class Rounds:
         self._running: dict[str, Deferred[Finding]] = {}
         self._retries: dict[str, float] = {}
         """The next pause of each check that has been critical from its start."""
-        self._file: StateFile = StateFile(file, lambda: self._reports, agent.in_thread)
+        self._file: StateFile = StateFile(
+            file, lambda: self._reports, agent.in_thread, agent.reactor
+        )
         self._file.problem.connect(agent.report_problem)
         self._problems: dict[str, ProblemSlot] = {}
         stored = self._file.load(lambda value: convert(value, dict[str, _Report]))
@@ -90,7 +92,8 @@ class Rounds:
             self._halt(name)
         self._plans = {}
         self._drop_planned_save()
-        return self._file.save() if self._reports else succeed("")
+        stopped = self._file.stop()
+        return self._file.save() if self._reports else stopped
 
     def is_reported(self, name: str) -> bool:
         """Whether there is a check of this name whose program reports its status itself."""

@@ -107,7 +107,7 @@ class Doctor:
 
     def _take_turn(self) -> bool:
         agent, problems = self._agent, self._agent.problem_list
-        others = min(problems.table.present - 1, SAMPLE)
+        others = min(agent.table.present - 1, SAMPLE)
         if others < 1 or agent.trust is Trust.LEFT:
             problems.examined = []
             return False
@@ -120,6 +120,7 @@ class Doctor:
         return True
 
     async def _examine_itself(self) -> None:
+        problems = self._agent.problem_list
         found = self._own(await self._visit(self._sample()))
         if (kinds := {each.kind for each in found}) - {each.kind for each in problems.examined}:
             # A member that stops in the middle of a visit looks like a firewall.
@@ -145,7 +146,7 @@ class Doctor:
     def _sample(self, wanted: str = "") -> list[Visit]:
         agent = self._agent
         # Listing thousands of members would stall the daemon, so gossip draws a few.
-        names = {peer.name for peer in agent.problem_list.table.choose_alive(DRAWN, self._rng)}
+        names = {peer.name for peer in agent.table.choose_alive(DRAWN, self._rng)}
         drawn = map(agent.member, sorted(names | {wanted})) if len(names) == DRAWN else None
         others = [each for each in drawn or agent.members() if each and each.name != agent.name]
         chosen = [each for each in others if each.name == wanted]

@@ -91,10 +91,7 @@ class Heartbeats:
             for peer, beats in self.watchers.items()
             if peer.is_present and beats < 2 * OFFER_BEATS
         }
-        for peer, beats in self.watchers.items():
-            others = [other.name for other in self.watchers if other is not peer]
-            beat = Heartbeat(round(1000 * self.fail_after), beats >= OFFER_BEATS, *others)
-            self._prober.send_watch(beat, peer)
+        self._send_heartbeats()
         if len(self.watchers) < WATCHERS and not self.is_flapping:
             self._invite()
         if self.fallback != self._logged:
@@ -116,6 +113,14 @@ class Heartbeats:
         elif len(self.watchers) < WATCHERS:
             self.watchers[peer] = 0
             self._invite_in, self._invitation_beats = 1, 1
+            if len(self.watchers) == WATCHERS_MIN:  # only a heartbeat makes them begin
+                self._send_heartbeats()
+
+    def _send_heartbeats(self) -> None:
+        for peer, beats in self.watchers.items():
+            others = [other.name for other in self.watchers if other is not peer]
+            beat = Heartbeat(round(1000 * self.fail_after), beats >= OFFER_BEATS, *others)
+            self._prober.send_watch(beat, peer)
 
     def _invite(self) -> None:
         self._invite_in -= 1

@@ -77,7 +77,7 @@ class MonotonicReactor(EPollReactor):
     def doIteration(self, delay: float | None) -> None:
         """Wait for sockets and serve them, without Twisted's log context, which nothing reads."""
         if not self._takes_shortcuts:
-            self.doPoll(delay)  # type: ignore[no-untyped-call]
+            self.doPoll(delay)
             return
         for fd, event in self._poller.poll(delay, len(self._selectables)):
             if (selectable := self._selectables.get(fd)) is not None:

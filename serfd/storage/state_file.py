@@ -15,6 +15,8 @@ from serfd.storage.atomic_file import write_atomically
 T = TypeVar("T")
 
 VERSION = 1
+RETRY = 5.0
+"""Seconds after a failed write until the next attempt."""
 
 _log = logging.getLogger("serfd.agent")
 
@@ -32,11 +34,15 @@ class StateFile:
         path: Path | None,
         current: Callable[[], object],
         in_thread: Callable[..., Deferred[str]],
+        clock: Any,
     ) -> None:
         """`current` returns the value to write. Without a `path`, nothing is stored."""
         self._path = path
         self._current = current
         self._in_thread = in_thread
+        self._clock = clock
+        self._retry: Any = None
+        self._is_stopped = False
         self._waiting: list[Deferred[str]] = []
         self._is_writing = False
         self.problem = ProblemSlot()
@@ -63,11 +69,21 @@ class StateFile:
         """Write the current value; fires with why that failed, which is logged, or with ""."""
         if self._path is None:
             return succeed("")
+        self._cancel_retry()
         saved: Deferred[str] = Deferred()
         self._waiting.append(saved)
         if not self._is_writing:
             _ = Deferred.fromCoroutine(self._write_while_wanted(self._path))
         return saved
+
+    def stop(self) -> Deferred[str]:
+        """Retry a failed write for the last time: a successor may take the file over."""
+        self._is_stopped = True
+        return self.save() if self.problem.current else succeed("")
+
+    def _cancel_retry(self) -> None:
+        if self._retry is not None and self._retry.active():
+            self._retry.cancel()
 
     async def _write_while_wanted(self, path: Path) -> None:
         self._is_writing = True
@@ -79,6 +95,8 @@ class StateFile:
                 if error and unwritable(error) != self.problem.current:
                     _log.error("%s", error)
                 self.problem.set(unwritable(error) if error else None)
+                if error and not (self._waiting or self._is_stopped):
+                    self._retry = self._clock.callLater(RETRY, self.save)
                 for saved in waiting:
                     saved.callback(error)
         finally:

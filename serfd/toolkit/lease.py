@@ -34,6 +34,8 @@ class Lease:
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
         self._state = LeaseState(agent.name, key, agent.random.getrandbits(48), terms)
         self._work: dict[object, Work] = {}
+        self._former: dict[str, float] = {}
+        """Until when each of the latest former voters was one."""
         self._reported: bool | None = None
         self._decided_by = math.inf
         self._doubted_at = math.inf
@@ -101,6 +103,10 @@ class Lease:
     def want(self, voters: Sequence[str], *, is_wanted: bool) -> None:
         """Obtain the lease from these voters, or give it back."""
         state = self._state
+        if voters != state.voters and state.terms.quorum:
+            last = self._former | dict.fromkeys(state.voters, self._agent.reactor.seconds())
+            former = sorted(last.keys() - voters, key=lambda name: (last[name], name))
+            self._former = {name: last[name] for name in former[-state.terms.candidates :]}
         state.voters, state.is_wanted = voters, is_wanted
         self._decided_by = min(self._decided_by, self._agent.reactor.seconds() + self._term / 2)
         self._step()
@@ -126,6 +132,8 @@ class Lease:
         term = min(self._term, FAIL_AFTER_SHARE * (self._agent.fail_after or math.inf))
         if term != state.terms.term:
             state.terms = state.terms._replace(term=term)
+        former = filter(None, map(self._agent.member, self._former))
+        state.departures = [self._former[it.name] for it in former if it.status is Status.LEFT]
         state.advance(now)
         self._report(now)
         asked, self._is_urgent = state.ballot(now, is_urgent=self._is_urgent), False

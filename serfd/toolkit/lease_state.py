@@ -74,6 +74,8 @@ class LeaseState:
         self._name, self._key, self._session = name, key, session
         self.terms = terms
         self.voters: Sequence[str] = ()
+        self.departures: Sequence[float] = ()
+        """When each former voter that has left the cluster was last a voter."""
         self.is_wanted = False
         self.work = Work.NONE
         self.mark = self.mark_max = 0
@@ -215,7 +217,10 @@ class LeaseState:
             return False
         reliable = sum(map(self._is_reliable, votes))
         # If all have answered, a holder is among them, and knows its own claim.
-        if reliable < quorum and len(votes) < self.terms.candidates:
+        # One that has left let go first, and could only hold again by a vote that is remembered.
+        remembered = min(math.inf if vote.uptime is None else vote.uptime for vote in votes)
+        absent = sum(now - at < remembered for at in self.departures)
+        if reliable < quorum and len(votes) < max(quorum, self.terms.candidates - absent):
             return False
         is_majority = 2 * quorum > len(self.voters)
         return is_majority or self.votes.keys() >= set(self.voters) or now >= self._patient_until

@@ -4,6 +4,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from serfd.doctor.doctor import ROUTINE_INTERVAL, RUNNING_MAX, SAMPLE, TROUBLE_INTERVAL, Doctor
 from serfd.effects import Address, Connect, SendPacket
@@ -123,6 +124,21 @@ def test_loss_is_no_fault(network):
     for _ in range(30):
         found = network.examine(1, "n6")
         assert (found.findings, found.untested, found.tested[SAMPLE - 1 :]) == ([], [], ["n6"])
+
+
+@pytest.mark.slow
+def test_routine_work_in_a_large_cluster_does_not_list_all_members(network, monkeypatch):
+    monkeypatch.setattr("serfd.doctor.doctor.DRAWN", SAMPLE, raising=False)
+    network.grow(SAMPLE + 1)
+    network.grow(1, retry_join=["10.0.0.1"])
+    agent, doctor, listings = network.agents[SAMPLE + 2], network.doctors[SAMPLE + 2], []
+    monkeypatch.setattr(agent, "members", lambda: listings.append(1) or [])
+    network.closed.add(f"10.0.0.{SAMPLE + 2}")
+    _ = Deferred.fromCoroutine(doctor._join.in_background())
+    doctor.start()
+    network.run(70)
+    assert listings == []
+    assert blamed(agent.problems()) == {("tcp", agent.name)}
 
 
 @pytest.mark.slow

@@ -346,6 +346,20 @@ def test_a_job_that_runs_once_runs_on_its_owner(serf_cluster):
     assert len(owner.spans) == 1
 
 
+def test_a_request_waits_for_the_handover_of_its_job(serf_cluster):
+    cluster = serf_cluster(3)
+    runners = load(cluster, once=True, tags={"role": ""})
+    start(cluster)
+    (owner,) = [each for each in runners if each.spans]
+    cluster.run(JOB_TIME - 2 - (cluster.now - owner.spans[0][0]))
+    _ = owner._agent.update_tags({"role": "other"})
+    cluster.run(0.5)
+    start(cluster)
+    cluster.run(5)
+    assert sorted(len(runner.spans) for runner in runners) == [0, 1, 1]
+    assert most_at_once(runners) == 1
+
+
 class Ledger(Runner):
     """Notes the turns that it begins."""
 

@@ -8,6 +8,7 @@ import pytest
 REGRESSIONS = {
     "a restarted node answers before it has fetched the services": 121,
     "a late answer to a join makes new events past ones": 308,
+    "a restarted node loses the only peer that it has met again": 450,
     "the only member that knows the last turn leaves": 481,
     "a node trusts the empty state of another that is joining": 759,
     "a restarted reporter never knew the member that failed": 1543,

@@ -293,10 +293,11 @@ class Agents:
         *options: str,
         config: Mapping[str, Any] | None = None,
         env: Mapping[str, str] | None = None,
+        command: Sequence[str] = (),
     ) -> AgentProcess:
         """Return an agent that is not started yet."""
         folder = self._folder
-        command = ["serf", "agent"] if kind == "serf" else [SERFD]
+        command = command or (["serf", "agent"] if kind == "serf" else [SERFD])
         all_options = list(options)
         if config is not None:
             path = folder / f"{name}.{'json' if kind == 'serf' else 'toml'}"

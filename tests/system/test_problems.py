@@ -46,6 +46,8 @@ def test_each_file_that_cannot_be_written_is_named(agents, serfctl, tmp_path):
     main(["event", f"-rpc-addr={agent.rpc_addr}", "-coalesce=false", "deploy"])
     until_is("the files", named, files)
     resource.prlimit(agent.pid, resource.RLIMIT_FSIZE, limits)
+    until_is("services.json is retried", lambda: "/services.json" in named(), False)
+    assert '"B"' in (tmp_path / "state/services.json").read_text()
     write("C")
     assert not {"/rotated-keys.json", "/services.json"} & set(named())
 

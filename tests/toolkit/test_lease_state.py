@@ -138,6 +138,17 @@ def test_restarted_voters_wait_for_the_claims_that_they_may_have_forgotten(start
     assert world.run(wait) == ["b"]
 
 
+@pytest.mark.parametrize(("left_at", "holders"), [(1, ["b"]), (-1, [])])
+def test_a_member_that_has_left_is_awaited_only_if_a_voter_restarted_since(left_at, holders):
+    world = World(start=30)
+    world.tables |= {name: ClaimTable(name, 0) for name in "bc"}
+    world.cut = {("a", "b"), ("a", "c")}
+    world.run(2)
+    world.states["b"].departures = [left_at]
+    world.want("b")
+    assert world.run(1) == holders
+
+
 def test_members_that_know_no_leases_count_while_they_answer():
     world = World()
     world.tables |= dict.fromkeys("bc")

@@ -1,0 +1,90 @@
+"""One cluster of Serf, each release of serfd as git has it, and today's code."""
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.system.processes import SERFCTL, all_see, all_see_exactly, run, until, until_is
+
+pytestmark = [pytest.mark.interop, pytest.mark.long]
+
+RELEASES = {"0.1.0": "25cac00", "0.2.0": "1514534"}
+KEY = "-encrypt=" + "A" * 32
+
+
+@pytest.fixture
+def start_release(agents, tmp_path):
+    def start(version, name, *options, config=None):
+        source = tmp_path / version
+        source.mkdir(exist_ok=True)
+        git = ["git", "archive", RELEASES[version], "serfd", "plugins"]
+        archive = subprocess.run(
+            git, cwd=Path(__file__).parents[2], capture_output=True, check=False
+        )
+        if archive.returncode:
+            pytest.skip("this copy of the source lacks git's history")
+        subprocess.run(["tar", "-xC", source], input=archive.stdout, check=True)
+        agent = agents.prepare(
+            "serfd", name, *options, config=config, env={"PYTHONPATH": str(source)},
+            command=[sys.executable, "-m", "serfd.daemon"],
+        )  # fmt: skip
+        agents.launch(agent)
+        assert version in agent.log()
+        return agent
+
+    return start
+
+
+def serfctl(agent, command):
+    return run(SERFCTL, command, f"-rpc-addr={agent.rpc_addr}")
+
+
+def test_old_nodes_carry_services_and_events_and_accept_a_fast_verdict(agents, start_release):
+    others = agents.cluster({"go": "serf", "a": "serfd", "b": "serfd"}, KEY)
+    for version in RELEASES:
+        others[version] = start_release(version, version, KEY)
+        others[version].join(others["go"])
+    config = {"fail_after": "2s", "services": {"web": {"port": 8080}}}
+    member = agents.start("serfd", "w", KEY, config=config)
+    member.join(others["0.2.0"])
+    all_see_exactly([*others.values(), member], dict.fromkeys([*others, "w"], "alive"))
+
+    until("the service is listed", lambda: "web" in serfctl(others["a"], "services").stdout)
+    for sender, receiver in (member, others["0.1.0"]), (others["0.2.0"], member):
+        with sender.client() as client:
+            client.event(f"from-{sender.name}", b"", coalesce=False)
+        receiver.wait_for_log(f"user-event: from-{sender.name}")
+    assert serfctl(member, "doctor").returncode == 0
+
+    until("it is watched", lambda: "watched by a, b\n" in serfctl(member, "status").stdout)
+    member.signal(signal.SIGKILL)
+    all_see(others.values(), w="failed")
+    assert "fail_after reached" in others["a"].log() + others["b"].log()
+    assert not any("Traceback" in agent.log() for agent in agents.all)
+
+
+def test_a_rolling_upgrade_has_one_holder_after_each_step(agents, start_release, tmp_path):
+    def config(name):
+        mark = str(tmp_path / f"{name}.holds")
+        thing = {"gained": ["touch", mark], "lost": ["rm", "-f", mark], "settle": "1s"}
+        thing["timeout"] = "10m"  # a restarted candidate must not wait for one that has left
+        things = {"db": thing | {"quorum": "majority of 3", "prefer": ["a", "b"]}}
+        return {"state_dir": str(tmp_path / name), "plugins": {"owner": {"things": things}}}
+
+    def holders():
+        return [mark.stem for mark in tmp_path.glob("*.holds")]
+
+    nodes = {name: start_release("0.2.0", name, config=config(name)) for name in "abc"}
+    for name in "bc":
+        nodes[name].join(nodes["a"])
+    until_is("the holders", holders, ["a"])
+    for name, seed in ("ba", "ac", "ca"):
+        assert serfctl(nodes[name], "leave").returncode == 0
+        nodes[name].exit_code()
+        until_is("the holders", holders, ["b" if name == "a" else "a"])
+        nodes[name] = agents.start("serfd", name, f"-join={nodes[seed].bind}", config=config(name))
+        all_see_exactly(nodes.values(), dict.fromkeys(nodes, "alive"))
+        until_is("the holders", holders, ["a"])
