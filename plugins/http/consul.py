@@ -122,7 +122,10 @@ class Consul:
 
     def _me(self, call: Call) -> HttpAnswer:
         me, version = self._agent.me, self._agent.version
-        config = {"Datacenter": self._dc, "NodeName": me.name, "Server": False, "Version": version}
+        config = {
+            "Datacenter": self._dc, "NodeName": me.name, "NodeID": values.node_id(me),
+            "Server": False, "Version": version,
+        }  # fmt: skip
         member, meta = values.gossip_member(me), values.node_meta(me)
         return answer_json({"Config": config, "Member": member, "Meta": meta})
 

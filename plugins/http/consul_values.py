@@ -22,11 +22,19 @@ def node_meta(member: Member) -> Json:
     return {tag: value for tag, value in member.tags.items() if tag != SERVICES_TAG}
 
 
+def node_id(member: Member) -> str:
+    """Return a UUID for a member's name. Traefik tells the health of two hosts apart by it."""
+    from hashlib import sha256  # takes 3 MB of memory, which many nodes never need
+
+    it = sha256(member.name.encode(errors="surrogatepass")).hexdigest()
+    return f"{it[:8]}-{it[8:12]}-{it[12:16]}-{it[16:20]}-{it[20:32]}"
+
+
 def node(member: Member, datacenter: str) -> Json:
     """Return a member as a node."""
     ip = member.ip
     return {
-        "ID": "", "Node": member.name, "Address": ip, "Datacenter": datacenter,
+        "ID": node_id(member), "Node": member.name, "Address": ip, "Datacenter": datacenter,
         "TaggedAddresses": {"lan": ip, "wan": ip}, "Meta": node_meta(member),
     }  # fmt: skip
 

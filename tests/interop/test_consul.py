@@ -1,11 +1,17 @@
-"""A client written for Consul, unchanged, reads members and services from serfd."""
+"""Clients written for Consul, unchanged, read members and services from serfd."""
 
+import shutil
 import threading
+from contextlib import ExitStack
 
 import consul
 import pytest
 
-from tests.system.processes import LIMIT, LOCAL, Agents, free_port, until
+from serfd.client import connect
+from tests.interop.dns_server import running
+from tests.interop.load_balancers import Backends
+from tests.interop.test_prometheus import get
+from tests.system.processes import LIMIT, LOCAL, Agents, free_port, until, until_is
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 
@@ -38,3 +44,34 @@ def test_a_consul_client_follows_a_service(agents: Agents) -> None:
     waiting.join(LIMIT)
     assert int(changed[0][0]) > int(index)
     assert changed[0][1] == []
+
+
+@pytest.mark.skipif(not shutil.which("traefik"), reason="needs traefik, which Debian lacks")
+def test_traefik_routes_to_exactly_the_healthy_instances(agents, tmp_path):
+    def answers():
+        found = [get(f"http://127.0.0.1:{front}/app") for _ in range(6)]
+        return {int(body) if status == 200 else None for status, body in found}
+
+    api, front, backends = free_port(), free_port(), Backends(3)
+    tags = ["traefik.enable=true", "traefik.http.routers.web.rule=PathPrefix(`/app`)"]
+    plugins, hosts = {"http": {"listen": [f"127.0.0.1:{api}"], "consul": {}}}, {}
+    with ExitStack() as stack:
+        stack.callback(backends.end)
+        for number, port in enumerate(backends.ports):
+            web = {"port": port, "tags": tags, "check": {"ttl": "1h", "status": "passing"}}
+            config = {"services": {"web": web}, "plugins": {} if hosts else plugins}
+            seeds = [f"-join={each.bind}" for each in hosts.values()]
+            hosts[port] = agents.start("serfd", f"h{number}", *seeds, config=config)
+        catalog = "--providers.consulcatalog"
+        traefik = [
+            "traefik", "--global.checknewversion=false", "--providers.providersthrottleduration=0",
+            f"--entrypoints.web.address=127.0.0.1:{front}", f"{catalog}.watch=true",
+            f"{catalog}.endpoint.address=127.0.0.1:{api}", f"{catalog}.exposedbydefault=false",
+        ]  # fmt: skip
+        stack.enter_context(running(tmp_path, *traefik))
+        until_is("the servers", answers, set(hosts))
+        for port, host in hosts.items():
+            with connect(host.rpc_addr) as serf:
+                serf.report("web", "critical")
+                until_is(f"the servers without {host.name}", answers, set(hosts) - {port})
+                serf.report("web", "passing")

@@ -1,6 +1,7 @@
 """Consul's paths in the plugin `http`."""
 
 from random import Random
+from uuid import UUID
 
 import pytest
 
@@ -45,6 +46,15 @@ def test_a_node_that_failed_is_in_the_catalog_and_one_that_left_is_not(cluster):
     ]  # fmt: skip
     assert found[1]["Meta"]["zone"] == "a"
     assert {node["Datacenter"] for node in found} == {"eu1"}
+
+
+def test_each_node_has_its_own_id_which_is_the_same_in_all_answers(cluster):
+    ids = {node["Node"]: node["ID"] for node in get(cluster, "/v1/catalog/nodes")}
+    assert len({UUID(each) for each in ids.values()}) == 4
+    assert get(cluster, "/v1/agent/self")["Config"]["NodeID"] == ids.pop("n1")
+    cluster.update_tags("n2", role="web", port="81")
+    assert {it["Node"]["Node"]: it["Node"]["ID"] for it in get(cluster, WEB)} == ids
+    assert {it["Node"]: it["ID"] for it in get(cluster, "/v1/catalog/service/web")} == ids
 
 
 def test_a_service_is_named_by_the_members_tag_and_has_the_other_tags(cluster):
