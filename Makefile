@@ -20,7 +20,7 @@ test test-system check lowest newest: export PYTHONHASHSEED = 1
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd check lowest newest lock format docs man sim sim-nightly \
-	sweep experiments mutants storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
+	sweep experiments mutants bench storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	ci-background formatted lint types
 
 # Files that are built from the same commit are equal.
@@ -87,6 +87,11 @@ experiments: .venv/dev  ## repeat the experiments of the papers on gossip, for d
 
 mutants: .venv/dev  ## break the protocol's rules one by one, or only MUTANT=name: does the simulator notice?
 	$(BIN)/python -m scripts.mutants $(MUTANT)
+
+bench: .venv/dev  ## measure an installed serfd beside Serf; another benchmark: BENCH=services
+	$(BIN)/python -m venv --clear build/bench
+	build/bench/bin/pip install --quiet '.[metrics,template]'
+	SERFD_BIN="$(CURDIR)/build/bench/bin" $(BIN)/python bench/$(or $(BENCH),compare).py $(ARGS)
 
 storm: .venv/dev  ## attack real daemons for MINUTES=10, then as long with encryption
 	$(BIN)/python -m tests.system.storm $(if $(MINUTES),--minutes $(MINUTES))

@@ -8,11 +8,13 @@ import os
 import socket
 import statistics
 import subprocess
-import sys
 import time
 
 import msgpack
-from cluster import free_port, row, until
+from cluster import BIN, free_port, row, until
+
+_PYTHON = str(BIN / "python")
+"""That of the measured serfd: in a development environment, Twisted also imports OpenSSL."""
 
 _AGENT = """
 import sys
@@ -60,7 +62,7 @@ def floor(quick: bool) -> None:
     ports = [free_port() for _ in range(5)]
     started = time.monotonic()
     agents = [
-        subprocess.Popen([sys.executable, "-c", _AGENT, str(port), str(other)])
+        subprocess.Popen([_PYTHON, "-c", _AGENT, str(port), str(other)])
         for port, other in zip(ports, (*ports[1:], ports[0]), strict=True)
     ]
     try:
@@ -85,7 +87,7 @@ def floor(quick: bool) -> None:
                 connection.recv(1000)
         row("bare Twisted, a request over TCP, CPU", None,
             1e6 * (_cpu(agents[0]) - start) / requests, "µs", "")  # fmt: skip
-        took = [_run(sys.executable, "-c", _COMMAND, str(ports[0])) for _ in range(30)]
+        took = [_run(_PYTHON, "-c", _COMMAND, str(ports[0])) for _ in range(30)]
         row("bare Python, a request over TCP, CPU of the whole process", None,
             statistics.median(took), "ms", "")  # fmt: skip
     finally:
