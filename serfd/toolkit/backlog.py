@@ -1,7 +1,8 @@
 """`Backlog`: lets members ask each other whether a plugin has finished its work.
 
-A node votes only for itself here: it has a claim while it works, and its mark is the uptime, in
-milliseconds, at which it last lost work. Others read both with a ballot that claims nothing.
+A node votes only for itself here: it has a claim while it works or stops, and its mark is the
+uptime, in milliseconds, at which it last lost work. Others read both with a ballot that claims
+nothing.
 """
 
 import math
@@ -15,6 +16,9 @@ from serfd.host.plugin_agent import PluginAgent
 
 PAUSE = 1.0
 """Seconds after a piece of work in which the next one has begun, if there is any."""
+STOP_MAX = 3600.0
+"""Seconds for which a plugin that gets no more events is not idle, unless another replaces it."""
+_MARK_MAX = 2**53
 
 
 class Backlog:
@@ -33,7 +37,10 @@ class Backlog:
         self._working = 0
         self._is_joining = agent.awaits_others
         self.close = agent.follow_votes(self._session, self._voted)
+        self._is_stopping = False
         agent.on_trust_change(lambda _: self._trust_changed())
+        agent.at_stop(self._stop)
+        self._record(has_lost=False)
 
     @contextmanager
     def working(self) -> Iterator[None]:
@@ -51,7 +58,13 @@ class Backlog:
 
     def ask(self, members: Sequence[str]) -> None:
         """Ask these members once; a question or its answer may get lost."""
-        self._send(members, 0.0, 0)
+        ballot = Ballot(self._key, self._session, next(self._numbers), 0.0, 0, _MARK_MAX)
+        self._agent.ask_votes(members, ballot)
+
+    def _stop(self) -> None:
+        """The node goes on answering while other plugins stop, but its events reach none."""
+        self._is_stopping = True
+        self._record(has_lost=False)
 
     def _finished(self, *, has_lost: bool) -> None:
         self._working -= 1
@@ -65,11 +78,11 @@ class Backlog:
     def _record(self, *, has_lost: bool) -> None:
         agent = self._agent
         duration = float(agent.hook_timeout) if self._working else PAUSE
-        self._send([agent.name], duration, math.ceil(agent.uptime * 1000) if has_lost else 0)
-
-    def _send(self, members: Sequence[str], duration: float, mark: int) -> None:
-        ballot = Ballot(self._key, self._session, next(self._numbers), duration, mark, 2**53)
-        self._agent.ask_votes(members, ballot)
+        if self._is_stopping:
+            duration = STOP_MAX
+        mark = math.ceil(agent.uptime * 1000) if has_lost else 0
+        # Always the same session, so that a plugin's claim replaces that of its predecessor.
+        agent.ask_votes([agent.name], Ballot(self._key, 0, 0, duration, mark, _MARK_MAX))
 
     def _voted(self, vote: Vote) -> None:
         if vote.voter != self._agent.name:

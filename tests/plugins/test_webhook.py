@@ -1,3 +1,4 @@
+import asyncio
 import base64
 import hashlib
 import json
@@ -24,6 +25,7 @@ from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.hooks import hookimpl
 from serfd.host.loader import load
 from serfd.http import client as http_post
 from serfd.metrics import Metrics
@@ -806,6 +808,26 @@ def test_a_reporter_that_is_never_seen_to_fail_loses_nothing(
         cluster.run(100)
     posted = sorted(int(post["name"]) for post in receiver.posts())
     assert (sorted(set(posted)) if is_down else posted) == list(range(8))
+
+
+def test_events_are_posted_while_their_reporter_waits_for_another_plugin_to_stop(
+    serf_cluster, receiver
+):
+    class Slow:
+        @hookimpl
+        async def stop(self, agent):
+            for number in range(8):
+                await agent.user_event(str(number), coalesce=False)
+            await asyncio.sleep(12)
+
+    cluster = serf_cluster(2)
+    url = f"http://{receiver.address}"
+    cluster.load("webhook", on=["n1", "n2"], url=url, events=["user"], once=True)
+    cluster.load(Slow)
+    cluster.run(40)
+    cluster.restart("n1")
+    cluster.run(30)
+    assert sorted(int(post["name"]) for post in receiver.posts()) == list(range(8))
 
 
 def test_a_durable_plugin_posts_unsent_events_after_a_restart(serf_cluster, receiver):
