@@ -5,6 +5,7 @@ from the node's snapshot, and from the member that it joins. Encoded, they are t
 which the list is complete, and then each message's time and digest: 8 bytes each, big-endian.
 """
 
+import math
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from itertools import islice
@@ -39,8 +40,9 @@ class Handled:
     """The messages of one kind that must not be delivered again."""
 
     def __init__(self) -> None:
-        self._marks: OrderedDict[bytes, bool] = OrderedDict()
-        """With each mark, whether it was adopted, so that nothing else remembers the message."""
+        self._marks: OrderedDict[bytes, float | None] = OrderedDict()
+        """With each mark, when its message was delivered; None if the mark was adopted, so that
+        nothing else remembers the message."""
         self._floor = 0
         self._complete_from = 0
         self.unsaved = 0
@@ -51,17 +53,17 @@ class Handled:
     def __contains__(self, mark: bytes) -> bool:
         return mark in self._marks or _time(mark) < self._floor
 
-    def add(self, mark: bytes, *, is_adopted: bool = False) -> None:
-        """Remember a message."""
+    def add(self, mark: bytes, *, at: float | None = -math.inf) -> None:
+        """Remember a message that was delivered `at` this time; None adopts the mark."""
         if mark in self:
             return
         marks = self._marks
-        marks[mark] = is_adopted
+        marks[mark] = at
         self.unsaved += 1
         while len(marks) > MARKS_MAX or _time(next(iter(marks))) < _time(mark) - RING_SIZE:
-            oldest, was_adopted = marks.popitem(last=False)
+            oldest, delivered_at = marks.popitem(last=False)
             self._complete_from = max(self._complete_from, _time(oldest) + 1)
-            if was_adopted:
+            if delivered_at is None:
                 self._add_all_before(_time(oldest) + 1)
 
     def restore(self, encodings: Sequence[bytes], *, clock: int) -> None:
@@ -69,7 +71,7 @@ class Handled:
         for encoded in encodings or [clock.to_bytes(_TIME_SIZE)]:
             self._add_all_before(min(_time(encoded), clock))
             for one in _marks(encoded):
-                self.add(one, is_adopted=True)
+                self.add(one, at=None)
         self._is_restored = clock > 1
         self.unsaved = 0
 
@@ -84,11 +86,12 @@ class Handled:
             self._add_all_before(min(_time(encoded), clock))
         for one in _marks(encoded):
             if _time(one) < clock:
-                self.add(one, is_adopted=True)
+                self.add(one, at=None)
 
-    def encoded(self) -> bytes:
-        """Return all marks."""
-        return self._complete_from.to_bytes(_TIME_SIZE) + b"".join(self._marks)
+    def encoded(self, before: float = math.inf) -> bytes:
+        """Return the marks, except those of messages that were delivered from this time on."""
+        marks = [one for one, at in self._marks.items() if at is None or at < before]
+        return self._complete_from.to_bytes(_TIME_SIZE) + b"".join(marks)
 
     def take_unsaved(self) -> bytes:
         """Return the marks that were added since the last call, encoded."""

@@ -17,7 +17,8 @@ ECHO_TIME = 5.0
 """Seconds after a start in which gossip may still repeat what this node handled before."""
 PAST_WINDOW = 1.0
 """Seconds from the first answer to a join in which the events of further answers are past, too. A
-later answer may bring events that were sent when this node had already joined."""
+later answer may bring events that were sent when this node had already joined. So may one in this
+time, which is why a state has no marks for events that are younger than this."""
 
 
 class Joined(NamedTuple):
@@ -55,6 +56,7 @@ class Joins:
         self._time = time
         self._started_at = time.now
         self._past_until = math.inf
+        self._answered_at = -math.inf
         self._running: Counter[bool] = Counter()
         """The joins in progress, by their `replay`."""
         self.skips_history = False
@@ -70,16 +72,27 @@ class Joins:
         """Whether gossiped events and queries may be from before a restart."""
         return self.is_before_first and self._time.now < self._started_at + ECHO_TIME
 
+    @property
+    def has_just_joined(self) -> bool:
+        """Whether the state of another node came with a join a moment ago."""
+        return self._answered_at >= self.past_before
+
+    @property
+    def past_before(self) -> float:
+        """The time from which the events that this node delivers may be new to one that joins."""
+        return self._time.now - PAST_WINDOW
+
     def ignores_past_events(self, *, join: bool) -> bool:
         """Whether the events in a peer's state are ignored; `join`: it belongs to a join.
 
         A member that has known this node may send its state before this node could join.
         """
+        now = self._time.now
         if join and self._memberlist.table.anyone_else:
-            self._past_until = min(self._past_until, self._time.now + PAST_WINDOW)
+            self._past_until, self._answered_at = min(self._past_until, now + PAST_WINDOW), now
         if self.is_before_first and not self._running[True]:
             return True
-        return join and self._running[False] > 0 and self._time.now <= self._past_until
+        return join and self._running[False] > 0 and now <= self._past_until
 
     def start(self, addresses: Sequence[Address], *, replay: bool) -> Command[Joined]:
         """Exchange state with each address. With `replay`, recent user events are emitted."""

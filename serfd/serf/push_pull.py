@@ -7,6 +7,7 @@ from typing import TypeVar
 from serfd.effects import Address
 from serfd.errors import WireError
 from serfd.events import UserEvent
+from serfd.serf.handled import is_encoding
 from serfd.serf.joins import Joins
 from serfd.serf.keyring_queries import KeyringQueries
 from serfd.serf.members import Members
@@ -57,6 +58,7 @@ class PushPullMerger:
 
     def local_state(self) -> bytes:
         """Return this node's state, encoded."""
+        handled = self._events.handled.encoded(self._joins.past_before)
         return encode(
             PushPullState(
                 self._membership.clock.time,
@@ -65,7 +67,7 @@ class PushPullMerger:
                 self._events.clock.time,
                 list(self._events.seen),
                 self._queries.clock.time,
-                self._events.handled.encoded() if self._events.clock.time > 1 else b"",
+                handled if self._events.clock.time > 1 else b"",
                 self._queries.handled.encoded() if self._queries.clock.time > 1 else b"",
             )
         )
@@ -117,7 +119,7 @@ class PushPullMerger:
             record = self._members.get(name)
             if name not in left and (record is None or record.status_ltime < ltime):
                 take(self._membership.join_intent, JoinIntent(ltime, name))
-        past = 0
+        past, is_further = 0, self._joins.has_just_joined
         if self._joins.ignores_past_events(join=join):
             # Past events are those that the peer knows, and all before its knowledge begins.
             # Others are still on their way, or come from the other side of a partition.
@@ -126,6 +128,8 @@ class PushPullMerger:
             first = min((ltime for ltime, events in remote.events if events), default=past)
             self._events.start_at(past)
             self._events.handled.joined(remote.handled_events, clock=past, guess=first)
+            if is_further and is_encoding(remote.handled_events):
+                past = 0  # those without a mark may have been sent since the previous answer
         taken = 0
         late = False
 

@@ -224,7 +224,7 @@ class EventReceiver:
         """Emit the events that were held back in order to coalesce them."""
         self._effects += [Emit(event) for event in self._coalescer.flush()]
         while self._coalescing:
-            self.handled.add(self._coalescing.popleft())
+            self.handled.add(self._coalescing.popleft(), at=self._time.now)
 
     def _is_new(self, event: UserEvent) -> bool:
         """Remember an event. Return whether it is new to this process."""
@@ -261,7 +261,7 @@ class EventReceiver:
                 assert due is not None
                 self._timers.set(Due.USER_EVENTS, due)
             else:
-                self.handled.add(its_mark)
+                self.handled.add(its_mark, at=self._time.now)
                 self._effects.append(Emit(event))
 
 

@@ -103,3 +103,18 @@ def test_gossip_reaches_a_node_whose_join_keeps_failing():
     one.run_until(6.0, answering=["n2"])
     one.hear_serf(user_event(8))
     assert [event.ltime for event in one.user_events()] == [8]
+
+
+def test_the_second_answer_to_a_join_tells_new_events_from_past_ones():
+    cluster = make(3, 1)
+    with cluster.partition(["n2"]):
+        cluster.run(40)
+        cluster.user_event("n2", "past")
+        cluster.run(2)
+        process = cluster.restart("n0", rejoin=False)
+        cluster.join("n0", "n1")
+        cluster.run(0.1)
+        cluster.user_event("n2", "new")
+    cluster.join("n0", "n2")
+    cluster.run(60)
+    assert handled(process) == ["new"]

@@ -11,7 +11,9 @@ REGRESSIONS = {
     "a restarted node loses the only peer that it has met again": 450,
     "the only member that knows the last turn leaves": 481,
     "a node trusts the empty state of another that is joining": 759,
+    "a reporter seems idle while its daemon is stopping": 1428,
     "a restarted reporter never knew the member that failed": 1543,
+    "a join reaches the sender of a new event at the second attempt": 2289,
     "a restarted reporter takes a delayed event for a past one": 4894,
 }
 
