@@ -29,8 +29,11 @@ Response: TypeAlias = HttpAnswer | Deferred[HttpAnswer]
 
 
 def json_list(parts: Sequence[bytes]) -> bytes:
-    """Return encoded values as an array."""
-    return b"".join((b"[", b",".join(parts), b"]"))
+    """Return encoded values as an array, with one copy: they may be many megabytes."""
+    pieces = [*parts] or [b""]
+    pieces[0] = b"[" + pieces[0]
+    pieces[-1] += b"]"
+    return b",".join(pieces)
 
 
 class Listing:

@@ -388,7 +388,9 @@ class HttpConnection(Protocol):
             assert head is not None
             self._failed(head, Failure())
             return
-        self._write(first + answer.body if has_body else first)
+        self._write(first)
+        if has_body:
+            self._write(answer.body)  # joining them here would copy a long body once more
         if self not in self._server.connections:
             return  # the server has disconnected it, because it does not read
         if answer.stream is not None and has_body:
