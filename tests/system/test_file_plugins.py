@@ -71,7 +71,8 @@ def test_files_follow_joins_failures_and_reloaded_settings(agents, tmp_path):
     other.kill()
     first.wait_for_log("no other member answers, leaving it unchanged")
     assert content(list_) == remaining
-    assert {path.name for path in tmp_path.iterdir() if path.name.startswith(".")} == set()
+    # Losing `other` causes another attempt, whose file is there while the check runs.
+    until_is("the hidden files", lambda: list(tmp_path.glob(".*")), [])
     first.signal(signal.SIGTERM)
     assert first.exit_code() == 1
 
