@@ -204,8 +204,7 @@ class LeaseState:
         if phase is not self.phase:
             self.phase, self._since = phase, now
             self._sent, self.votes = {}, {}
-            if phase is Phase.LOOKING:
-                self._patient_until = now + self.terms.term / RENEWALS
+            self._patient_until = now + self.terms.term / RENEWALS
 
     def _is_free(self, now: float) -> bool:
         """Whether enough voters have answered, and none knows a rival."""

@@ -108,6 +108,15 @@ def test_a_handover_waits_for_a_stop_of_any_length_and_no_longer(quorum):
     assert (world.run(24.9), world.run(0.4)) == (["a"], ["b"])
 
 
+def test_without_a_quorum_two_members_that_wait_for_a_holder_do_not_both_follow_it():
+    for seed in range(20):
+        world = World(seed, quorum=0)
+        world.want("c")
+        world.run(5)
+        world.want("a", "b")
+        assert world.run(10) in (["a"], ["b"])
+
+
 def test_the_others_wait_for_a_holder_that_is_cut_off_while_it_starts():
     world = World(start=10)
     world.want("a")
