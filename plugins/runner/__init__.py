@@ -39,9 +39,7 @@ from serfd.hooks import (
     ProcessResult,
     Query,
     Selection,
-    Status,
     Struct,
-    Trust,
     UserEvent,
     hookimpl,
     problem,
@@ -109,9 +107,6 @@ class Plugin:
         self._turns = Turns(agent)
         self._once: dict[str, OnceJob] = {}
         self._selections = {name: Selection(tags=job.tags) for name, job in settings.jobs.items()}
-        self._lost_in_doubt: set[str] = set()
-        """The members that have failed since this node lost trust in its view."""
-        agent.on_trust_change(self._trust_changed)
         self._running: dict[str, str] = {}
         """The id of the current run of each job that runs or waits for its turn."""
         self._awaited: set[str] = set()
@@ -136,8 +131,7 @@ class Plugin:
             if job.once:
                 self._once[name] = OnceJob(
                     self._agent, name, job, file=self._file(name, "json"), now=self._now,
-                    may_act=self._may_act, begin=partial(self._begin_turn, name),
-                    missed=partial(self._missed, name),
+                    begin=partial(self._begin_turn, name), missed=partial(self._missed, name),
                 )  # fmt: skip
             elif job.runs_at_boot:
                 self._agent.later(0, self._run_after_boot, name)
@@ -185,8 +179,6 @@ class Plugin:
     @hookimpl
     def member_failed(self, members: Sequence[Member]) -> None:
         """Let others take their turn."""
-        if not self._agent.trust:
-            self._lost_in_doubt.update(m.name for m in members if m.status is Status.FAILED)
         self._turns.gone(members)
 
     member_leave = member_reap = member_failed
@@ -346,19 +338,6 @@ class Plugin:
     def _file(self, name: str, suffix: str) -> Path:
         return self._agent.state_dir / f"job-{sha256(name.encode()).hexdigest()[:16]}.{suffix}"
 
-    def _trust_changed(self, trust: Trust) -> None:
-        if trust:
-            self._lost_in_doubt.clear()
-
-    def _may_act(self) -> bool:
-        """Whether this node may do what depends on the other members.
-
-        A node that loses its only peer goes on. One that loses several at once is cut off.
-        """
-        if (trust := self._agent.trust) is not Trust.ISOLATED:
-            return bool(trust)
-        return len(self._lost_in_doubt) == self._agent.status_counts()[Status.ALIVE] == 1
-
     # Runs.
 
     def _begin(self, identity: str, name: str, argv: Sequence[str], answer: Answer) -> None:
@@ -385,9 +364,10 @@ class Plugin:
                 return
             turn = self._turns.take(identity, job)
             try:
-                why = await turn.verdict or ("" if self._may_act() else self._agent.trust.reason)
+                agent = self._agent
+                why = await turn.verdict or ("" if agent.is_survivor else agent.trust.reason)
                 if why:
-                    self._agent.logger.warning("Job %r (%s) is not run: %s", name, identity, why)
+                    agent.logger.warning("Job %r (%s) is not run: %s", name, identity, why)
                     answer({"id": identity, "skipped": why})
                     is_good = False
                 else:

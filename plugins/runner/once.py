@@ -51,13 +51,12 @@ class OnceJob:
         *,
         file: Path,
         now: Callable[[], float],
-        may_act: Callable[[], bool],
         begin: Callable[[float], None],
         missed: Callable[[list[float], str], None],
     ) -> None:
         """`begin(turn)` runs a turn, and `missed(turns, why)` reports those that are not run."""
         self._agent, self._name, self._job, self._file = agent, name, job, file
-        self._now, self._node_may_act, self._begin, self._missed = now, may_act, begin, missed
+        self._now, self._begin, self._missed = now, begin, missed
         self._schedule = f"{job.every:.0f} {job.cron} {job.timezone}"
         self._running_since: float | None = None
         self._asked_at = -math.inf
@@ -92,7 +91,7 @@ class OnceJob:
         if agent.trust and agent.uptime > UNSEEN_TIME:
             self._unseen.clear()
         self._unseen = {name for name in self._unseen if agent.member(name) is None}
-        return self._node_may_act() and bool(agent.trust or not self._unseen)
+        return bool(agent.trust) or (agent.is_survivor and not self._unseen)
 
     def _lease_changed(self) -> None:
         lease = self._lease

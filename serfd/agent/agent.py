@@ -219,7 +219,12 @@ class Agent:
     @property
     def is_isolated(self) -> bool:
         """Whether this node has known other members, but none of them is alive."""
-        return self._node.stats()["isolated"] == "true"
+        return self._node.layer.trust_rule.is_isolated
+
+    @property
+    def is_survivor(self) -> bool:
+        """Whether this node is isolated by the loss of one member, not of several at once."""
+        return self._node.layer.trust_rule.is_survivor
 
     @property
     def awaits_others(self) -> bool:

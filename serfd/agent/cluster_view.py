@@ -149,6 +149,14 @@ class ClusterView:
         return self._agent.is_isolated
 
     @property
+    def is_survivor(self) -> bool:
+        """Whether this node is isolated, but had only one other member to lose.
+
+        A node that loses several at once is probably cut off itself.
+        """
+        return self._agent.is_survivor
+
+    @property
     def awaits_others(self) -> bool:
         """Whether there are nodes to join or rejoin, and none has been met since the start.
 

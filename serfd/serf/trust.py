@@ -37,6 +37,8 @@ class TrustRule:
         self._since: float | None = None
         self._awaited: set[str] = set()
         """Members whose services must arrive before the list is trusted."""
+        self._most = self._table.present
+        """The most members that were present since the list was last trusted."""
         self._reported = self.trust
         self._was_trusted = bool(self._reported)
 
@@ -77,6 +79,7 @@ class TrustRule:
     def take_change(self) -> bool:
         """Return whether the trust has changed since the last call."""
         before, trust = self._reported, self.trust
+        self._most = self._table.present if trust else max(self._most, self._table.present)
         if trust is before:
             return False
         self._reported = trust
@@ -97,6 +100,11 @@ class TrustRule:
         """
         is_alone = not self._table.anyone_else
         return is_alone and self._reconnector.sought > 0 and self._leaving.stage is Stage.ALIVE
+
+    @property
+    def is_survivor(self) -> bool:
+        """Whether this node is isolated by the loss of one member, not of several at once."""
+        return self.trust is Trust.ISOLATED and self.is_isolated and self._most <= 2
 
     def log_change(self) -> None:
         """The membership changed, or time passed: log whether this node is isolated."""

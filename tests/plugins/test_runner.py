@@ -404,6 +404,31 @@ def test_a_member_that_is_cut_off_leaves_the_turns_to_the_others(serf_cluster, m
     assert [at for at, _ in turns] == list(range(20, 230, 20))
 
 
+@pytest.mark.parametrize(("size", "turns_alone"), [(2, 2), (3, 0)])
+def test_a_reload_does_not_change_whether_an_isolated_member_goes_on(
+    serf_cluster, monkeypatch, size, turns_alone
+):
+    cluster = serf_cluster(size)
+    turns, _ = once(cluster, monkeypatch)
+    with cluster.simulation.partition({"n1"}):
+        while cluster.plugin("ledger")._agent.trust:
+            cluster.run(0.1)
+        jobs = {"work": {"command": ["true", "again"], "every": "20s", "once": True}}
+        cluster.reload("ledger", jobs=jobs)
+        cluster.run(95 - cluster.now)
+        assert [name for _, name in turns[2:]].count("n1") == turns_alone
+
+
+def test_the_last_member_goes_on_when_the_others_have_failed_and_left(serf_cluster, monkeypatch):
+    cluster = serf_cluster(3)
+    turns, _ = once(cluster, monkeypatch)
+    cluster.fail("n2")
+    cluster.run(30)
+    cluster.leave("n3")
+    cluster.run(130 - cluster.now)
+    assert [at for at, _ in turns] == list(range(20, 130, 20))
+
+
 def test_a_turn_that_an_absent_member_may_have_run_is_not_made_up(serf_cluster, monkeypatch):
     cluster = serf_cluster(3)
     cluster.update_tags("n3", role="other")

@@ -15,6 +15,8 @@ REGRESSIONS = {
     "a restarted reporter never knew the member that failed": 1543,
     "a join reaches the sender of a new event at the second attempt": 2289,
     "a restarted reporter takes a delayed event for a past one": 4894,
+    "two members that have waited for a holder bid at the same moment": 5549,
+    "the runner is reloaded while its node is being cut off": 5916,
 }
 
 

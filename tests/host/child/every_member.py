@@ -25,6 +25,7 @@ USES = {
     "members": lambda a: [each.name for each in a.members(tags={"role": "web"})],
     "members_version status_counts": lambda a: (a.members_version, a.status_counts()),
     "trust is_isolated awaits_others": lambda a: (a.trust, a.is_isolated, a.awaits_others),
+    "is_survivor": lambda a: a.is_survivor,
     "on_trust_change": lambda a: heard(a.on_trust_change),
     "fail_after": lambda a: a.fail_after,
     "watch": lambda a: heard(
