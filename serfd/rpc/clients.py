@@ -6,9 +6,9 @@ from typing import Final, Protocol
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from serfd.agent.agent import Agent
 from serfd.limits import LimitedLog
 from serfd.logs.ring import LogRing
-from serfd.rpc.agent_port import AgentPort
 from serfd.rpc.auth_throttle import AuthThrottle
 from serfd.rpc.connection_slots import Occupant, choose_evicted, is_full
 from serfd.rpc.messages import PackedMembers
@@ -33,7 +33,7 @@ class Connection(Occupant, Protocol):
 class Clients:
     """All clients of the RPC server."""
 
-    def __init__(self, agent: AgentPort, logs: LogRing, *, auth: str, clock: IReactorTime) -> None:
+    def __init__(self, agent: Agent, logs: LogRing, *, auth: str, clock: IReactorTime) -> None:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
         self.agent = agent
         self.auth = auth

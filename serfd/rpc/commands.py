@@ -16,6 +16,7 @@ from typing import Any, Concatenate, Final, NamedTuple, Protocol, TypeAlias
 import msgspec
 from twisted.internet.defer import Deferred
 
+from serfd.agent.agent import Agent
 from serfd.agent.catalog import LISTED, Catalog
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.selection import Selection
@@ -23,7 +24,6 @@ from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, Status
 from serfd.logs.formats import LEVELS
-from serfd.rpc.agent_port import AgentPort
 from serfd.rpc.messages import (
     I32,
     I64,
@@ -75,7 +75,7 @@ class LoginStage(Enum):
 class Session(Protocol):
     """A command's view of its connection."""
 
-    agent: AgentPort
+    agent: Agent
     auth: str
     """The key that clients must send; empty if none is required."""
     peer: str

@@ -8,9 +8,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IReactorTime
 from twisted.internet.protocol import Factory
 
+from serfd.agent.agent import Agent
 from serfd.logs.ring import LogRing
 from serfd.net.transport import peer_address
-from serfd.rpc.agent_port import AgentPort
 from serfd.rpc.clients import Clients
 from serfd.rpc.connection import RpcConnection
 from serfd.rpc.connection_slots import LOCAL, source_of
@@ -21,7 +21,7 @@ class RpcFactory(Factory):
 
     noisy = False
 
-    def __init__(self, agent: AgentPort, logs: LogRing, *, auth: str, clock: IReactorTime) -> None:
+    def __init__(self, agent: Agent, logs: LogRing, *, auth: str, clock: IReactorTime) -> None:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
         self.clients = Clients(agent, logs, auth=auth, clock=clock)
         self._unsubscribe: Callable[[], None] | None = None

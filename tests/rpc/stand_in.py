@@ -66,10 +66,7 @@ class SentQuery(NamedTuple):
 
 
 class StandInAgent:
-    """An agent that answers immediately, or when the test calls `finish`.
-
-    It is an `AgentPort`: mypy compares both where the tests pass it to the server.
-    """
+    """An agent that answers immediately, or when the test calls `finish`."""
 
     def __init__(self, everybody: Sequence[Member]) -> None:
         self._members = list(everybody)
