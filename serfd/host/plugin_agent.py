@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property, wraps
+from functools import cached_property, partial, wraps
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from twisted.internet.defer import Deferred, DeferredSemaphore
 from twisted.internet.interfaces import IProtocolFactory
 from twisted.internet.task import deferLater
-from twisted.python.failure import Failure
 
 from serfd import __version__
 from serfd.agent.agent import Agent, PluginStats
@@ -22,8 +21,7 @@ from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
 from serfd.events import Event
 from serfd.gossip.votes import Ballot, Vote
-from serfd.host.log_followers import Listener, LogFollowers
-from serfd.host.plugin_timers import Caller, PluginTimers
+from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
 from serfd.logs.formats import level_number
 from serfd.metrics import Metrics, Unit
 from serfd.net.ports import OpenPort, Received
@@ -58,11 +56,7 @@ class PluginAgent(ClusterAgent):
         """`plugin` is its name in the configuration; `state_root` is the parent of `state_dir`."""
         super().__init__(agent)
         self._state_root = state_root
-        self._caller: Caller | None = None
-        self._timers = PluginTimers()
-        self._followers = LogFollowers(agent)
-        self._subscriptions: dict[Callable[[], Callable[[], None]], Callable[[], None] | None] = {}
-        """The function that begins each, with the one that ends it while the plugin runs."""
+        self._subscriptions = Subscriptions()
         self._threads = PluginThreads(agent)
         self._ports: PluginPorts
         self.plugin = plugin
@@ -130,7 +124,7 @@ class PluginAgent(ClusterAgent):
         it logs itself. Return a function that ends the calls. Raises ValueError for an unknown
         level.
         """
-        return self._followers.add(level_number(level), listener)
+        return self._subscriptions.follow_log(self._agent.log, level_number(level), listener)
 
     def reload(self) -> None:
         """Read the daemon's configuration again, as SIGHUP does; the log shows the result."""
@@ -204,7 +198,7 @@ class PluginAgent(ClusterAgent):
         has `hook_timeout`; an exception is logged and counted. The delay starts with the
         plugin, and nothing is called after the plugin has stopped.
         """
-        return self._timers.add(delay, function, args, kwargs, is_repeated=False)
+        return self._subscriptions.timer(delay, _step(function, args, kwargs), is_repeated=False)
 
     def every(
         self, interval: float, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs
@@ -216,7 +210,7 @@ class PluginAgent(ClusterAgent):
         """
         if interval <= 0:
             raise ValueError(f"an interval of {interval:g} s, expected more than 0")
-        return self._timers.add(interval, function, args, kwargs, is_repeated=True)
+        return self._subscriptions.timer(interval, _step(function, args, kwargs), is_repeated=True)
 
     def failed(self, why: str) -> None:
         """Report an error though no hook raised an exception.
@@ -224,8 +218,8 @@ class PluginAgent(ClusterAgent):
         It is counted and shown in `serfctl plugins` like an exception of a hook. It is not logged,
         and does not make the plugin rest.
         """
-        if self._caller is not None:
-            self._caller.failed(why)
+        if (caller := self._subscriptions.caller) is not None:
+            caller.failed(why)
 
     # Files and sockets.
 
@@ -314,17 +308,11 @@ class PluginAgent(ClusterAgent):
         return self._while_running(lambda: function)
 
     def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
-        self._subscriptions[begin] = None if self._caller is None else begin()
-
-        def end() -> None:
-            if unsubscribe := self._subscriptions.pop(begin, None):
-                unsubscribe()
-
-        return end
+        return self._subscriptions.add(begin)
 
     def _call_back(self, function: Callable[[Watch], object], watch: Watch) -> "Deferred[object]":
-        assert self._caller is not None
-        return self._caller.call(wraps(function)(lambda: function(watch)))
+        assert self._subscriptions.caller is not None
+        return self._subscriptions.caller.call(wraps(function)(lambda: function(watch)))
 
     def use_ports(self, ports: "PluginPorts") -> None:
         """Listen through `ports` from now on."""
@@ -332,17 +320,14 @@ class PluginAgent(ClusterAgent):
 
     def serve(self, caller: Caller | None) -> None:
         """Start timers, listeners and log followers, which `caller` calls; with None, stop them."""
-        self._caller = caller
-        for begin, unsubscribe in self._subscriptions.items():
-            if unsubscribe is not None:
-                unsubscribe()
-            self._subscriptions[begin] = begin() if caller else None
-        if caller is None:
-            self._timers.stop()
-            self._followers.stop()
-        else:
-            self._timers.start(caller)
-            self._followers.start(caller)
+        self._subscriptions.serve(caller)
+
+
+def _step(function: Callable[..., object], args: Any, kwargs: Any) -> Step:
+    """Bind the arguments to a function, which keeps its name for the log."""
+    bound = partial(function, *args, **kwargs)
+    bound.__dict__["__name__"] = getattr(function, "__name__", None) or repr(function)
+    return lambda caller: caller.call(bound)
 
 
 class PluginMetrics:
@@ -396,14 +381,11 @@ class PluginThreads:
         def start(_: object) -> "Deferred[T]":
             result: Deferred[T] = Deferred()
             running = self._agent.in_thread(function, *args, **kwargs)
-            _ = running.addBoth(self._ended, result)
+            _ = running.addBoth(release).chainDeferred(result)
             return result
 
-        return self._free.acquire().addCallback(start)
+        def release(outcome: T) -> T:
+            self._free.release()
+            return outcome
 
-    def _ended(self, outcome: T | Failure, result: "Deferred[T]") -> None:
-        self._free.release()
-        if isinstance(outcome, Failure):
-            result.errback(outcome)
-        else:
-            result.callback(outcome)
+        return self._free.acquire().addCallback(start)

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator, Sequence
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.host.log_followers import INTERVAL, LogFollowers
+from serfd.host.plugin_agent import PluginAgent
+from serfd.host.subscriptions import LOG_INTERVAL as INTERVAL
 from serfd.logs.ring import LINES_KEPT, LogRing
 from tests.host.stand_in_node import Caller, StandInNode
 from tests.logs.records import without_time
@@ -38,12 +39,12 @@ def log(node: StandInNode) -> Iterator[logging.Logger]:
 
 
 @pytest.fixture
-def followers(node: StandInNode) -> LogFollowers:
-    return LogFollowers(node)
+def agent(node: StandInNode) -> PluginAgent:
+    return PluginAgent(node, "notebook", None)
 
 
 def test_a_follower_gets_the_last_lines_and_then_new_ones_together(
-    followers: LogFollowers, log: logging.Logger
+    agent: PluginAgent, log: logging.Logger
 ) -> None:
     received: list[list[str]] = []
 
@@ -52,9 +53,9 @@ def test_a_follower_gets_the_last_lines_and_then_new_ones_together(
         log.error("not heard")
 
     log.error("old")
-    end = followers.add(logging.WARNING, listen)
+    end = agent.follow_log(listen, "WARN")
     caller = Guard()
-    followers.start(caller)
+    agent.serve(caller)
     log.error("new")
     caller.virtual.advance(INTERVAL)
     assert received == [["[ERR] serf.n1: old", "[ERR] serf.n1: new"]]
@@ -71,9 +72,7 @@ def test_a_follower_gets_the_last_lines_and_then_new_ones_together(
     assert caller.virtual.getDelayedCalls() == []
 
 
-def test_a_slow_follower_gets_the_newest_lines(
-    followers: LogFollowers, log: logging.Logger
-) -> None:
+def test_a_slow_follower_gets_the_newest_lines(agent: PluginAgent, log: logging.Logger) -> None:
     received: list[Sequence[str]] = []
     gate: Deferred[None] = Deferred()
 
@@ -82,8 +81,8 @@ def test_a_slow_follower_gets_the_newest_lines(
         await gate
 
     caller = Guard()
-    followers.start(caller)
-    followers.add(0, listen)
+    agent.serve(caller)
+    agent.follow_log(listen, "TRACE")
     log.error("first")
     caller.virtual.advance(INTERVAL)
     for number in range(LINES_KEPT + 5):
@@ -97,14 +96,14 @@ def test_a_slow_follower_gets_the_newest_lines(
 
 
 def test_a_follower_that_fails_does_not_get_the_log_of_its_own_error(
-    followers: LogFollowers, log: logging.Logger
+    agent: PluginAgent, log: logging.Logger
 ) -> None:
     def listen(lines: Sequence[str]) -> None:
         raise ValueError("no such luck")
 
     caller = Guard()
-    followers.start(caller)
-    followers.add(0, listen)
+    agent.serve(caller)
+    agent.follow_log(listen, "TRACE")
     for _ in range(3):
         log.error("one")
         caller.virtual.advance(INTERVAL)
@@ -112,12 +111,12 @@ def test_a_follower_that_fails_does_not_get_the_log_of_its_own_error(
     assert caller.virtual.getDelayedCalls() == []
 
 
-def test_all_followers_end_with_the_plugin(followers: LogFollowers, log: logging.Logger) -> None:
+def test_all_followers_end_with_the_plugin(agent: PluginAgent, log: logging.Logger) -> None:
     received: list[Sequence[str]] = []
     caller = Guard()
-    followers.add(0, received.append)
-    followers.start(caller)
-    followers.stop()
+    agent.follow_log(received.append, "TRACE")
+    agent.serve(caller)
+    agent.serve(None)
     log.error("late")
     caller.virtual.pump([INTERVAL] * 3)
     assert received == []

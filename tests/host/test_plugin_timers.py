@@ -31,6 +31,15 @@ def test_timers_start_and_end_with_the_plugin(agent: PluginAgent) -> None:
     assert caller.virtual.getDelayedCalls() == []
 
 
+def test_a_subscription_may_end_others_and_set_timers_when_the_plugin_stops(agent):
+    caller, ended = Caller(), []
+    agent.at_stop(lambda: (end(), agent.later(1, lambda: "never")))
+    end = agent.at_stop(lambda: ended.append("second"))
+    agent.serve(caller)
+    agent.serve(None)
+    assert (ended, caller.virtual.getDelayedCalls()) == (["second"], [])
+
+
 def test_an_interval_must_be_longer_than_0(agent: PluginAgent) -> None:
     with pytest.raises(ValueError, match="an interval of 0 s, expected more than 0"):
         agent.every(0, lambda: None)

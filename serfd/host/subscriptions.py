@@ -1,0 +1,117 @@
+"""`Subscriptions`: a plugin's timers, watches and listeners, which last while the plugin runs."""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial, wraps
+from typing import Protocol, TypeAlias
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from serfd.logs.ring import LINES_KEPT, LogRing
+
+LOG_INTERVAL = 0.1
+"""Seconds between two calls with new lines of the log."""
+
+End: TypeAlias = Callable[[], None]
+Listener: TypeAlias = Callable[[Sequence[str]], Awaitable[None] | None]
+
+
+class Caller(Protocol):
+    """Calls a plugin's own functions as it calls hooks: with limits, log and counters."""
+
+    clock: IReactorTime
+
+    def call(self, function: Callable[[], object]) -> "Deferred[object]":
+        """Call a function now, even during a hook. Fires when it has ended, and never fails."""
+
+    def failed(self, why: str) -> None:
+        """Count an error that no hook has raised, and show it as the last one."""
+
+
+Step: TypeAlias = Callable[[Caller], Deferred[object]]
+
+
+class Subscriptions:
+    """They begin in the order in which they were added."""
+
+    def __init__(self) -> None:
+        self.caller: Caller | None = None
+        """None unless the plugin runs."""
+        self._all: dict[Callable[[], End], End | None] = {}
+        """The function that begins each, with the one that ends it while the plugin runs."""
+
+    def add(self, begin: Callable[[], End]) -> End:
+        """Call `begin` as soon as the plugin runs, and its result when the subscription ends."""
+        self._all[begin] = None if self.caller is None else begin()
+        return partial(self.end, begin)
+
+    def end(self, begin: Callable[[], End]) -> None:
+        """End a subscription, unless it has ended."""
+        if end := self._all.pop(begin, None):
+            end()
+
+    def serve(self, caller: Caller | None) -> None:
+        """Begin all subscriptions; with None, end them."""
+        self.caller = caller
+        for begin in tuple(self._all):
+            if caller is None:
+                self.end(begin)
+            elif begin in self._all:
+                self._all[begin] = begin()
+
+    def timer(self, delay: float, step: Step, *, is_repeated: bool) -> End:
+        """Take a step after `delay` seconds; if repeated, that long after each has ended."""
+        return self.add(_Timer(self, delay, step, is_repeated=is_repeated).begin)
+
+    def follow_log(self, ring: LogRing, level: int, listener: Listener) -> End:
+        """Call `listener` with lines from `level` upwards. Threads log too, so they are polled."""
+        lines: deque[str] = deque(maxlen=LINES_KEPT)
+
+        @wraps(listener)
+        async def deliver() -> None:
+            try:
+                if (result := listener([lines.popleft() for _ in range(len(lines))])) is not None:
+                    await result
+            except BaseException:
+                end()  # otherwise it would get the log lines of its own error, and fail again
+                raise
+
+        def poll(caller: Caller) -> Deferred[object]:
+            if not lines:
+                return succeed(None)
+            with ring.unheard():
+                return caller.call(deliver)
+
+        def end() -> None:
+            detach()
+            cancel()
+
+        detach = self.add(lambda: ring.attach(level, lines.append))
+        cancel = self.timer(LOG_INTERVAL, poll, is_repeated=True)
+        return end
+
+
+class _Timer:
+    def __init__(
+        self, owner: Subscriptions, delay: float, step: Step, *, is_repeated: bool
+    ) -> None:
+        self._owner, self._delay, self._step, self._is_repeated = owner, delay, step, is_repeated
+        self._call: IDelayedCall | None = None
+        """The next call, or the one under way; None after the end."""
+
+    def begin(self) -> End:
+        caller = self._owner.caller
+        assert caller is not None
+        self._call = caller.clock.callLater(self._delay, self._due, caller)
+        return self._cancel
+
+    def _cancel(self) -> None:
+        call, self._call = self._call, None
+        if call is not None and call.active():
+            call.cancel()
+
+    def _due(self, caller: Caller) -> None:
+        if not self._is_repeated:
+            self._owner.end(self.begin)
+        _ = self._step(caller).addCallback(lambda _: self._call and self.begin())
