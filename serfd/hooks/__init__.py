@@ -160,35 +160,19 @@ __all__ = [
 
 # These are imported when they are first used, because most plugins need none of them.
 _HOMES = {
-    "CheckSettings": "config.checks",
-    "CheckPlan": "checks.plan",
-    "Rounds": "checks.rounds",
-    "Health": "checks.verdict",
-    "HttpServer": "http.server",
-    "HttpLimits": "http.server",
-    "pages": "http.server",
-    "HttpRequest": "http.messages",
-    "HttpPeer": "http.messages",
-    "HttpAnswer": "http.messages",
-    "HttpStream": "http.messages",
-    "problem": "http.messages",
-    "HttpTarget": "http.client",
-    "HttpPost": "http.client",
-    "HttpReply": "http.client",
-    "prometheus_instances": "toolkit.prometheus_targets",
-    "prometheus_group": "toolkit.prometheus_targets",
-    "why_not_ready": "toolkit.readiness",
-    "Backlog": "toolkit.backlog",
-    "Owners": "toolkit.owners",
-    "quorum_size": "toolkit.owners",
-    "OwnedSettings": "toolkit.holder",
-    "OwnedThings": "toolkit.holder",
-    "Holder": "toolkit.holder",
-    "HolderError": "toolkit.holder",
-    "run_command": "toolkit.holder",
-    "RunQueues": "toolkit.run_queues",
-    "QueuedRun": "toolkit.run_queues",
-    "RunLimits": "toolkit.run_queues",
+    "config.checks": "CheckSettings",
+    "checks.plan": "CheckPlan",
+    "checks.rounds": "Rounds",
+    "checks.verdict": "Health",
+    "http.server": "HttpServer HttpLimits pages",
+    "http.messages": "HttpRequest HttpPeer HttpAnswer HttpStream problem",
+    "http.client": "HttpTarget HttpPost HttpReply",
+    "toolkit.prometheus_targets": "prometheus_instances prometheus_group",
+    "toolkit.readiness": "why_not_ready",
+    "toolkit.backlog": "Backlog",
+    "toolkit.owners": "Owners quorum_size",
+    "toolkit.holder": "OwnedSettings OwnedThings Holder HolderError run_command",
+    "toolkit.run_queues": "RunQueues QueuedRun RunLimits",
 }
 
 
@@ -197,6 +181,7 @@ def __dir__() -> list[str]:
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"serfd.{_HOMES[name]}"), name)
+    for module, names in _HOMES.items():
+        if name in names.split():
+            return getattr(import_module(f"serfd.{module}"), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
