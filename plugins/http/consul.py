@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from serfd.hooks import Agent, HttpAnswer, Instance, Member, Service, Status, Struct
+from serfd.hooks import Agent, Catalog, HttpAnswer, Instance, Member, Service, Struct
 
 from . import consul_values as values
 from .access import Right
@@ -31,8 +31,6 @@ FAMILIES = frozenset(
 )  # fmt: skip
 """What follows `/v1/` in Consul. Clients would read a 404 there as "no such key"."""
 
-_LISTED = (Status.ALIVE, Status.FAILED)
-"""Consul forgets a node that leaves, and keeps one that fails."""
 _EXAMPLE = Service(id="", name="")
 _HEADERS = {**CURRENT, "X-Consul-KnownLeader": "true", "X-Consul-LastContact": "0"}
 _BOOLEANS = {"": True, "1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
@@ -299,7 +297,7 @@ def _encoder(call: Call, entries: Callable[[Member], Iterable[Any]]) -> Callable
     meta = dict(each.partition(":")[::2] for each in call.options.get("node-meta", ())).items()
 
     def encode(member: Member) -> bytes:
-        is_wanted = member.status in _LISTED and meta <= member.tags.items()
+        is_wanted = Catalog.LISTED(member) and meta <= member.tags.items()
         return json_of(list(entries(member)))[1:-1] if is_wanted else b""
 
     return encode

@@ -135,6 +135,13 @@ class Directory:
         return version, b"".join((head, b',"members":', body, b"}\n"))
 
 
+def member_named(agent: Agent, name: str) -> Member:
+    """Return a member. Raises Refused."""
+    if (member := agent.member(name)) is None:
+        raise Refused(404, f"there is no member {name!r}")
+    return member
+
+
 def selection(call: Call, *, status: str = "", exclude: Iterable[str] = ()) -> Selection:
     """Return the selection that a request describes, with these defaults. Raises Refused."""
     tags = call.options.get("tag", ())
@@ -155,13 +162,11 @@ def _page(call: Call) -> Page:
     fields = tuple(filter(None, call.option("fields").split(",")))
     if missing := set(fields) - set(FIELDS):
         raise Refused(400, f"unknown field {min(missing)!r}", hint=f"there are {', '.join(FIELDS)}")
-    limit = call.option("limit", "0")
-    if not (limit.isascii() and limit.isdigit() and len(limit) < 10):
-        raise Refused(400, f"limit is {limit!r}, expected a number")
+    limit = call.number("limit", 0)
     near = call.option("near") if "near" in call.options else None
-    if near is not None and (int(limit) or "after" in call.options):
+    if near is not None and (limit or "after" in call.options):
         raise Refused(400, "near excludes limit and after, which need the order of names")
-    return Page(near, fields, int(limit), call.option("after"))
+    return Page(near, fields, limit, call.option("after"))
 
 
 def _listing(wanted: Selection = _ALL, fields: tuple[str, ...] = ()) -> Listing:

@@ -9,6 +9,7 @@ from math import inf
 from serfd.hooks import (
     NOT_WELL,
     Agent,
+    Catalog,
     HistoryEntry,
     HttpAnswer,
     HttpStream,
@@ -21,7 +22,7 @@ from serfd.hooks import (
 )
 
 from .access import Right
-from .directory import Directory, selection
+from .directory import Directory, member_named, selection
 from .encoding import CURRENT, JSON, answer_json, instance_json, json_of, session_json
 from .events import EventLog, Streams, format_for, types
 from .listings import WAIT_TIME_MAX, Listing, Response
@@ -117,18 +118,13 @@ class Reads:
 
     def member(self, call: Call) -> HttpAnswer:
         """Return one member."""
-        (name,) = call.values
-        member = self._agent.member(name)
-        if member is None:
-            raise Refused(404, f"there is no member {name!r}")
-        return answer_json(self._directory.describe(member))
+        return answer_json(self._directory.describe(member_named(self._agent, *call.values)))
 
     def rtt(self, call: Call) -> HttpAnswer:
         """Return the estimated round trip between two members."""
         source, to = (call.option(name) or self._agent.name for name in ("from", "to"))
         for name in (source, to):
-            if self._agent.member(name) is None:
-                raise Refused(404, f"there is no member {name!r}")
+            member_named(self._agent, name)
         rtt = self._directory.rtt(source, to)
         if rtt is None:
             raise Refused(404, "the round trip is not known yet", hint="try again in a minute")
@@ -140,8 +136,7 @@ class Reads:
         wants_all = call.option("healthy", "0") in ("0", "false")
 
         def encode(member: Member) -> bytes:
-            is_listed = member.status in (Status.ALIVE, Status.FAILED)
-            found = self._agent.catalog.instances([member] * is_listed, name)
+            found = self._agent.catalog.instances(filter(Catalog.LISTED, [member]), name)
             return json_of([instance_json(it) for it in found if wants_all or it.is_healthy])[1:-1]
 
         def respond(listing: Listing) -> HttpAnswer:
@@ -184,12 +179,10 @@ class Reads:
 
     def history(self, call: Call) -> Response:
         """Return the entries of `serfctl history`."""
-        since, limit = call.option("since"), call.option("limit", "1000")
-        if not (limit.isascii() and limit.isdigit() and len(limit) < 10):
-            raise Refused(400, f"limit is {limit!r}, expected a number of entries")
+        since, limit = call.option("since"), call.number("limit", 1000)
         seconds = seconds_of(since, inf) if since else None
         try:
-            reading = self._agent.history(call.option("member"), since=seconds, limit=int(limit))
+            reading = self._agent.history(call.option("member"), since=seconds, limit=limit)
         except ValueError as error:
             raise Refused(400, str(error)) from None
 
@@ -203,14 +196,12 @@ class Reads:
         wanted, form = types(call.option("types")), format_for(call.request)
         since = call.request.headers.get("last-event-id") or call.option("since")
         has_snapshot = call.option("snapshot", "0") not in ("", "0")
-        history = call.option("history", "0")
-        if not (history.isascii() and history.isdigit() and len(history) < 5):
-            raise Refused(400, f"history is {history!r}, expected a number of events")
+        history = call.number("history", 0, digits=4)
 
         def respond(snapshot: bytes | None) -> HttpAnswer:
             begin = partial(
                 self._log.follow, wanted=wanted, form=form,
-                since=since, history=int(history), snapshot=snapshot,
+                since=since, history=history, snapshot=snapshot,
             )  # fmt: skip
             return self._streams.answer(form, begin, lambda: form.idle(self._log.last_id))
 

@@ -44,6 +44,13 @@ class Call(NamedTuple):
             raise Refused(400, f"{name} is given {len(values)} times, expected once")
         return values[0] if values else default
 
+    def number(self, name: str, default: int, *, digits: int = 9) -> int:
+        """Return an option that is a number of at most so many digits. Raises Refused."""
+        text = self.option(name, str(default))
+        if not (text.isascii() and text.isdigit() and len(text) <= digits):
+            raise Refused(400, f"{name} is {text!r}, expected a number of up to {digits} digits")
+        return int(text)
+
     def body(self, kind: type[T]) -> T:
         """Return the body, JSON. Raises Refused."""
         try:

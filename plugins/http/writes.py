@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from serfd.hooks import Agent, Answers, HttpAnswer, HttpStream, QueryAnswer, Struct
 
 from .access import Access
+from .directory import member_named
 from .encoding import answer_json, json_of, payload_json, session_json
 from .events import Format, Streams, format_for
 from .models import Contacted, Done, Keys
@@ -126,9 +127,7 @@ class Writes:
 
     async def force_leave(self, call: Call) -> HttpAnswer:
         """Remove a member that has failed."""
-        (name,) = call.values
-        if self._agent.member(name) is None:
-            raise Refused(404, f"there is no member {name!r}")
+        name = member_named(self._agent, *call.values).name
         await self._agent.force_leave(name, prune=call.body(ForceLeaveBody).prune)
         return answer_json(Done())
 

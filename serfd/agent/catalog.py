@@ -8,8 +8,6 @@ from serfd.address import is_port, ports_in
 from serfd.agent.selection import Selection
 from serfd.events import SERVICES_TAG, Instance, Member, Service, Status
 
-LISTED = Selection(statuses=(Status.ALIVE, Status.FAILED))
-"""The members in the catalog: one that fails is critical, one that leaves is gone."""
 KEPT_MAX = 8192
 """The most sets of tags whose services are cached."""
 
@@ -47,6 +45,9 @@ class Catalog:
     For each name, a member's own declaration comes first, then the first rule with that name, then
     the first `name_tag` with that value.
     """
+
+    LISTED = Selection(statuses=(Status.ALIVE, Status.FAILED))
+    """The members in the catalog: one that fails is critical, one that leaves is gone."""
 
     def __init__(self, rules: Sequence[ServiceRule] = ()) -> None:
         self.named = {rule.name.lower(): rule for rule in reversed(rules) if rule.name}

@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
 from serfd.agent.answers import Answers, Wait, as_deferred
-from serfd.agent.catalog import LISTED, Catalog, ServiceRule
+from serfd.agent.catalog import Catalog, ServiceRule
 from serfd.agent.registry import Registry
 from serfd.agent.selection import Selection
 from serfd.agent.watches import Watch
@@ -114,7 +114,7 @@ class ClusterView:
 
     def services(self, name: str = "") -> list[Instance]:
         """Return the instances of all services or of one, healthy or not, sorted by member."""
-        return self.catalog.instances(filter(LISTED, self.members()), name)
+        return self.catalog.instances(filter(Catalog.LISTED, self.members()), name)
 
     def member(self, name: str) -> Member | None:
         """Return the member of this name, or None."""

@@ -6,7 +6,7 @@ the oldest are dropped, and the plugin learns how many.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -34,31 +34,18 @@ Changes: TypeAlias = Mapping[int, Pending | None]
 """Events to store by their keys, each in place of the one before; None for those to remove."""
 
 
-class Journal(Protocol):
-    """Stores a mailbox's content where it survives the process."""
+class Journal:
+    """Stores nothing; a subclass keeps a mailbox's content where it survives the process."""
 
     def load(self) -> Mapping[int, Pending]:
         """Return what waited when the previous process ended, in order."""
+        return {}
 
     def change(self, changes: Changes) -> None:
         """Store and remove events: all of them, or none if the process ends meanwhile."""
 
     def close(self) -> None:
         """Release the storage; its content stays."""
-
-
-class NoJournal:
-    """Stores nothing."""
-
-    def load(self) -> Mapping[int, Pending]:
-        """Return nothing."""
-        return {}
-
-    def change(self, changes: Changes) -> None:
-        """Do nothing."""
-
-    def close(self) -> None:
-        """Do nothing."""
 
 
 class Delivery:
@@ -91,7 +78,7 @@ class Mailbox:
         size_changed: Callable[[int], None] = lambda size: None,
     ) -> None:
         """`size_changed` is called with the number of waiting events when it may have changed."""
-        self._journal: Journal = journal or NoJournal()
+        self._journal = journal or Journal()
         self._size_changed = size_changed
         self._pending: dict[int, Pending] = dict(self._journal.load())
         self._next_key = max(self._pending, default=0) + 1

@@ -16,7 +16,7 @@ from typing import Any
 import msgpack
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from serfd.agent.mailbox import Changes, Lost, Pending
+from serfd.agent.mailbox import Changes, Journal, Lost, Pending
 from serfd.errors import ConfigError
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
 from serfd.problems import ProblemSlot, unwritable
@@ -30,7 +30,7 @@ _VERSION = 1
 log = logging.getLogger("serfd.hooks.journal")
 
 
-class SqliteJournal:
+class SqliteJournal(Journal):
     """One table with a row for each pending event.
 
     While the disk is full, changes are kept in memory and tried again later.

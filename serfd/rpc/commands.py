@@ -16,8 +16,8 @@ from typing import Any, Concatenate, Final, NamedTuple, Protocol, TypeAlias
 import msgspec
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import Agent
-from serfd.agent.catalog import LISTED, Catalog
+from serfd.agent.agent import Agent, PluginStats
+from serfd.agent.catalog import Catalog
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.selection import Selection
 from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
@@ -258,31 +258,10 @@ def stats(session: Session) -> Body:
 
 def plugins(session: Session) -> Body:
     """List the plugins and their state; Serf does not have this command."""
-    return {
-        "Plugins": [
-            {
-                "Name": each.name,
-                "State": each.state,
-                "Source": each.source,
-                "Durable": each.durable,
-                "Calls": each.calls,
-                "Errors": each.errors,
-                "Timeouts": each.timeouts,
-                "Merged": each.merged,
-                "Lost": each.lost,
-                "Waiting": each.waiting,
-                "Seconds": each.seconds,
-                "LastError": each.last_error,
-                "Stalls": each.stalls,
-                "StalledHook": each.stalled_hook,
-                "OwnProcess": each.own_process,
-                "Pid": each.pid,
-                "Restarts": each.restarts,
-                "SetAside": each.set_aside,
-            }
-            for each in session.agent.plugins()
-        ]
-    }
+    names = {it.title().replace("_", ""): it for it in PluginStats.__struct_fields__}
+    del names["IsStalling"]  # `problems` reports that
+    found = session.agent.plugins()
+    return {"Plugins": [{name: getattr(each, it) for name, it in names.items()} for each in found]}
 
 
 def problems(session: Session) -> Body:
@@ -321,7 +300,7 @@ async def services(session: Session, name: str, healthy: bool, stale: bool) -> B
         raise CommandError(f"the list may be incomplete (stale shows it): {agent.trust.reason}")
     catalog, work, size = Catalog(agent.watches.rules), MEMBERS_PER_TURN, 0
     packed: list[bytes] = []
-    for member in sorted(filter(LISTED, agent.members()), key=lambda each: each.name):
+    for member in sorted(filter(Catalog.LISTED, agent.members()), key=lambda each: each.name):
         if work >= MEMBERS_PER_TURN:
             work = 0
             await session.next_turn()
