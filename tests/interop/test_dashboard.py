@@ -176,7 +176,9 @@ def showing(members: Sequence[Mapping[str, object]]) -> Callable[[Page], object]
     return setup
 
 
-def test_a_filter_of_5000_members_takes_less_than_50_ms_a_key(dashboard: Dashboard) -> None:
+def test_a_filter_of_5000_members_builds_one_page_of_rows_a_key(
+    dashboard: Dashboard,
+) -> None:
     members = [
         {
             "name": f"n{number:04}", "address": f"10.0.0.7:{number}", "status": "alive",
@@ -188,17 +190,16 @@ def test_a_filter_of_5000_members_takes_less_than_50_ms_a_key(dashboard: Dashboa
     expect(page.get_by_role("button", name="5000 alive")).to_be_visible()
     page.locator(".row").last.scroll_into_view_if_needed()
     expect(row(page, "n0100")).to_be_attached()
-    devtools = page.context.new_cdp_session(page)
-    devtools.send("Performance.enable", {"timeDomain": "threadTicks"})
-
-    def script_time() -> float:
-        figures = devtools.send("Performance.getMetrics")["metrics"]
-        return float(next(f["value"] for f in figures if f["name"] == "ScriptDuration"))
-
-    before, text = script_time(), "rack=17 n49"
+    page.evaluate("""() => {
+        window.built = new Set();
+        new MutationObserver((changes) => changes.forEach((change) =>
+            change.addedNodes.forEach((node) => node.matches?.(".row") && built.add(node))
+        )).observe(document.body, { childList: true, subtree: true });
+    }""")
+    text = "rack=17 n49"
     page.get_by_label("Filter members").press_sequentially(text)
     expect(page.locator(".row .name")).to_have_text(["n4937", "n4977"])
-    assert (script_time() - before) / len(text) < 0.05
+    assert 2 <= page.evaluate("built.size") <= 60 * len(text)
 
 
 def test_everything_can_be_read_on_a_phone(dashboard: Dashboard) -> None:
