@@ -38,6 +38,7 @@ class _Saved(Struct):
     schedule: str
     mark: Annotated[int, Meta(ge=0, lt=2**36)]
     witnesses: list[str]
+    since: Annotated[int, Meta(ge=0, lt=2**36)] = 0
 
 
 class OnceJob:
@@ -62,6 +63,7 @@ class OnceJob:
         self._asked_at = -math.inf
         """When the voters were last asked whether a turn may begin."""
         self._was_held = False
+        self._seen_mark = 0
         self._saved_turn = 0.0
         """The first turn after the mark on disk."""
         self._old_witnesses: set[str] | None = None
@@ -76,7 +78,7 @@ class OnceJob:
         self.owners = Owners(agent, tags=job.tags, quorum=job.quorum, allowance=0)
         self._lease = self.owners.lease(name, self._lease_changed)
         if job.runs_by_itself:
-            self._raise_mark(self._read())
+            self._raise_mark(*self._read())
             self._wake_in(0)
 
     def set_running(self, *, is_running: bool) -> None:
@@ -160,18 +162,25 @@ class OnceJob:
         return now - max(uptime or 0.0 for uptime in witnesses.values())
 
     def _skip(self, first: float, until: float, why: str) -> None:
+        self._dealt_with(until)
+        self._report(first, until, why)
+
+    def _report(self, first: float, until: float, why: str) -> None:
         turns = [first]
         while len(turns) < COUNTED_MAX and (turn := self._job.next_time(turns[-1])) <= until:
             turns.append(turn)
-        self._dealt_with(until)
         self._missed(turns, why)
 
     def _dealt_with(self, until: float) -> None:
-        self._raise_mark(until)
+        self._raise_mark(until, int(until))
         self._agent.later(0, self._save_mark)
 
-    def _raise_mark(self, mark: float) -> None:
-        self._lease.raise_mark(int(mark), limit=int(self._now()) + SKEW_MAX)
+    def _raise_mark(self, mark: float, since: int = 0) -> None:
+        lease = self._lease
+        lease.raise_mark(int(mark), limit=int(self._now()) + SKEW_MAX, since=since)
+        seen, self._seen_mark = self._seen_mark, lease.mark
+        if 0 < seen < lease.mark_since and (turn := self._job.next_time(seen)) <= lease.mark_since:
+            self._report(turn, lease.mark_since, "a member that knew no earlier turn took over")
 
     async def _save_mark(self) -> None:
         lease = self._lease
@@ -180,23 +189,24 @@ class OnceJob:
         self._saved_turn = turn
         members = self._members.by_name
         witnesses = sorted({*members, *self._unseen}) if len(members) <= WITNESSES_MAX else []
-        content = msgspec.json.encode(_Saved(1, self._schedule, lease.mark, witnesses))
+        saved = _Saved(1, self._schedule, lease.mark, witnesses, lease.mark_since)
+        content = msgspec.json.encode(saved)
         try:
             await self._agent.in_thread(write_atomically, self._file, content)
         except OSError as error:
             self._agent.logger.error("The last turn of job %r is not saved: %s", self._name, error)
 
-    def _read(self) -> int:
+    def _read(self) -> tuple[int, int]:
         try:
             saved = msgspec.json.decode(self._file.read_bytes(), type=_Saved)
         except FileNotFoundError:
-            return 0
+            return 0, 0
         except (OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
             self._agent.logger.warning("Ignoring %s: %s", self._file, error)
-            return 0
+            return 0, 0
         if saved.schedule != self._schedule:
-            return 0
+            return 0, 0
         self._unseen = set(saved.witnesses)
         self._old_witnesses = set(saved.witnesses) or None
         self._saved_turn = self._job.next_time(saved.mark)
-        return saved.mark
+        return saved.mark, saved.since

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Annotated, NamedTuple, TypeVar
 
-from msgspec import Meta, MsgspecError, Struct, msgpack
+from msgspec import Meta, MsgspecError, Struct, msgpack, structs
 
 from serfd.address import unmap_ipv4
 from serfd.effects import Address, Effect, Notify
@@ -55,6 +55,8 @@ class Ballot(Struct, frozen=True, array_like=True):
     mark_max: _Number = 0
     """A higher mark is wrong, and is discarded."""
     is_holding: bool = False
+    mark_since: _Number = 0
+    """The mark says nothing about work before this one: a holder that knew none began there."""
 
 
 class Vote(Struct, frozen=True):
@@ -69,6 +71,7 @@ class Vote(Struct, frozen=True):
     """How many seconds the voter's memory reaches back; None if it knows no ballots."""
     knows_holder: bool = False
     """Whether it has heard from a holder in that time, so that older claims no longer matter."""
+    mark_since: int = 0
 
 
 class _Claim(NamedTuple):
@@ -80,6 +83,7 @@ class _Entry(Struct):
     claims: dict[tuple[str, int], _Claim] = {}
     """By member and session, oldest first; also those that have ended, for their numbers."""
     mark: int = 0
+    mark_since: int = 0
     knows_holder: bool = False
 
 
@@ -112,10 +116,13 @@ class ClaimTable:
         claims[own] = _Claim(ballot.number, now + min(ballot.duration, DURATION_MAX))
         ahead = list(claims.items())[: list(claims).index(own)]
         rivals = {name: None for (name, _), claim in ahead if claim.until > now and name != member}
-        entry.mark = max(ballot.mark, entry.mark if entry.mark <= ballot.mark_max else 0)
+        if not ballot.mark <= entry.mark <= ballot.mark_max:
+            entry.mark, entry.mark_since = ballot.mark, min(ballot.mark_since, ballot.mark)
         entry.knows_holder |= ballot.is_holding
         named, uptime = tuple(rivals)[:RIVALS_MAX], now - self._started
-        return Vote(self._name, ballot, named, entry.mark, uptime, entry.knows_holder)
+        return Vote(
+            self._name, ballot, named, entry.mark, uptime, entry.knows_holder, entry.mark_since
+        )
 
     def _entry(self, now: float, key: bytes) -> _Entry | None:
         entries = self._entries
@@ -174,9 +181,8 @@ class Votes:
         ):
             return
         if vote := self._claims.vote(self._time.now, peer.name, _decode(ping.ballot, Ballot)):
-            answer = _Answer(
-                tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder
-            )
+            rivals, uptime = tuple(map(as_bytes, vote.rivals)), vote.uptime or 0.0
+            answer = _Answer(rivals, vote.mark, uptime, vote.knows_holder, vote.mark_since)
             ack = Ack(ping.seq, _VERSION + msgpack.encode(answer))
             self._sender.send((encode(ack),), peer.address)
 
@@ -191,17 +197,18 @@ class Votes:
         if ack.payload.startswith(_VERSION[:1]):
             answer = _decode(ack.payload, _Answer)
             rivals = tuple(each.decode("utf-8", "surrogateescape") for each in answer.rivals)
-            vote = Vote(name, ballot, rivals, answer.mark, answer.uptime, answer.knows_holder)
+            vote = Vote(name, ballot, rivals, *structs.astuple(answer)[1:])
         self._effects.append(Notify(partial(voted, vote)))
 
 
 class _Answer(Struct, array_like=True):
-    """A vote on the wire."""
+    """A vote on the wire; the fields are in the order of `Vote`."""
 
     rivals: Annotated[tuple[bytes, ...], Meta(max_length=RIVALS_MAX)]
     mark: _Number
     uptime: float
     knows_holder: bool
+    mark_since: _Number = 0
 
 
 def _decode(data: bytes, kind: type[T]) -> T:

@@ -73,15 +73,25 @@ class Lease:
         """How far this holder and those before it have got; 0 if nobody knows."""
         return self._state.mark
 
+    @property
+    def mark_since(self) -> int:
+        """Where a holder that knew no mark began; `mark` says nothing about earlier work."""
+        return self._state.mark_since
+
     def fetch_mark(self) -> None:
         """Ask for the mark that the holder has left with this node; `mark` has it in a moment."""
         self._is_urgent = True
         self._step()
 
-    def raise_mark(self, mark: int, *, limit: int) -> None:
-        """Leave a mark for later holders. Marks above `limit` are wrong, and are discarded."""
+    def raise_mark(self, mark: int, *, limit: int, since: int = 0) -> None:
+        """Leave a mark for later holders; if it is the first, `since` becomes `mark_since`.
+
+        Marks above `limit` are wrong, and are discarded.
+        """
         state = self._state
-        state.mark = max(each for each in (0, mark, state.mark) if each <= limit)
+        if not 0 < state.mark <= limit:
+            state.mark, state.mark_since = 0, since if mark <= limit else 0
+        state.mark = max(state.mark, mark if mark <= limit else 0)
         state.mark_max = limit
         self._step()
 

@@ -78,7 +78,7 @@ class LeaseState:
         """When each former voter that has left the cluster was last a voter."""
         self.is_wanted = False
         self.work = Work.NONE
-        self.mark = self.mark_max = 0
+        self.mark = self.mark_since = self.mark_max = 0
         self.phase = Phase.IDLE
         self.votes: dict[str, Vote] = {}
         """The last vote of each voter since the phase began, or since the bid."""
@@ -98,8 +98,8 @@ class LeaseState:
         """A vote has arrived."""
         self._expire(now)
         ballot, before = vote.ballot, self.votes.get(vote.voter)
-        if vote.mark <= self.mark_max:
-            self.mark = max(self.mark, vote.mark)
+        if self.mark < vote.mark <= self.mark_max:
+            self.mark, self.mark_since = vote.mark, min(vote.mark_since, vote.mark)
         if ballot.number not in self._sent or (before and before.ballot.number > ballot.number):
             return
         if not ballot.duration:
@@ -144,8 +144,9 @@ class LeaseState:
         if is_sent:
             number = last.number + 1
             self._last = Ballot(
-                self._key, self._session, number, duration, self.mark, self.mark_max, is_holding
-            )
+                self._key, self._session, number, duration, self.mark, self.mark_max, is_holding,
+                self.mark_since,
+            )  # fmt: skip
             self._last_voters, self._sent_at = self.voters, now
             # If the term has become shorter, this ballot shortens the claims of those before it.
             self._sent = {

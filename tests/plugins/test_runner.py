@@ -442,6 +442,23 @@ def test_a_turn_that_an_absent_member_may_have_run_is_not_made_up(serf_cluster, 
     assert "00:01:00Z" in cluster.log
 
 
+def test_turns_before_a_new_member_took_over_are_reported_by_one_that_returns(
+    serf_cluster, monkeypatch
+):
+    cluster = serf_cluster(3)
+    for name in "n2", "n3":
+        cluster.update_tags(name, role="other")
+    turns, _ = once(cluster, monkeypatch, tags={"role": ""})
+    cluster.leave("n1")
+    cluster.run(85 - cluster.now)
+    cluster.update_tags("n2", role="")
+    cluster.run(105 - cluster.now)
+    cluster.restart("n1")
+    cluster.run(145 - cluster.now)
+    assert [at for at, _ in turns] == [20, 40, 100, 120, 140]
+    assert cluster.log.count("from 1970-01-01T00:01:00Z to 1970-01-01T00:01:20Z") == 1
+
+
 def test_a_member_that_never_ran_the_job_reports_what_was_missed(serf_cluster, monkeypatch):
     cluster = serf_cluster(3)
     cluster.update_tags("n3", role="other")
