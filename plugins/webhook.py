@@ -39,6 +39,7 @@ from serfd.hooks import (
     Query,
     Seconds,
     Selection,
+    Status,
     Struct,
     UserEvent,
     hookimpl,
@@ -195,15 +196,19 @@ class Plugin:
 
     @hookimpl
     def start(self) -> None:
-        """Let the members that leave events to this one ask for its progress."""
+        """Let other members ask for this one's progress, and continue after a reload."""
+        kept = self._agent.take_over()
         if self._settings.once:
             self._backlog = Backlog(self._agent, self._answered)
+            orphans, left = kept or ((), ())
+            self._take_over([*map(Report._make, orphans), *self._reporters.resume(left)])
 
     @hookimpl
     def stop(self) -> None:
-        """Take no more answers."""
+        """Take no more answers, and leave what may still have to be posted to a successor."""
         if self._backlog is not None:
             self._backlog.close()
+            self._agent.hand_over(([*map(tuple, self._orphans)], self._reporters.kept()))
 
     @hookimpl
     async def member_join(self, members: Sequence[Member]) -> None:
@@ -268,7 +273,7 @@ class Plugin:
         else:
             report = self._report(event.name, event.members)
             if event.name in ("member-failed", "member-leave"):
-                self._take_over(self._reporters.gone(event))
+                self._take_over(self._reporters.gone(event.members))
             elif event.name == "member-join":
                 self._reporters.joined(event.members)
         if report is not None:
@@ -501,15 +506,30 @@ class Reporters:
             each.is_confirmed |= is_idle and each.reporter == reporter and each.at <= arrived
         return own
 
-    def gone(self, event: MemberEvent) -> list[Report]:
+    def gone(self, members: Sequence[Member]) -> list[Report]:
         """Members have failed or left; return what this node takes over."""
         # A member that was about to fail may have been idle because it got no events.
-        has_failed = event.name == "member-failed"
-        doubtful = self._agent.reactor.seconds() - TAKEOVER if has_failed else math.inf
-        names = {member.name for member in event.members}
+        failed = {member.name for member in members if member.status is Status.FAILED}
+        doubtful = self._agent.reactor.seconds() - TAKEOVER
+        names = {member.name for member in members}
         for name in names:
             self._joined.pop(name, None)
-        return self._inherit(names, lambda each: not each.is_confirmed or each.at >= doubtful)
+        return self._inherit(
+            names, lambda it: not it.is_confirmed or (it.reporter in failed and it.at >= doubtful)
+        )
+
+    def kept(self) -> list[Any]:
+        """Return the reports that were left to others, as plain values for `resume`."""
+        return [
+            (it.at, it.reporter, tuple(it.report), list(it.besides), it.is_confirmed)
+            for it in self._left
+        ]
+
+    def resume(self, kept: Sequence[Any]) -> list[Report]:
+        """Continue after a reload; return what this node takes over from members that are gone."""
+        self._left.extend(Left(at, who, Report(*it), *rest) for at, who, it, *rest in kept)
+        members = filter(None, map(self._agent.member, {each.reporter for each in self._left}))
+        return self.gone([it for it in members if it.status in (Status.FAILED, Status.LEFT)])
 
     def _inherit(self, reporters: Collection[str], is_lost: Callable[[Left], bool]) -> list[Report]:
         """Share out the lost reports of these members; return this node's part."""

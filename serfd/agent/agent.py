@@ -157,6 +157,7 @@ class Agent:
         """The plugins' source of randomness; a simulated node seeds it."""
         self._event_lines = event_lines(_log)
         self._sessions: dict[int, Callable[[Vote], None]] = {}
+        self._handed_over: dict[str, object] = {}
         self._listeners: list[Callable[[Event], None]] = []
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
         """Returns each plugin's numbers; set by the daemon, which has the plugin host."""
@@ -356,6 +357,14 @@ class Agent:
             self._sessions.pop(session, None)
 
         return end
+
+    def hand_over(self, plugin: str, value: object) -> None:
+        """Keep a value for the next plugin of this name."""
+        self._handed_over[plugin] = value
+
+    def take_over(self, plugin: str) -> object:
+        """Return and forget what a plugin of this name has handed over; None if nothing."""
+        return self._handed_over.pop(plugin, None)
 
     def send_trial(self, trial: "Trial", listener: "Listener") -> None:
         """Send a test ping, unless the daemon is ending."""

@@ -284,6 +284,8 @@ class PluginHost:
         await self._close(leaving)
         in_use = {id(runner.plugin.module) for runner in after.values()}
         for old in leaving:
+            if old.plugin.name not in after:
+                self._agent.take_over(old.plugin.name)  # it has no successor
             if id(old.plugin.module) not in in_use:
                 old.plugin.forget()
         # None of them is LOADED any more if stop() was called meanwhile.

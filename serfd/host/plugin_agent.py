@@ -221,6 +221,14 @@ class PluginAgent(ClusterAgent):
         if (caller := self._subscriptions.caller) is not None:
             caller.failed(why)
 
+    def hand_over(self, value: object) -> None:
+        """In `stop`: leave built-in values and serfd's to the plugin that replaces this one."""
+        self._agent.hand_over(self.plugin, value)
+
+    def take_over(self) -> Any:
+        """In `start`: return what the plugin that this one replaces has handed over, or None."""
+        return self._agent.take_over(self.plugin)
+
     # Files and sockets.
 
     @property

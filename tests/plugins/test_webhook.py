@@ -810,6 +810,24 @@ def test_a_reporter_that_is_never_seen_to_fail_loses_nothing(
     assert (sorted(set(posted)) if is_down else posted) == list(range(8))
 
 
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_reload_keeps_the_events_that_were_left_to_a_reporter_that_is_down(
+    own_process, serf_cluster, receiver
+):
+    cluster = serf_cluster(2)
+    settings = {"url": f"http://{receiver.address}", "events": ["user"], "once": True}
+    cluster.load("webhook", on=["n1", "n2"], own_process=own_process, **settings)
+    cluster.run(40)
+    with cluster.simulation.partition({"n2"}):
+        for number in range(8):
+            cluster.simulation.user_event("n1", str(number), b"", coalesce=False)
+        cluster.run(1)
+        assert 0 < len(receiver.requests) < 8
+        cluster.reload(**settings, own_process=own_process, rate=5.0)
+        cluster.run(30)
+    assert sorted(int(post["name"]) for post in receiver.posts()) == list(range(8))
+
+
 def test_events_are_posted_while_their_reporter_waits_for_another_plugin_to_stop(
     serf_cluster, receiver
 ):

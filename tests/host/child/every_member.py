@@ -25,6 +25,9 @@ USES = {
     "members": lambda a: [each.name for each in a.members(tags={"role": "web"})],
     "members_version status_counts": lambda a: (a.members_version, a.status_counts()),
     "trust is_isolated awaits_others": lambda a: (a.trust, a.is_isolated, a.awaits_others),
+    "hand_over take_over": lambda a: (
+        a.hand_over([a.me.name, b"x"]) or (a.take_over(), a.take_over())
+    ),
     "is_survivor": lambda a: a.is_survivor,
     "on_trust_change": lambda a: heard(a.on_trust_change),
     "fail_after": lambda a: a.fail_after,
