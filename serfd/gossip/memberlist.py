@@ -482,6 +482,7 @@ class Memberlist:
             self.examiner.echo(ping, source, packet_size)
         else:
             self._prober.answer_ping(ping, source)
+            self._rumours.pinged_by(ping.source_node, source)
 
     def _vote(self, message: Ping | Ack, source: Address) -> None:
         try:

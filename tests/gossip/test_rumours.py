@@ -11,6 +11,7 @@ from serfd.wire.swim_messages import (
     Dead,
     IndirectPing,
     Message,
+    Ping,
     Suspect,
     encode,
 )
@@ -131,6 +132,18 @@ def test_rumours_about_this_node_are_refuted_immediately(rumour: Suspect | Dead 
     assert refutations[0].incarnation == 2
     assert refutations[0].meta == b"\xff\x80"
     assert health(one) == 1
+
+
+@pytest.mark.parametrize(
+    ("accuser", "source", "asked"), [("n3", "n2", ["n2", "n2"]), ("n3", "n3", []), ("n2", "n2", [])]
+)
+def test_a_failed_member_that_pings_from_its_address_is_asked_for_its_state(accuser, source, asked):
+    one = OneNode("n2", "n3")
+    one.hear(Dead(1, "n2", accuser), source="n3")
+    one.connects()
+    for seq in range(10):
+        one.hear(Ping(seq, "n1", bytes((10, 0, 0, 2)), 7946, "n2"), source=source)
+    assert [name for _, name in one.connects()] == asked
 
 
 def test_invented_members_that_fill_the_table_do_not_keep_a_new_one_out() -> None:

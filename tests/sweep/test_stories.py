@@ -17,6 +17,7 @@ REGRESSIONS = {
     "a restarted reporter takes a delayed event for a past one": 4894,
     "two members that have waited for a holder bid at the same moment": 5549,
     "the runner is reloaded while its node is being cut off": 5916,
+    "a member returns while nine in ten are dead and not yet known to be": 9145,
     "a webhook is reloaded while it keeps an event for a reporter that is down": 9418,
     "a new member takes a job over while all that know its last turn are away": 9518,
 }
