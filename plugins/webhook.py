@@ -55,6 +55,8 @@ SETTLED = Seconds(30.0)
 """A member is relied on to report once it has been alive for this long."""
 TAKEOVER = Seconds(120.0)
 """Events that another member should report are kept at least this long, in case it fails."""
+SERIES_MAX = Seconds(600.0)
+"""Failures less than `SETTLED` apart count as one mass failure, for at most this long."""
 CONFIRMATION = Seconds(5.0)
 """A reporter is asked this long after an event whether it has finished, and then again."""
 QUESTIONS_RATE = 100
@@ -457,6 +459,8 @@ class Reporters:
         self._left: deque[Left] = deque(maxlen=LEFT_TO_OTHERS_MAX)
         self._joined: dict[str, float] = {}
         """This node's uptime when each living member joined."""
+        self._first_failure = self._last_failure = -math.inf
+        """Of the latest series, in seconds since 1970."""
 
     def joined(self, members: Sequence[Member]) -> None:
         """Members have joined."""
@@ -492,13 +496,17 @@ class Reporters:
         lost_at = self._agent.wall_clock() - intact
         known_for = self._agent.uptime - self._joined.get(reporter, 0.0)
         has_restarted = intact < known_for - CONFIRMATION
+        # Members that die together are detected one by one, some long after a newcomer has settled.
+        is_newer = self._joined.get(reporter, 0.0) > CONFIRMATION
+        may_not_know = is_newer and self._first_failure < lost_at + SETTLED
 
         def is_lost(each: Left) -> bool:
             # A node that starts never learns of a member that is already suspected, or gone,
             # and takes an event that is still on its way to others for a past one.
             is_end = each.report.event in ("member-failed", "member-leave")
             unaware = (TAKEOVER if is_end else SETTLED) * has_restarted
-            return not each.is_confirmed and each.report.time < lost_at + unaware
+            is_unknown = may_not_know and each.report.event == "member-failed"
+            return not each.is_confirmed and (is_unknown or each.report.time < lost_at + unaware)
 
         own = self._inherit({reporter}, is_lost)
         arrived = self._agent.reactor.seconds() - CONFIRMATION
@@ -510,6 +518,10 @@ class Reporters:
         """Members have failed or left; return what this node takes over."""
         # A member that was about to fail may have been idle because it got no events.
         failed = {member.name for member in members if member.status is Status.FAILED}
+        if failed:
+            now = self._agent.wall_clock()
+            first = self._first_failure if now < self._last_failure + SETTLED else now
+            self._first_failure, self._last_failure = max(first, now - SERIES_MAX), now
         doubtful = self._agent.reactor.seconds() - TAKEOVER
         names = {member.name for member in members}
         for name in names:

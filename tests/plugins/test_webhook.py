@@ -679,6 +679,26 @@ def reporters_of(names: list[str]) -> dict[str, Any]:
     return reporters
 
 
+@pytest.mark.parametrize(("failures", "is_doubted"), [([80], False), ([20, 40, 60, 80], True)])
+def test_a_newcomer_is_not_relied_on_to_know_the_members_of_a_mass_failure(failures, is_doubted):
+    node = Node()
+    node.known.clear()
+    node.name, node.wall_clock = "n1", node.reactor.seconds
+    node.put(member("n1"), member("n2"))
+    reporters = webhook.Reporters(agent_of(node, "webhook"), {})
+    node.reactor.advance(10)
+    reporters.joined([member("n2")])
+    for at in failures:
+        node.reactor.advance(at - node.reactor.seconds())
+        reporters.gone(failed_members(f"dead{at}"))
+    dead = failed_members(*"abcdefgh")
+    own = reporters.own_part(webhook.Report("id", 80, "member-failed", dead)).what
+    node.reactor.advance(5)
+    later = [it for each in reporters.answered("n2", 75, is_idle=True) for it in each.what]
+    assert later == [each for each in dead if each not in own and is_doubted]
+    assert len(own) < len(dead)
+
+
 def test_events_are_shared_evenly_and_a_leave_reassigns_only_those_of_the_leaver():
     def firsts(names: list[str]) -> list[str]:
         one = reporters_of(names)[names[0]]
