@@ -35,8 +35,11 @@ class Http:
     def read(self, machine):
         if (body := self._get(machine, self._path)) is not None:
             return _names(body)
-        assert self._get(machine, "/ready") is None, f"{machine.name} is ready, but lists nothing"
-        return None
+        if self._get(machine, "/ready") is None:
+            return None
+        body = self._get(machine, self._path)  # each request takes time, in which trust may return
+        assert body is not None, f"{machine.name} is ready, but lists nothing"
+        return _names(body)
 
     def _get(self, machine, path):
         client = machine.daemon.ports.connect("127.0.0.1:7380", CLIENT, machine.settle)
