@@ -3,6 +3,9 @@
 To a node that has lost its network, all members seem to fail, one after the other. A mass failure
 looks the same, except that somebody still answers. So a node that gets no answers calls the roll,
 and a failure that it declares meanwhile is doubtful until it has been checked again.
+
+After a mass failure, most gossip goes to dead members, and survivors may not hear of each other. So
+a node asks for the state of one that pings it but is not listed as alive.
 """
 
 import math
@@ -10,9 +13,10 @@ from itertools import islice
 from random import Random
 
 from serfd.config.settings import GossipConfig
+from serfd.effects import Address
 from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.member_table import MemberTable
-from serfd.gossip.peer import Peer
+from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import SILENCE_TURNS, Prober
 from serfd.timers import Time
 
@@ -26,6 +30,8 @@ DOUBTFUL_MAX = 8192
 """Doubtful failures that are kept; of more, the oldest are not checked again."""
 ASKED_MAX = 3
 """Doubtful members that are asked for their state in one roll call."""
+MISSING_TURNS = 3
+"""Probe intervals after which a node that has pinged this one is asked, if it is still missing."""
 
 
 class Contact:
@@ -63,6 +69,8 @@ class Contact:
         self._called_at = -math.inf
         self._asked = 0
         self._state_asked_at = -math.inf
+        self._missing: tuple[str, Address, float] | None = None
+        """One such node, with the time at which it is asked."""
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """How many of each thing there are, and how many there may be."""
@@ -84,6 +92,12 @@ class Contact:
         """A member is back, or has left."""
         self.doubtful.pop(name, None)
 
+    def pinged_by(self, name: str, source: Address) -> None:
+        """A node that takes this one for a member has pinged it."""
+        if self._missing is None and name and self._is_missing(name, source):
+            due = self._time.now + MISSING_TURNS * self._config.probe_interval
+            self._missing = name, source, due
+
     def count_joins(self, change: int) -> None:
         """A join has begun (1) or ended (-1)."""
         self._joins += change
@@ -102,6 +116,10 @@ class Contact:
         """A probe is due: call the roll, and ask for a state, if there is a need."""
         now, config = self._time.now, self._config
         self.is_meeting &= now < self._met_at + config.probe_timeout
+        if self._missing is not None and now >= self._missing[2]:
+            (name, address, _), self._missing = self._missing, None
+            if self._is_missing(name, address):
+                self._exchanges.ask_member(address)
         if now < self._called_at + config.probe_timeout:
             return
         self._count_checks()
@@ -128,6 +146,10 @@ class Contact:
     @property
     def _silent_turns(self) -> float:
         return (self._time.now - self._prober.answered_at) / self._config.probe_interval
+
+    def _is_missing(self, name: str, address: Address) -> bool:
+        peer = self._table.get(name)
+        return peer is None or (peer.state is State.DEAD and peer.address == address)
 
     def _count_checks(self) -> None:
         """Count the last roll call as a check if anybody has answered since."""

@@ -482,7 +482,8 @@ class Memberlist:
             self.examiner.echo(ping, source, packet_size)
         else:
             self._prober.answer_ping(ping, source)
-            self._rumours.pinged_by(ping.source_node, source)
+            if ping.node == self._local.name:
+                self.contact.pinged_by(ping.source_node, source)
 
     def _vote(self, message: Ping | Ack, source: Address) -> None:
         try:

@@ -47,9 +47,6 @@ NAME_LOGGED_MAX = 128
 DOUBTS_RATE = 1.0
 """State exchanges a second to which rumours with high incarnations may lead."""
 DOUBTS_BURST = 4.0
-REVIVALS_RATE = 0.2
-"""State exchanges a second with failed members that have pinged this node."""
-REVIVALS_BURST = 2.0
 GIVEN_UP_RATE = 10.0
 """Members a second that give way to new ones when the table is full. Each takes a millisecond."""
 GIVEN_UP_BURST = 100.0
@@ -124,7 +121,6 @@ class Rumours:
         self._questions: dict[int, str] = {}
         """The suspects that were asked a last time, by the sequence number of the ping."""
         self._doubts = Bucket(DOUBTS_RATE, DOUBTS_BURST)
-        self._revivals = Bucket(REVIVALS_RATE, REVIVALS_BURST)
         self._given_up = Bucket(GIVEN_UP_RATE, GIVEN_UP_BURST)
         self.claims = NameClaims(
             config,
@@ -223,13 +219,6 @@ class Rumours:
         refute = self._table.answered(name, incarnation, source, self._time.now)
         if refute is not None:
             self._refute(refute.incarnation, f"what {source} believes")
-
-    def pinged_by(self, name: str, source: Address) -> None:
-        """If a failed member pings, its refutation may have been gossiped only to dead members."""
-        peer = self._table.get(name)
-        is_failed = peer is not None and peer.state is State.DEAD and peer.address == source
-        if is_failed and self._revivals.take(self._time.now):
-            self._exchanges.ask_member(source)
 
     def spread(self, rumour: Alive | Suspect | Dead, *, ticket: Hashable | None = None) -> None:
         """Gossip a rumour."""

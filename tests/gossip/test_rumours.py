@@ -135,14 +135,26 @@ def test_rumours_about_this_node_are_refuted_immediately(rumour: Suspect | Dead 
 
 
 @pytest.mark.parametrize(
-    ("accuser", "source", "asked"), [("n3", "n2", ["n2", "n2"]), ("n3", "n3", []), ("n2", "n2", [])]
+    ("rumours", "target", "source", "asked"),
+    [
+        ([], "n1", "n9", ["n9"]),
+        ([], "n7", "n9", []),
+        ([OneNode.alive("n9")], "n1", "n9", []),
+        ([OneNode.alive("n9"), Dead(1, "n9", "n2")], "n1", "n9", ["n9"]),
+        ([OneNode.alive("n9"), Dead(1, "n9", "n2")], "n1", "n8", []),
+        ([OneNode.alive("n9"), Dead(1, "n9", "n9")], "n1", "n9", []),
+    ],
+    ids=["unknown", "for another node", "alive", "failed", "another address", "left"],
 )
-def test_a_failed_member_that_pings_from_its_address_is_asked_for_its_state(accuser, source, asked):
-    one = OneNode("n2", "n3")
-    one.hear(Dead(1, "n2", accuser), source="n3")
-    one.connects()
+def test_a_node_that_pings_and_stays_missing_is_asked_once(rumours, target, source, asked):
+    one = OneNode("n2")
+    for rumour in rumours:
+        one.hear(rumour)
     for seq in range(10):
-        one.hear(Ping(seq, "n1", bytes((10, 0, 0, 2)), 7946, "n2"), source=source)
+        one.hear(Ping(seq, target, bytes((10, 0, 0, 9)), 7946, "n9"), source=source)
+    one.run_until(2.9, answering=["n2", "n9"])
+    assert one.connects() == []
+    one.run_until(6.0, answering=["n2", "n9"])
     assert [name for _, name in one.connects()] == asked
 
 
