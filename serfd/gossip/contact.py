@@ -22,6 +22,8 @@ from serfd.timers import Time
 
 ROLL_CALL = 32
 """Present members, and doubtful ones, that are pinged in each probe interval of a roll call."""
+REPEATS_MAX = 4
+"""Pings of a roll call to each present member, if there are few: one is too easily lost."""
 ROLL_CALL_TURNS = 1.5
 """Probe intervals without an answer after which the roll is called: a whole probe has had none."""
 CHECKS = 5
@@ -67,7 +69,7 @@ class Contact:
         self._called: dict[int, Peer] = {}
         """The members of the last roll call, by the sequence number of their ping."""
         self._called_at = -math.inf
-        self._asked = 0
+        self._asked: set[str] = set()
         self._state_asked_at = -math.inf
         self._missing: tuple[str, Address, float] | None = None
         """One such node, with the time at which it is asked."""
@@ -137,9 +139,10 @@ class Contact:
         if peer is None:
             return False
         self._prober.answered(peer)
-        if (self.lacks_state or peer.name in self.doubtful) and self._asked < ASKED_MAX:
+        has_room = len(self._asked) < ASKED_MAX and peer.name not in self._asked
+        if (self.lacks_state or peer.name in self.doubtful) and has_room:
             # Gossip will not bring its refutation if it lists this node as failed.
-            self._asked += 1
+            self._asked.add(peer.name)
             self._exchanges.ask_member(peer.address)
         return True
 
@@ -164,13 +167,13 @@ class Contact:
 
     def _call_roll(self) -> None:
         self._called_at = self._time.now
-        self._asked = 0
+        self._asked.clear()
         prober = self._prober
         present = self._table.choose_alive(ROLL_CALL, self._rng)
         # Among thousands of dead members, chance would rarely find the same survivor again.
         if (last := prober.answered_by) is not None and last.is_present and last not in present:
             present.append(last)
-        for peer in present:
+        for peer in present * min(REPEATS_MAX, max(1, ROLL_CALL // max(1, len(present)))):
             self._called[seq := prober.next_seq()] = peer
             prober.ping(seq, peer.name, peer.address)
         for peer, _ in islice(self.doubtful.values(), ROLL_CALL):

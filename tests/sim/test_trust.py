@@ -57,6 +57,19 @@ def test_a_mass_failure_takes_effect_on_nodes_that_still_reach_each_other(seed):
     assert all(trust for trust, _ in seen)
 
 
+def test_packet_loss_does_not_isolate_the_two_survivors_of_a_mass_failure():
+    isolated = []
+    for seed in range(1, 61):
+        cluster = make(8, seed)
+        seen = follow(cluster, "n0")
+        cluster.network.loss = 0.2
+        for key in list(cluster.processes)[2:]:
+            cluster.kill(key)
+        cluster.run(80)
+        isolated += [seed] * (not all(trust for trust, _ in seen))
+    assert isolated == []
+
+
 def test_a_member_that_died_during_the_isolation_is_dropped_afterwards():
     cluster = make(4, 1)
     seen = follow(cluster, "n0")

@@ -21,6 +21,7 @@ REGRESSIONS = {
     "a webhook is reloaded while it keeps an event for a reporter that is down": 9418,
     "a new member takes a job over while all that know its last turn are away": 9518,
     "a seed restarts and forgets the few survivors, who still list it": 10634,
+    "packets are lost between the two survivors of a mass failure": 11083,
 }
 
 
