@@ -279,7 +279,7 @@ class Plugin:
             elif event.name == "member-join":
                 self._reporters.joined(event.members)
         if report is not None:
-            own = self._reporters.own_part(report)
+            own = self._reporters.own_part(report, besides=self._reporters.too_new(event))
             self._has_reported |= own is not None
             self._skipped.update({*report.subjects()} - {*(own.subjects() if own else ())})
             while len(self._skipped) > SKIPPED_MAX:
@@ -461,10 +461,23 @@ class Reporters:
         """This node's uptime when each living member joined."""
         self._first_failure = self._last_failure = -math.inf
         """Of the latest series, in seconds since 1970."""
+        self._newest = 0, 0.0
+        """The highest Lamport time of a user event, and this node's uptime when it came."""
 
     def joined(self, members: Sequence[Member]) -> None:
         """Members have joined."""
         self._joined |= {member.name: self._agent.uptime for member in members}
+
+    def too_new(self, event: MemberEvent | UserEvent) -> Collection[str]:
+        """Return the members that may have taken an event for a past one, if it comes late."""
+        (ltime, at), now = self._newest, self._agent.uptime
+        if not isinstance(event, UserEvent) or (event.ltime == ltime and now < at + CONFIRMATION):
+            return ()
+        if event.ltime > ltime:
+            self._newest = event.ltime, now
+            return ()
+        since = max(CONFIRMATION, now - SERIES_MAX)
+        return {name for name, joined in self._joined.items() if joined > since}
 
     def own_part(self, report: Report, *, besides: Collection[str] = ()) -> Report | None:
         """Return the part that this node reports, if any; the rest is left to others."""

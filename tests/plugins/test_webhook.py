@@ -699,6 +699,19 @@ def test_a_newcomer_is_not_relied_on_to_know_the_members_of_a_mass_failure(failu
     assert len(own) < len(dead)
 
 
+def test_an_event_that_was_overtaken_is_not_left_to_a_member_that_joined_since():
+    node = Node()
+    reporters = webhook.Reporters(agent_of(node, "webhook"), {})
+    reporters.joined([member("old")])
+    node.reactor.advance(10)
+    reporters.joined([member("new")])
+    found = []
+    for ltime, pause in (5, 40), (5, 1), (6, 1), (4, 0), (6, 10), (4, 600):
+        node.reactor.advance(pause)
+        found.append(list(reporters.too_new(UserEvent(ltime, "e", b"", coalesce=False))))
+    assert found == [[], [], [], ["new"], ["new"], []]
+
+
 def test_events_are_shared_evenly_and_a_leave_reassigns_only_those_of_the_leaver():
     def firsts(names: list[str]) -> list[str]:
         one = reporters_of(names)[names[0]]
