@@ -99,6 +99,9 @@ class Contact:
         if self._missing is None and name and self._is_missing(name, source):
             due = self._time.now + MISSING_TURNS * self._config.probe_interval
             self._missing = name, source, due
+            # All nodes that this one joins may have restarted too.
+            if self.is_meeting or (self.lacks_state and not self.has_met):
+                self._exchanges.ask_member(source)
 
     def count_joins(self, change: int) -> None:
         """A join has begun (1) or ended (-1)."""

@@ -158,6 +158,13 @@ def test_a_node_that_pings_and_stays_missing_is_asked_once(rumours, target, sour
     assert [name for _, name in one.connects()] == asked
 
 
+def test_a_node_that_waits_to_join_asks_an_unknown_node_that_pings_it_at_once():
+    one = OneNode(retry_join=["10.0.0.2"])
+    for seq in range(10):
+        one.hear(Ping(seq, "n1", bytes((10, 0, 0, 9)), 7946, "n9"), source="n9")
+    assert [name for _, name in one.connects()] == ["n9"]
+
+
 def test_invented_members_that_fill_the_table_do_not_keep_a_new_one_out() -> None:
     one = OneNode("n2")
     one.run_until(5.0, answering=["n2"])
