@@ -126,7 +126,7 @@ class Exchanges:
         self._streams: dict[StreamId, Exchange] = {}
         self._stream_count = 0
         self._partners: deque[str] = deque(maxlen=PARTNERS_KEPT)
-        self._wants_new_partner = False
+        self.wants_new_partner = False
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """How many of each thing there are, and how many there may be."""
@@ -214,7 +214,7 @@ class Exchanges:
 
     def schedule_exchange(self, *, with_another: bool = False) -> None:
         """Exchange state once more within a second; `with_another` than the latest partners."""
-        self._wants_new_partner |= with_another
+        self.wants_new_partner |= with_another
         due = self._timers.deadline(Due.PUSH_PULL)
         if due is not None:
             delay = EXCHANGE_DELAY * (1 + self._rng.random()) / 2
@@ -268,7 +268,7 @@ class Exchanges:
 
     def _exchange_with(self, count: int) -> None:
         """Exchange state with `count` random members."""
-        spare, self._wants_new_partner = PARTNERS_KEPT * self._wants_new_partner, False
+        spare, self.wants_new_partner = PARTNERS_KEPT * self.wants_new_partner, False
         chosen = self._table.choose_alive(count + spare, self._rng)
         for peer in sorted(chosen, key=lambda peer: peer.name in self._partners)[:count]:
             self._partners.append(peer.name)

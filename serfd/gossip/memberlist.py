@@ -363,6 +363,11 @@ class Memberlist:
         """Exchange state within a second, with a member that has not just had it."""
         self._exchanges.schedule_exchange(with_another=True)
 
+    @property
+    def will_exchange_soon(self) -> bool:
+        """Whether the exchange that `exchange_soon` has asked for is still to come."""
+        return self._exchanges.wants_new_partner
+
     def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
         """Send a request on a stream; the peer's delegate answers it in `answer_fetch`."""
         self._exchanges.fetch(to, fetch, timeout)

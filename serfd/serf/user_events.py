@@ -201,7 +201,9 @@ class EventReceiver:
         """
         if late:
             self._passes_left = PASSED_ON
-        if self._passes_left and self._passes.take(self._time.now):
+        # Exchanges that end together would use up the passes for a single further one.
+        is_due = self._passes_left and not self._memberlist.will_exchange_soon
+        if is_due and self._passes.take(self._time.now):
             self._passes_left -= 1
             self._memberlist.exchange_soon()
 
