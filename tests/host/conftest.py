@@ -56,6 +56,7 @@ class StandInAgent(Agent):
         self.queries: list[Query] = []
         self.responses: list[tuple[Query, bytes]] = []
         self._listeners: list[Callable[[Event], None]] = []
+        self._handed_over = {}
 
     def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]:
         self._listeners.append(listener)
