@@ -509,7 +509,7 @@ class Reporters:
         lost_at = self._agent.wall_clock() - intact
         known_for = self._agent.uptime - self._joined.get(reporter, 0.0)
         has_restarted = intact < known_for - CONFIRMATION
-        # Members that die together are detected one by one, some long after a newcomer has settled.
+        # In a mass failure, news can arrive so late that a newcomer has settled without knowing it.
         is_newer = self._joined.get(reporter, 0.0) > CONFIRMATION
         may_not_know = is_newer and self._first_failure < lost_at + SETTLED
 
@@ -518,7 +518,7 @@ class Reporters:
             # and takes an event that is still on its way to others for a past one.
             is_end = each.report.event in ("member-failed", "member-leave")
             unaware = (TAKEOVER if is_end else SETTLED) * has_restarted
-            is_unknown = may_not_know and each.report.event == "member-failed"
+            is_unknown = may_not_know and each.report.time < self._last_failure + SETTLED
             return not each.is_confirmed and (is_unknown or each.report.time < lost_at + unaware)
 
         own = self._inherit({reporter}, is_lost)
