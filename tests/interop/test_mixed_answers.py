@@ -190,7 +190,7 @@ def test_the_output_of_scripts_becomes_the_same_answer(pair, asker):
             ("twice", "already sent"),
         ):
             agent.wait_for_log(refused.format(name, why))
-        assert "Error invoking script 'echo load; exit 3': exit status 3" in agent.log()
+        agent.wait_for_log("Error invoking script 'echo load; exit 3': exit status 3")
         assert "Error invoking script 'echo load; kill -9 $$': signal: killed" in agent.log()
         assert "Error invoking script '/no/such/program': exit status 127" in agent.log()
 

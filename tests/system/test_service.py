@@ -410,7 +410,7 @@ def test_a_node_with_a_snapshot_rejoins_after_a_restart(agents, tmp_path, end):
     all_see([friend], agent="failed")
     agent.restart()
     all_see_exactly([agent, friend], {"agent": "alive", "friend": "alive"})
-    assert "Re-joined to previously known node: friend" in agent.log()
+    agent.wait_for_log("Re-joined to previously known node: friend")
 
 
 def test_retry_join_continues_until_a_node_answers(agents):
