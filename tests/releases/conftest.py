@@ -9,3 +9,15 @@ RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/surface.
 def release(request):
     """The folder in which `record.py` recorded a release."""
     return request.param
+
+
+def only(*versions):
+    """Run a test with these releases alone."""
+    folders = [Path(__file__).parent / version for version in versions]
+    return pytest.mark.parametrize("release", folders, ids=versions)
+
+
+def since(version):
+    """Run a test with this release and all later ones."""
+    versions = [release.name for release in RELEASES]
+    return only(*versions[versions.index(version) :])

@@ -15,6 +15,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from urllib.request import ProxyHandler, Request, build_opener
 
 from surface import ROOT, surface
 
@@ -24,11 +25,35 @@ from serfd.testing import SerfCluster
 
 HERE = Path(__file__).absolute().parent / serfd.__version__
 IS_FIRST = serfd.__version__ == "0.1.0"
+HAS_SERVICES = serfd.__version__ not in ("0.1.0", "0.2.0")
 KEYS = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="]
 RUNNER = """
 [plugins.runner]
 secret = "correct horse battery staple"
 jobs.greet.command = ["echo", "hello"]
+"""
+SERVICES = """
+state_dir = "state"
+snapshot_path = "snapshot"
+plugin_dirs = ["."]
+[plugins.fragile]
+own_process = true
+[services.web]
+port = 8080
+check = { ttl = "876000h" }
+[plugins.health]
+checks.app = { ttl = "876000h" }
+[plugins.http]
+listen = ["127.0.0.1:%d"]
+anonymous = "write"
+"""
+FRAGILE = """
+import os
+from serfd.hooks import hookimpl
+
+@hookimpl
+def user_event():
+    os._exit(1)
 """
 
 
@@ -88,6 +113,12 @@ def record_plugin_files(folder):
             cluster.fail("n1")
 
 
+def record_once_job(folder):
+    with SerfCluster(1, state_dir=str(folder / "state")) as cluster:
+        cluster.load("runner", jobs={"tick": {"command": ["true"], "every": "1m", "once": True}})
+        cluster.run(200)
+
+
 def program(name, *words):
     module = {"serfd": "daemon", "serfctl": "ctl"}[name] if IS_FIRST else "program"
     code = f"import sys; from serfd.{module} import main; sys.argv[0] = {name!r}; sys.exit(main())"
@@ -101,10 +132,14 @@ def wait_for(condition):
         time.sleep(0.5)
 
 
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
+
+
 @contextmanager
 def daemon(folder, name, settings):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port()}"
     rpc, config = folder.parent / f"{name}.sock", folder.parent / f"{name}.toml"
     config.write_text(f"node_name='{name}'\nbind='{address}'\nrpc_addr='unix:{rpc}'\n{settings}")
 
@@ -141,6 +176,31 @@ def record_node_files(folder):
         wait_for(lambda: "not-alive: three" in (folder / "snapshot").read_text())
 
 
+def record_services_and_keys(folder):
+    port = free_port()
+    (folder.parent / "fragile.py").write_text(FRAGILE)
+
+    def put(path, **body):
+        request = Request(f"http://127.0.0.1:{port}/v1/{path}", json.dumps(body).encode())
+        request.method = "PUT"
+        request.add_header("Content-Type", "application/json")
+        build_opener(ProxyHandler({})).open(request).close()
+
+    with daemon(folder, "four", f"encrypt_key='{KEYS[0]}'{SERVICES % port}") as (_, ctl):
+        table = {"name": "api", "port": 9002, "tags": ["a"], "meta": {"city": "Köln"}, "weight": 3}
+        put("instances/api-1", **table, check={"ttl": "876000h"})
+        put("instances/api-2", name="api", port=9003)
+        put("checks/api-1", status="warning", note="the queue is long")
+        put("checks/web", status="passing")
+        put("health/app", status="passing", note="fine")
+        ctl("maint", "-enable", "-service", "api-2", "-reason", "new version")
+        ctl("event", "deploy")
+        ctl("keys", "-install", KEYS[1])
+        ctl("keys", "-use", KEYS[1])
+        ctl("maint", "-enable", "-reason", "reboot")
+        wait_for((folder / "state/fragile/set-aside.jsonl").exists)
+
+
 if __name__ == "__main__":
     HERE.mkdir()
     record_surface()
@@ -150,4 +210,10 @@ if __name__ == "__main__":
         stored.mkdir()
         record_plugin_files(stored)
         record_node_files(stored)
+        if HAS_SERVICES:
+            record_once_job(stored / "once")
+            services = Path(temporary, "services")
+            services.mkdir()
+            record_services_and_keys(services)
+            services.rename(stored / "services")
         shutil.copytree(stored, HERE / "stored")

@@ -22,6 +22,7 @@ from serfd.hooks import (
     hookimpl,
 )
 from tests.host.conftest import both_modes
+from tests.releases.conftest import only, since
 
 __all__ = ["both_modes"]
 
@@ -70,20 +71,28 @@ def test_the_tests_of_the_manual_pass(examples, example, tmp_path):
 
 
 @pytest.mark.usefixtures("both_modes")
-def test_the_examples_greet_count_and_deploy(example, serf_cluster, commands):
+def test_the_examples_greet_and_deploy(example, serf_cluster, commands):
     cluster = serf_cluster(2)
     cluster.load(example("greeter", "greets"))
-    cluster.load(example("tally", "Count what happens"))
     cluster.load(example("deploy", "deploy-report"))
     cluster.join("n3")
     cluster.update_tags("n1", role="web")
     cluster.user_event("deploy", "1.2")
     cluster.user_event("deploy-report")
-    cluster.fail("n3")
-    cluster.reload("tally", unit="x")
     assert "n1 greets n3" in cluster.log
     assert commands == ["/usr/local/bin/deploy 1.2"]
     assert "n1 has 1.2: exit status 0" in cluster.log
+
+
+@only("0.1.0", "0.2.0")
+@pytest.mark.usefixtures("both_modes")
+def test_the_example_counts_across_a_reload(example, serf_cluster):
+    cluster = serf_cluster(3)
+    cluster.load(example("tally", "Count what happens"))
+    cluster.user_event("deploy", "1.2")
+    cluster.user_event("deploy-report")
+    cluster.fail("n3")
+    cluster.reload("tally", unit="x")
     assert b"deploy: 1 x, deploy-report: 1 x, failed: 1 x" in cluster.query("tally")["n1"]
 
 
@@ -100,18 +109,24 @@ def test_the_example_keeps_a_file(example, serf_cluster, tmp_path):
     assert (tmp_path / "servers").read_text() == "10.0.0.1:80\n10.0.0.2:81\n"
 
 
-@pytest.mark.parametrize("release", [Path(__file__).parent / "0.2.0"], ids=["0.2.0"])
+@only("0.2.0")
 @pytest.mark.usefixtures("both_modes")
-def test_the_examples_listen_answer_and_own(example, serf_cluster, commands):
+def test_the_example_answers_with_the_load(example, serf_cluster):
+    cluster = serf_cluster(1)
+    cluster.load(example("load", "getloadavg"))
+    assert re.fullmatch(rb"\d+\.\d\d", cluster.query("load")["n1"])
+
+
+@since("0.2.0")
+@pytest.mark.usefixtures("both_modes")
+def test_the_examples_listen_and_own(example, serf_cluster, commands):
     cluster = serf_cluster(3)
     for name in cluster.names:
         cluster.update_tags(name, role="db")
     cluster.load(example("count", "listen_udp"))
-    cluster.load(example("load", "getloadavg"))
     cluster.load(example("backup", "backup.timer"), on=cluster.names)
     cluster.run(60)
     assert cluster.send_udp("127.0.0.1:7999", b"?") == [b"3\n"]
-    assert re.fullmatch(rb"\d+\.\d\d", cluster.query("load")["n1"])
     assert commands.count("systemctl start backup.timer") == 1
 
 
