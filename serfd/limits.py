@@ -1,7 +1,7 @@
-"""Limits on what strangers can make grow: rates, slots and log lines.
+"""Limits on rates, retries, slots and log lines.
 
-Each limit applies twice: to a single source and to all sources together. With only the total, one
-source could use it up and lock out all others.
+A limit on what strangers can make grow applies twice: to a single source and to all sources
+together. With only the total, one source could use it up and lock out all others.
 """
 
 import logging
@@ -9,6 +9,8 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from functools import lru_cache
 from ipaddress import IPv6Address
+from random import Random
+from typing import NamedTuple
 
 INTERVAL = 1.0
 """Seconds until another log line of the same kind may be written."""
@@ -17,6 +19,30 @@ EVENT_LINES_RATE, EVENT_LINES_BURST = 20.0, 8192.0
 come or go at the same moment, but a stranger can invent members and events endlessly."""
 SOURCES_MAX = 4096
 """Sources for which a `Rates` keeps a bucket. Beyond that, it drops the least recently seen one."""
+_DOUBLINGS_MAX = 64
+"""Enough to reach any longest pause, and too few to overflow a float."""
+
+
+class Backoff(NamedTuple):
+    """Pauses between attempts that double, from `first` up to `longest` (usually in seconds).
+
+    It is a constant: the caller counts the failures, and starts again at 0 after a success.
+    """
+
+    first: float
+    longest: float
+
+    def pause(self, failures: float, jitter: Random | None = None) -> float:
+        """Return the pause after so many `failures` in a row: 0 after none, `first` after one.
+
+        With `jitter`, the pause is shortened at random by up to a half, so that nodes that have
+        failed together do not all try again together.
+        """
+        if failures <= 0:
+            return 0.0
+        doublings = min(failures - 1, _DOUBLINGS_MAX)
+        pause: float = min(self.first * 2.0**doublings, self.longest)
+        return pause if jitter is None else pause * jitter.uniform(0.5, 1.0)
 
 
 class Bucket:

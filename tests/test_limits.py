@@ -1,10 +1,20 @@
 """Rates, shares and limited log lines."""
 
 import logging
+from random import Random
 
 import pytest
 
-from serfd.limits import SOURCES_MAX, Bucket, HostShares, LimitedLog, Rates, Shares, network_of
+from serfd.limits import (
+    SOURCES_MAX,
+    Backoff,
+    Bucket,
+    HostShares,
+    LimitedLog,
+    Rates,
+    Shares,
+    network_of,
+)
 
 
 def test_a_bucket_allows_a_burst_and_then_its_rate() -> None:
@@ -102,3 +112,16 @@ def test_the_hosts_of_an_ipv6_network_leave_slots_for_others() -> None:
     assert shares.take("10.0.0.7")
     shares.give_back("fd00::1")
     assert shares.take("fd00::9")
+
+
+def test_a_backoff_doubles_its_pause_up_to_the_longest():
+    backoff = Backoff(first=1.5, longest=10.0)
+    assert [backoff.pause(n) for n in range(-1, 6)] == [0, 0, 1.5, 3, 6, 10, 10]
+    assert backoff.pause(10**6) == 10
+
+
+def test_jitter_shortens_a_pause_by_up_to_a_half():
+    random = Random(1)
+    pauses = [Backoff(1.0, 8.0).pause(9, random) for _ in range(200)]
+    assert 4 <= min(pauses) < 4.5
+    assert 7.5 < max(pauses) <= 8

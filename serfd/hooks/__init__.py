@@ -34,6 +34,7 @@ from serfd.events import (
 from serfd.host.plugin_agent import PluginAgent as Agent
 from serfd.host.specs import hookimpl
 from serfd.installation import install_command
+from serfd.limits import Backoff
 from serfd.metrics import METRICS, Metrics
 from serfd.net.netlink import netlink_request
 from serfd.problems import HistoryEntry, NodeProblem
@@ -132,6 +133,7 @@ __all__ = [
     "HttpTarget",
     "HttpPost",
     "HttpReply",
+    "Backoff",
     "Backlog",
     "Owners",
     "quorum_size",
