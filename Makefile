@@ -19,7 +19,7 @@ test test-system check lowest newest: export PYTHONHASHSEED = 1
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help run demo test test-system test-systemd check lowest newest lock format docs man sim sim-nightly \
+.PHONY: help run demo test test-system test-systemd check lowest newest lock format reference docs man sim sim-nightly \
 	sweep experiments mutants bench storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	ci-background formatted lint types
 
@@ -65,6 +65,9 @@ lock: .venv/dev  ## update the versions in packaging/requirements.txt
 format: .venv/dev  ## format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix-only --quiet .
 	$(BIN)/ruff format .
+
+reference: .venv/dev  ## rewrite the pages of docs/ that are generated from the code
+	$(BIN)/python -m scripts.generated_pages
 
 docs: .venv/dev  ## build the documentation site, build/site/index.html
 	$(SPHINX) -b html . build/site

@@ -79,7 +79,8 @@ def _members(body: list[ast.stmt], *, in_init: bool = False) -> Iterator[tuple[s
                 is_property = any("property" in ast.unparse(it) for it in node.decorator_list)
                 result = ast.unparse(node.returns).strip("'") if node.returns else ""
                 code = f"{name}{':' if is_property else arguments} {result}"
-                code = "async " * isinstance(node, ast.AsyncFunctionDef) + code
+                if isinstance(node, ast.AsyncFunctionDef):
+                    code = f"async {code}"
                 text = ast.get_docstring(node)
                 if name == "__init__":
                     yield from _members(node.body, in_init=True)

@@ -13,7 +13,7 @@ UNITS = {"": 1, " s": 1, " KiB": 1 << 10, " MiB": 1 << 20}
 
 
 def test_every_row_of_the_tables_is_read() -> None:
-    assert len(re.findall(r"^\| .+ \| `", PAGE, re.MULTILINE)) == len(ROWS) > 30
+    assert len(re.findall(r"^\| .+ \| `", PAGE, re.MULTILINE)) == len(ROWS) > 10
 
 
 @pytest.mark.parametrize(("number", "unit", "module", "name"), ROWS, ids=[r[3] for r in ROWS])

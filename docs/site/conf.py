@@ -1,7 +1,7 @@
 """How Sphinx makes the documentation site (`make docs`) and the man pages (`make man`).
 
 The pages are the repository's Markdown files. Files of other kinds that they link to become pages
-too; those that define the plugin API and the settings become their reference.
+too; the example configuration becomes the reference of the settings.
 """
 
 import os
@@ -13,14 +13,11 @@ from pygments.lexers.special import TextLexer
 from sphinx.highlighting import lexers
 
 import serfd
-from scripts import api_reference, reference_pages
+from scripts import reference_pages
 
 ROOT = Path(__file__).parents[2]
 HOME = "docs/README"
-REFERENCE = {
-    "serfd/hooks/__init__": lambda text: api_reference.plugin_api(),
-    "conf/serfd": reference_pages.settings,
-}
+REFERENCE = {"conf/serfd": reference_pages.settings}
 
 project = "serfd"
 release = serfd.__version__
