@@ -11,7 +11,7 @@ import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Annotated, Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
@@ -23,6 +23,7 @@ from serfd.config.durations import Seconds
 from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.specs import hookimpl
+from serfd.limits import Backoff
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage import atomic_file
 from serfd.subprocesses.command import Command, argv_of
@@ -35,10 +36,8 @@ RETRY = Seconds(60.0)
 """A file that could not be rendered, or that its check refused, is tried again after this long."""
 VERIFY_INTERVAL = Seconds(30.0)
 """How often the file is compared with what was rendered."""
-RELOAD_RETRY_MIN = Seconds(1.0)
-"""The pause after a failed reload; it doubles with each further failure."""
-RELOAD_RETRY_MAX = Seconds(60.0)
-"""The longest pause after a failed reload."""
+RELOAD_RETRY = Backoff(first=1.0, longest=60.0)
+"""The pauses after failed reloads."""
 
 
 class RenderError(Exception):
@@ -146,6 +145,13 @@ class _Work(Enum):
     """Running for the last time."""
 
 
+class _Edit(NamedTuple):
+    """What a reload command did to the file, such as moving it away: hashes of its content."""
+
+    before: int | None
+    after: int | None
+
+
 class GeneratedFile:
     """A file that is brought up to date soon after each change."""
 
@@ -166,7 +172,7 @@ class GeneratedFile:
         self._problem = ProblemSlot(agent.report_problem)
         self._has_failed = False
         self._reload_due = False
-        self._reload_retry = RELOAD_RETRY_MIN
+        self._reload_failures = 0
         self._has_ended: Deferred[None] | None = None
         self._watch = self._new_watch()
         self._me = agent.watch(lambda each: each.name == agent.name, self._follow, trusted=False)
@@ -179,6 +185,8 @@ class GeneratedFile:
         """The last trusted members in the file, which restore it while none is selected."""
         self._expected: int | None = None
         """The hash of the file's content as it was last rendered."""
+        self._edit: _Edit | None = None
+        """What the last successful reload did to the file; None once the file is written again."""
         self._used: object = None
         """The `_inputs` of the last rendering; None before the first."""
 
@@ -198,6 +206,8 @@ class GeneratedFile:
         """Use new settings immediately."""
         old, new = self._settings, _common(settings)
         self._settings, self._used = new, None
+        if (old.target, old.reload) != (new.target, new.reload):
+            self._edit = None
         if len({(_selection(it), it.service, it.allow_empty) for it in (old, new)}) > 1:
             self._watch.close()
             self._watch, self._kept = self._new_watch(), ()
@@ -247,10 +257,14 @@ class GeneratedFile:
                 self.changed()
 
     async def _is_damaged(self) -> bool:
-        with suppress(OSError):
-            content = await self._agent.in_thread(_content, self._settings.target)
-            return hash(content) != self._expected
-        return True
+        found = await self._agent.in_thread(_content_hash, self._settings.target)
+        return self._unedited(found) != self._expected
+
+    def _unedited(self, found: int | None) -> int | None:
+        """Return the hash that the file would have if the reload command had left it alone."""
+        if self._edit is not None and found == self._edit.after:
+            return self._edit.before
+        return found
 
     def _schedule(self, delay: float) -> None:
         self._cancel_timer()
@@ -319,8 +333,9 @@ class GeneratedFile:
         self._kept = members if is_complete else ()
         marker = _beside(path, agent.plugin, "reload-due") if settings.reload else ""
         old, new = await self._rendered(path, marker, members)
+        is_new_content = hash(new) != self._expected
         self._expected = hash(new)
-        if new == old:
+        if new == old or self._unedited(hash(old)) == hash(new):
             return None
         beside = _beside(path, agent.plugin, "tmp")
         try:
@@ -346,8 +361,10 @@ class GeneratedFile:
             return settings.wait_max
         agent.logger.info("%s written: %d members", path, len(members))
         agent.metrics.count("written")
+        self._edit = None
         self._reload_due = bool(settings.reload)
-        self._reload_retry = RELOAD_RETRY_MIN
+        if is_new_content:  # not if a reload that failed has only moved the file away
+            self._reload_failures = 0
         return None
 
     def _refuses(self, members: Sequence[Member], trust: Trust, *, would_lose: bool) -> bool:
@@ -355,7 +372,10 @@ class GeneratedFile:
         before, allow_empty = self._refusal, self._settings.allow_empty
         is_blind = trust in (Trust.JOINING, Trust.FETCHING) or not (trust or allow_empty)
         is_empty = not (members or allow_empty)
-        self._refusal = trust.reason if is_blind else "no member is selected" * is_empty
+        if is_blind:
+            self._refusal = trust.reason
+        else:
+            self._refusal = "no member is selected" if is_empty else ""
         if self._refusal not in ("", before):
             is_usual = trust in (Trust.JOINING, Trust.FETCHING, Trust.LEFT)
             self._agent.logger.log(
@@ -416,20 +436,25 @@ class GeneratedFile:
         if not (self._reload_due and settings.reload):
             self._reload_due = False
             return None
+        before = await agent.in_thread(_content_hash, settings.target)
         try:
             await self._run("reload", settings.reload, settings.reload_timeout)
         except (RenderError, OSError) as error:
-            retry = self._reload_retry
-            self._reload_retry = min(Seconds(2 * retry), RELOAD_RETRY_MAX)
+            self._reload_failures += 1
+            retry = RELOAD_RETRY.pause(self._reload_failures)
             agent.logger.error("%s: %s; next attempt in %g s", settings.target, error, retry)
             self._count_failure(str(error))
             return retry
         self._reload_due = False
+        self._reload_failures = 0
         agent.logger.info("%s: reloaded", settings.target)
         agent.metrics.count("reloads")
         path = await agent.in_thread(os.path.realpath, settings.target)
         with suppress(OSError):
             os.unlink(_beside(path, agent.plugin, "reload-due"))
+        after = await agent.in_thread(_content_hash, settings.target)
+        if settings.target == self._settings.target:
+            self._edit = _Edit(before, after)
         return None
 
     async def _run(self, what: str, command: Command, timeout: Seconds, path: str = "") -> None:
@@ -502,6 +527,14 @@ def _content(path: str) -> bytes | None:
         with open(path, "rb") as file:
             return file.read()
     except FileNotFoundError:
+        return None
+
+
+def _content_hash(path: str) -> int | None:
+    """Return the hash of `_content`; None if the file cannot be read."""
+    try:
+        return hash(_content(path))
+    except OSError:
         return None
 
 

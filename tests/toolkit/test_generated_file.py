@@ -14,7 +14,7 @@ from serfd.config.durations import Seconds
 from serfd.events import Status
 from serfd.hooks import FileSettings, GeneratedFile, RenderError
 from serfd.logs.formats import details_of
-from serfd.toolkit.generated_file import RELOAD_RETRY_MAX, RENDER_TIME_MAX, RETRY, _beside
+from serfd.toolkit.generated_file import RENDER_TIME_MAX, RETRY, _beside
 from tests.disk import recorded
 from tests.plugins.generated_files import Node, agent_of, exited, member
 
@@ -389,6 +389,38 @@ def test_after_a_change_the_program_is_reloaded_once(generated, caplog):
     assert "reloaded" in caplog.text
 
 
+@pytest.mark.parametrize("edit", [Path.unlink, lambda path: path.write_text("edited\n")])
+def test_what_a_reload_does_to_the_file_stays_but_what_others_do_is_undone(edit, generated):
+    one = generated(reload=RELOAD)
+    one.start()
+    edit(one.target)
+    one.node.program().done.callback(exited())
+    edited = one.content
+    one.settle(member("me", 1, {"not": "in the file"}))
+    one.node.pass_time(100)
+    assert (one.node.programs(), one.content) == ([], edited)
+    one.target.write_text("overwritten\n")
+    one.node.pass_time(31)
+    assert one.content == "me\n"
+    one.node.program().done.callback(exited())
+    # This reload has left the file alone, so the same edit is now another program's.
+    edit(one.target)
+    one.node.pass_time(31)
+    assert one.content == "me\n"
+
+
+def test_a_reload_that_moves_the_file_and_fails_gets_it_again_after_growing_pauses(generated):
+    one = generated(reload=RELOAD)
+    one.start()
+    for pause in (1, 2, 4):
+        one.target.unlink()
+        one.node.program().done.callback(exited(1))
+        one.node.pass_time(pause - 0.1)
+        assert one.content is None
+        one.node.pass_time(0.1)
+        assert one.content == "me\n"
+
+
 def test_changes_during_a_reload_cause_one_more_reload(generated):
     one = generated(reload=RELOAD)
     one.start()
@@ -414,7 +446,7 @@ def test_a_failing_reload_is_retried_with_increasing_delays(generated, caplog):
         while not one.node.started:
             one.node.pass_time(1)
         waits.append(one.node.reactor.seconds() - start)
-    assert waits == [1, 2, 4, 8, 16, 32, RELOAD_RETRY_MAX, RELOAD_RETRY_MAX, RELOAD_RETRY_MAX]
+    assert waits == [1, 2, 4, 8, 16, 32, 60, 60, 60]
     assert "reload: unit is broken" in caplog.text
     one.node.program().done.callback(exited())
     one.node.pass_time(1000)
