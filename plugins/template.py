@@ -20,7 +20,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from serfd.hooks import (
     Catalog,
@@ -76,6 +76,10 @@ class Shown(NamedTuple):
     """`alive`, `failed` …"""
 
 
+class Labels(dict[str, str]):
+    """A member's tags or an instance's `meta`, as a template sees them."""
+
+
 class Services(Mapping[str, list[dict[str, object]]]):
     """The healthy instances of each service, as a template sees them; none for an unknown name."""
 
@@ -96,8 +100,7 @@ class Services(Mapping[str, list[dict[str, object]]]):
                 "id": printable(service.id), "name": printable(service.name),
                 "member": shown(each.member), "host": printable(each.host), "port": service.port,
                 "address": printable(each.address), "tags": list(map(printable, service.tags)),
-                "meta": {printable(key): printable(value) for key, value in service.meta.items()},
-                "weight": service.weight, "health": each.health,
+                "meta": labels(service.meta), "weight": service.weight, "health": each.health,
             }
             for each in self._by_name.get(name.lower(), ())
             if (service := each.service).is_healthy
@@ -161,6 +164,64 @@ class Loader(FileSystemLoader):
             raise RenderError(f"{path}: {error}") from None
 
 
+class _Namesake:
+    """An entry of a mapping that has the name of a method; a call of it goes to that method."""
+
+    _method: object
+
+
+class _TextNamesake(_Namesake, str):
+    pass
+
+
+class _ListNamesake(_Namesake, list[object]):
+    pass
+
+
+class _MissingNamesake(_Namesake, StrictUndefined):
+    pass
+
+
+class Sandbox(SandboxedEnvironment):
+    """Lets services and tags have the names of a mapping's methods.
+
+    `services.items` is the service of that name, and `services.items()` calls the method. Jinja2
+    itself would return the method for both, and also for `tags["keys"]` if there is no such tag.
+    """
+
+    def getattr(self, obj: Any, attribute: str) -> Any:
+        """Look up `obj.attribute`."""
+        if isinstance(obj, Labels | Services):
+            return self._entry(obj, attribute)
+        return super().getattr(obj, attribute)
+
+    def getitem(self, obj: Any, argument: Any) -> Any:
+        """Look up `obj[argument]`."""
+        if isinstance(obj, Labels | Services) and isinstance(argument, str):
+            return self._entry(obj, argument)
+        return super().getitem(obj, argument)
+
+    def call(self, context: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Call a function for the template."""
+        if isinstance(function, _Namesake):
+            function = function._method
+        return super().call(context, function, *args, **kwargs)
+
+    def _entry(self, mapping: Labels | Services, name: str) -> Any:
+        value = mapping.get(name)
+        if name.startswith("_") or not hasattr(mapping, name):
+            return self.undefined(obj=mapping, name=name) if value is None else value
+        entry: _Namesake
+        if value is None:
+            entry = _MissingNamesake(obj=mapping, name=name)
+        elif isinstance(value, str):
+            entry = _TextNamesake(value)
+        else:
+            entry = _ListNamesake(value)
+        entry._method = super().getattr(mapping, name)
+        return entry
+
+
 class Template:
     """A template, which is read when it is rendered, and again after it has changed."""
 
@@ -176,7 +237,7 @@ class Template:
         self._logged: set[str] = set()
         folder, self._name = os.path.split(path)
         # In a sandbox: the names and tags of members must not reach Python's internals.
-        self._environment = SandboxedEnvironment(
+        self._environment = Sandbox(
             loader=Loader(folder),
             undefined=StrictUndefined,
             trim_blocks=True,
@@ -261,9 +322,14 @@ def shown(member: Member) -> Shown:
         ip=member.ip,
         port=member.port,
         address=member.address,
-        tags={printable(key): printable(value) for key, value in member.tags.items()},
+        tags=labels(member.tags),
         status=member.status.text,
     )
+
+
+def labels(values: Mapping[str, str]) -> Labels:
+    """Return names and values that cannot break out of a line."""
+    return Labels((printable(key), printable(value)) for key, value in values.items())
 
 
 def printable(text: str) -> str:

@@ -5,13 +5,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import Member, Status
-from serfd.hooks import RenderError
+from serfd.hooks import RenderError, Service
 from serfd.host.loader import load
 from serfd.package_files import bundled_plugins
 from tests.plugins.generated_files import Node, agent_of, bundled, exited, member
@@ -69,6 +70,26 @@ def test_a_template_can_use_the_members_and_this_node(render):
     assert text == (
         "a 10.0.0.7 7946 10.0.0.7:7946 web alive\nb ::1 7947 [::1]:7947 db failed\nme me lb\n"
     )
+
+
+@pytest.mark.parametrize(
+    ("expression", "text"),
+    [
+        ("services.items | map(attribute='port') | list", "[80]"),
+        ("services.keys | length, services.get | length, services._members", "(0, 0, [])"),
+        ("services.items() | map('first') | list", "['items']"),
+        ("services.get('items')[0].meta.values", "3"),
+        ("members[0].tags.get, members[0].tags.get('get')", "('g', 'g')"),
+        ("tags.items is defined, tags['keys'] is defined", "(False, False)"),
+        ("tags.copy | default('none'), tags.items() | list", "('none', [('role', 'lb')])"),
+        ("members | selectattr('tags.pop', 'defined') | list", "[]"),
+        ("members[0].tags | tojson", '{"get": "g"}'),
+    ],
+)  # fmt: skip
+def test_services_and_tags_may_be_named_like_methods(expression, text, render):
+    items = Service(id="i", name="items", port=80, meta={"values": "3"})
+    one = replace(member("a", 7, {"get": "g"}), services=(items,))
+    assert render("{{ " + expression + " }}", one) == text
 
 
 def test_the_encoding_of_a_template_changes_nothing_or_is_named(render, tmp_path):
