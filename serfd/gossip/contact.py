@@ -10,15 +10,15 @@ a node asks for the state of one that pings it but is not listed as alive.
 
 import math
 from itertools import islice
-from random import Random
 
+from serfd.bounded import BoundedMap
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
+from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import SILENCE_TURNS, Prober
-from serfd.timers import Time
 
 ROLL_CALL = 32
 """Present members, and doubtful ones, that are pinged in each probe interval of a roll call."""
@@ -41,21 +41,21 @@ class Contact:
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
         table: MemberTable,
         *,
         prober: Prober,
         exchanges: Exchanges,
-        time: Time,
-        rng: Random,
     ) -> None:
+        self._context = context
         self._config = config
         self._table = table
         self._prober = prober
         self._exchanges = exchanges
-        self._time = time
-        self._rng = rng
-        self.doubtful: dict[str, tuple[Peer, int]] = {}
+        self.doubtful: BoundedMap[str, tuple[Peer, int]] = context.sizes.mapping(
+            "doubtful failures", DOUBTFUL_MAX
+        )
         """Members declared failed while nobody answered, each with the checks that remain."""
         self.lacks_state = False
         """Whether this node needs another node's full state; it asks as soon as it knows one."""
@@ -74,21 +74,19 @@ class Contact:
         self._missing: tuple[str, Address, float] | None = None
         """One such node, with the time at which it is asked."""
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"doubtful failures": (len(self.doubtful), DOUBTFUL_MAX)}
-
     @property
     def is_lost(self) -> bool:
         """Whether nobody has answered for so long that a roll call has failed too."""
         return self._silent_turns > SILENCE_TURNS
 
+    def expect_state(self) -> None:
+        """This node belongs to a cluster that it has not met since it started."""
+        self.lacks_state = True
+
     def doubt(self, peer: Peer) -> None:
         """A member is declared failed although nobody answers."""
         self.lacks_state = True
         self.doubtful[peer.name] = (peer, CHECKS)
-        if len(self.doubtful) > DOUBTFUL_MAX:
-            del self.doubtful[next(iter(self.doubtful))]
 
     def settled(self, name: str) -> None:
         """A member is back, or has left."""
@@ -97,7 +95,7 @@ class Contact:
     def pinged_by(self, name: str, source: Address) -> None:
         """A node that takes this one for a member has pinged it."""
         if self._missing is None and name and self._is_missing(name, source):
-            due = self._time.now + MISSING_TURNS * self._config.probe_interval
+            due = self._context.time.now + MISSING_TURNS * self._config.probe_interval
             self._missing = name, source, due
             # All nodes that this one joins may have restarted too.
             if self.is_meeting or (self.lacks_state and not self.has_met):
@@ -111,7 +109,7 @@ class Contact:
     def state_merged(self, *, asked: bool) -> None:
         """Another node's full state was merged; if not `asked`, a join of this node may follow."""
         if self.lacks_state and not self.has_met:
-            self.is_meeting, self._met_at = self._joins > 0 or not asked, self._time.now
+            self.is_meeting, self._met_at = self._joins > 0 or not asked, self._context.time.now
         self.has_met = True
         self.lacks_state = False
         self._state_asked_at = -math.inf
@@ -119,7 +117,7 @@ class Contact:
 
     def turn(self) -> None:
         """A probe is due: call the roll, and ask for a state, if there is a need."""
-        now, config = self._time.now, self._config
+        now, config = self._context.time.now, self._config
         self.is_meeting &= now < self._met_at + config.probe_timeout
         if self._missing is not None and now >= self._missing[2]:
             (name, address, _), self._missing = self._missing, None
@@ -151,7 +149,7 @@ class Contact:
 
     @property
     def _silent_turns(self) -> float:
-        return (self._time.now - self._prober.answered_at) / self._config.probe_interval
+        return (self._context.time.now - self._prober.answered_at) / self._config.probe_interval
 
     def _is_missing(self, name: str, address: Address) -> bool:
         peer = self._table.get(name)
@@ -169,10 +167,10 @@ class Contact:
         self._called.clear()
 
     def _call_roll(self) -> None:
-        self._called_at = self._time.now
+        self._called_at = self._context.time.now
         self._asked.clear()
         prober = self._prober
-        present = self._table.choose_alive(ROLL_CALL, self._rng)
+        present = self._table.choose_alive(ROLL_CALL, self._context.rng)
         # Among thousands of dead members, chance would rarely find the same survivor again.
         if (last := prober.answered_by) is not None and last.is_present and last not in present:
             present.append(last)

@@ -6,8 +6,8 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
+from serfd.context import Context
 from serfd.effects import StreamId
-from serfd.timers import Timers
 
 
 class Due(Enum):
@@ -96,4 +96,4 @@ Timer: TypeAlias = (
     | BroadcastOverdue
 )
 
-GossipTimers: TypeAlias = Timers[Timer]
+GossipContext: TypeAlias = Context[Timer]

@@ -12,16 +12,16 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, MsgspecError, Struct, msgpack, structs
 
+from serfd.bounded import BoundedMap
 from serfd.config.settings import GossipConfig
-from serfd.effects import Address, Effect, Notify
+from serfd.effects import Address, Notify
+from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.exchange import TrialPing
 from serfd.gossip.exchanges import Exchanges
-from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer
 from serfd.gossip.prober import Prober, lives_at
 from serfd.gossip.sender import Sender
 from serfd.limits import Bucket
-from serfd.timers import Time
 from serfd.wire.swim_messages import Ack, Ping, encode
 
 CALLS_RATE, CALLS_BURST = 4.0, 16.0
@@ -86,36 +86,28 @@ class Examiner:
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
-        table: MemberTable,
         *,
         prober: Prober,
         exchanges: Exchanges,
         sender: Sender,
         overhead: int,
-        effects: list[Effect],
-        time: Time,
+        listed: Callable[[str], Peer | None],
     ) -> None:
+        """`listed` finds a member, also a failed one: those need a call back most."""
+        self._context = context
         self._config = config
         self._prober = prober
         self._exchanges = exchanges
         self._sender = sender
         self._overhead = overhead
-        self._effects = effects
-        self._time = time
+        self._listed = listed
         self._calls = Bucket(CALLS_RATE, CALLS_BURST)
-        self._awaited: dict[int, Listener] = {}
-        self.listed: Callable[[str], Peer | None] = table.get
-        """Finds a member. The layer above remembers failed ones, which need a call back most."""
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"test pings": (len(self._awaited), AWAITED_MAX)}
+        self._awaited: BoundedMap[int, Listener] = context.sizes.mapping("test pings", AWAITED_MAX)
 
     def send(self, trial: Trial, listener: Listener) -> None:
         """Send a ping once; a `Notify` calls `listener` with all that comes of it."""
-        if len(self._awaited) >= AWAITED_MAX:
-            del self._awaited[next(iter(self._awaited))]
         self._awaited[seq := self._prober.next_seq()] = listener
         ping = self._prober.ping_message(seq, trial.name)
         match trial.way:
@@ -132,7 +124,7 @@ class Examiner:
     def heard(self, seq: int, what: Heard | Facts | str) -> None:
         """Something has arrived, perhaps for a test ping."""
         if (listener := self._awaited.get(seq)) is not None:
-            self._effects.append(Notify(partial(listener, what)))
+            self._context.effects.append(Notify(partial(listener, what)))
 
     def echo(self, ping: Ping, source: Address, packet_size: int) -> None:
         """Answer a padded ping with an ack of the same size, unless it came compressed."""
@@ -146,14 +138,14 @@ class Examiner:
         if ping.exam != _QUESTION:
             return b""
         settings = structs.asdict(self._config)
-        facts = Facts(self._time.date(), settings, source.host, self._call_back(ping))
+        facts = Facts(self._context.time.date(), settings, source.host, self._call_back(ping))
         return msgpack.encode(facts, enc_hook=float)
 
     def _call_back(self, ping: Ping) -> bool:
-        peer = self.listed(ping.source_node)
+        peer = self._listed(ping.source_node)
         if peer is None or not lives_at(peer, ping.source_addr, ping.source_port):
             return False
-        if not self._calls.take(self._time.now):
+        if not self._calls.take(self._context.time.now):
             return False
         for _ in range(CALL_PACKETS):
             self._sender.send((encode(Ack(ping.seq)),), peer.address)

@@ -1,16 +1,14 @@
 """Streams to and from peers: state exchanges, joins, fetches, pings over TCP (spec/gossip 4)."""
 
-import logging
 import math
 from collections import deque
 from collections.abc import Callable
-from random import Random
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
-from serfd.effects import Address, Close, Connect, Effect, NonceSource, StreamId, Write
+from serfd.effects import Address, Close, Connect, StreamId, Write
 from serfd.errors import WireError
-from serfd.gossip.deadlines import Due, GossipTimers, StreamOverdue, StreamReadable
+from serfd.gossip.deadlines import Due, GossipContext, StreamOverdue, StreamReadable
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.exchange import Exchange, Fetch, Inbound, Purpose, PushPull, TcpPing, TrialPing
 from serfd.gossip.join import JoinRun
@@ -19,8 +17,6 @@ from serfd.gossip.own_state import OwnState
 from serfd.gossip.probe import Probe
 from serfd.gossip.stream_limits import ACCEPTED_MAX, HeldBytes, StreamPlaces
 from serfd.gossip.symptoms import Symptoms
-from serfd.metrics import Metrics
-from serfd.timers import Time
 from serfd.wire.envelope import Envelope
 from serfd.wire.stream import EnvelopeError, StreamReader, UserState, UserStream, seal_stream
 from serfd.wire.swim_messages import (
@@ -91,62 +87,45 @@ class Exchanges:
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
         table: MemberTable,
         *,
         envelope: Envelope,
         held: HeldBytes,
         delegate: ExchangeDelegate,
-        effects: list[Effect],
-        nonce: NonceSource,
-        timers: GossipTimers,
-        time: Time,
-        rng: Random,
-        metrics: Metrics,
-        log: logging.Logger,
         dropped: DroppedInput,
         symptoms: Symptoms,
     ) -> None:
+        self._context = context
         self._config = config
         self._table = table
         self._envelope = envelope
         self._held = held
         self._delegate = delegate
-        self._effects = effects
-        self._nonce = nonce
-        self._timers = timers
-        self._time = time
-        self._rng = rng
-        self._metrics = metrics
-        self._log = log
         self._dropped = dropped
         self._symptoms = symptoms
         self._own_state = OwnState(table)
         self._places = StreamPlaces()
         self._streams: dict[StreamId, Exchange] = {}
+        context.sizes.add("accepted streams", self._places, ACCEPTED_MAX)
+        context.sizes.add("streams", self._streams, ACCEPTED_MAX + OPENED_MAX)
         self._stream_count = 0
         self._partners: deque[str] = deque(maxlen=PARTNERS_KEPT)
         self.wants_new_partner = False
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {
-            "accepted streams": (len(self._places), ACCEPTED_MAX),
-            "streams": (len(self._streams), ACCEPTED_MAX + OPENED_MAX),
-        }
 
     def start(self) -> None:
         """Start exchanging state at the regular interval."""
         interval = self._config.push_pull_interval
         if interval > 0:
-            due = self._time.now + interval * (1 + self._rng.random())
-            self._timers.set(Due.PUSH_PULL, due)
+            due = self._context.time.now + interval * (1 + self._context.rng.random())
+            self._context.timers.set(Due.PUSH_PULL, due)
 
     # What happens to a stream.
 
     def opened(self, peer: Address, refusal: str | None) -> StreamId:
         """A peer connected; `refusal`: why it is not let in."""
-        now = self._time.now
+        now = self._context.time.now
         stream = self._next_stream()
         if refusal is not None:
             self._refuse(stream, peer, f"its sender {refusal}")
@@ -162,10 +141,10 @@ class Exchanges:
         if refusal is not None:
             self._refuse(stream, peer, refusal)
             return stream
-        self._metrics.count("memberlist.tcp.accept")
+        self._context.metrics.count("memberlist.tcp.accept")
         reader = StreamReader(self._envelope, accepting=True)
         self._streams[stream] = Exchange(stream, peer, reader, Inbound(), now)
-        self._timers.set(StreamOverdue(stream), now + self._config.tcp_timeout)
+        self._context.timers.set(StreamOverdue(stream), now + self._config.tcp_timeout)
         return stream
 
     def received(self, stream: StreamId, data: bytes) -> None:
@@ -175,7 +154,7 @@ class Exchanges:
             return
         exchange.arrived += len(data)
         exchange.reader.feed(data)
-        self._places.heard(stream, self._time.now)
+        self._places.heard(stream, self._context.time.now)
         if self._holds(exchange):
             self._read(exchange)
 
@@ -210,28 +189,30 @@ class Exchanges:
 
     def exchange_now(self) -> None:
         """Exchange state with a member now, because a message may have been missed."""
-        self._timers.set(Due.PUSH_PULL, self._time.now)
+        self._context.timers.set(Due.PUSH_PULL, self._context.time.now)
 
     def schedule_exchange(self, *, with_another: bool = False) -> None:
         """Exchange state once more within a second; `with_another` than the latest partners."""
         self.wants_new_partner |= with_another
-        due = self._timers.deadline(Due.PUSH_PULL)
+        due = self._context.timers.deadline(Due.PUSH_PULL)
         if due is not None:
-            delay = EXCHANGE_DELAY * (1 + self._rng.random()) / 2
-            self._timers.set(Due.PUSH_PULL, min(due, self._time.now + delay))
+            delay = EXCHANGE_DELAY * (1 + self._context.rng.random()) / 2
+            self._context.timers.set(Due.PUSH_PULL, min(due, self._context.time.now + delay))
 
     def push_pull_due(self) -> None:
         """Exchange state with a member at the regular interval."""
         interval = self._config.push_pull_interval
         if interval > 0:
-            self._timers.set(Due.PUSH_PULL, self._time.now + interval * self._interval_scale)
+            self._context.timers.set(
+                Due.PUSH_PULL, self._context.time.now + interval * self._interval_scale
+            )
         self._exchange_with(1)
 
     def catch_up(self, lost: float) -> None:
         """This process was suspended, or had no CPU: ask members for what it missed."""
         if not self._table.anyone_else:
             return
-        self._log.warning(
+        self._context.log.warning(
             "This process had no CPU time for %.0f s: asking other members what it missed", lost
         )
         # Several, because some of them may be gone; and the more members report a failure, the
@@ -251,12 +232,12 @@ class Exchanges:
 
     def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
         """Send a request of the layer above, and wait `timeout` seconds for the answer."""
-        stream = self._open(to, fetch, until=self._time.now + timeout)
+        stream = self._open(to, fetch, until=self._context.time.now + timeout)
         self._write(stream, encode(Ping(0, "", fetch=fetch.request)), calling=True, compress=False)
 
     def test(self, to: Address, trial: TrialPing, timeout: float) -> None:
         """Send a ping, and wait `timeout` seconds for the ack."""
-        stream = self._open(to, trial, until=self._time.now + timeout)
+        stream = self._open(to, trial, until=self._context.time.now + timeout)
         self._write(stream, encode(trial.ping), calling=True)
 
     @property
@@ -269,23 +250,23 @@ class Exchanges:
     def _exchange_with(self, count: int) -> None:
         """Exchange state with `count` random members."""
         spare, self.wants_new_partner = PARTNERS_KEPT * self.wants_new_partner, False
-        chosen = self._table.choose_alive(count + spare, self._rng)
+        chosen = self._table.choose_alive(count + spare, self._context.rng)
         for peer in sorted(chosen, key=lambda peer: peer.name in self._partners)[:count]:
             self._partners.append(peer.name)
             self._push_pull(peer.address, PushPull(None, member=peer.name))
 
     def _push_pull(self, to: Address, purpose: PushPull) -> None:
-        stream = self._open(to, purpose, until=self._time.now + self._config.tcp_timeout)
+        stream = self._open(to, purpose, until=self._context.time.now + self._config.tcp_timeout)
         join = purpose.join is not None
         self._write_state(stream, join=join, calling=True, key=purpose.other_key)
 
     def _open(self, to: Address, purpose: Purpose, *, until: float) -> StreamId:
         stream = self._next_stream()
         reader = StreamReader(self._envelope, accepting=False)
-        self._streams[stream] = Exchange(stream, to, reader, purpose, self._time.now)
-        self._metrics.count("memberlist.tcp.connect")
-        self._timers.set(StreamOverdue(stream), until)
-        self._effects.append(Connect(stream, to))
+        self._streams[stream] = Exchange(stream, to, reader, purpose, self._context.time.now)
+        self._context.metrics.count("memberlist.tcp.connect")
+        self._context.timers.set(StreamOverdue(stream), until)
+        self._context.effects.append(Connect(stream, to))
         return stream
 
     # Writing and reading.
@@ -294,11 +275,11 @@ class Exchanges:
         self, stream: StreamId, *, join: bool, calling: bool, key: bytes | None = None
     ) -> None:
         # A peer would believe that a member has left which has long been back.
-        self._table.forget_gone(self._time.now)
+        self._table.forget_gone(self._context.time.now)
         state = self._own_state.encode(self._delegate.local_state(), join=join)
-        self._metrics.gauge("memberlist.size.local", len(state))
+        self._context.metrics.gauge("memberlist.size.local", len(state))
         if self._envelope.compress:
-            state = self._own_state.compress(state, self._time.now, join=join)
+            state = self._own_state.compress(state, self._context.time.now, join=join)
         self._write(stream, state, calling=calling, key=key, compress=False)
 
     def _write(
@@ -314,12 +295,12 @@ class Exchanges:
             body,
             self._envelope,
             calling=calling,
-            nonce=self._nonce,
+            nonce=self._context.nonce,
             key=key,
             compress=compress,
         )
-        self._effects.append(Write(stream, data))
-        self._metrics.count("memberlist.tcp.sent", len(data))
+        self._context.effects.append(Write(stream, data))
+        self._context.metrics.count("memberlist.tcp.sent", len(data))
 
     def _read(self, exchange: Exchange) -> None:
         """Read a slice of what has arrived, and act on each complete item.
@@ -358,7 +339,9 @@ class Exchanges:
             if exchange.stream not in self._streams:
                 return
         if exchange.reader.pending:
-            self._timers.set(StreamReadable(exchange.stream), self._time.now + READ_GAP)
+            self._context.timers.set(
+                StreamReadable(exchange.stream), self._context.time.now + READ_GAP
+            )
         elif exchange.end is not None:
             self._ended(exchange)
 
@@ -390,7 +373,7 @@ class Exchanges:
             # The answer goes out before anything is merged, so that a failing merge does not cost
             # the peer its answer (spec/gossip 4.2).
             self._write_state(exchange.stream, join=exchange.head.join, calling=False)
-        self._metrics.sample("memberlist.size.remote", exchange.arrived)
+        self._context.metrics.sample("memberlist.size.remote", exchange.arrived)
         refusal = self.merges.refusal(exchange)
         if refusal is not None:
             self._close(exchange)
@@ -470,7 +453,7 @@ class Exchanges:
         match exchange.purpose:
             case PushPull(join=None):
                 self._symptoms.count += 1
-                self._log.warning("State exchange with %s failed: %s", exchange.peer, why)
+                self._context.log.warning("State exchange with %s failed: %s", exchange.peer, why)
             case PushPull(join=run):
                 assert run is not None
                 run.failed(f"Failed to join {exchange.peer.host}: {why}")
@@ -487,23 +470,23 @@ class Exchanges:
 
     def _close(self, exchange: Exchange) -> None:
         self._end(exchange)
-        self._effects.append(Close(exchange.stream))
+        self._context.effects.append(Close(exchange.stream))
 
     def _end(self, exchange: Exchange) -> None:
         del self._streams[exchange.stream]
         if isinstance(exchange.purpose, PushPull):
-            elapsed = self._time.now - exchange.opened_at
-            self._metrics.sample("memberlist.pushPullNode", elapsed)
+            elapsed = self._context.time.now - exchange.opened_at
+            self._context.metrics.sample("memberlist.pushPullNode", elapsed)
         self._places.give_back(exchange.stream)
         self._held.change(exchange.peer.host, -exchange.held)
-        self._timers.cancel(StreamOverdue(exchange.stream))
-        self._timers.cancel(StreamReadable(exchange.stream))
+        self._context.timers.cancel(StreamOverdue(exchange.stream))
+        self._context.timers.cancel(StreamReadable(exchange.stream))
         if isinstance(exchange.purpose, Fetch):
             exchange.purpose.over(exchange.purpose)
 
     def _refuse(self, stream: StreamId, peer: Address, why: str) -> None:
         self._dropped.add("stream", peer, why)
-        self._effects.append(Close(stream))
+        self._context.effects.append(Close(stream))
 
     def _next_stream(self) -> StreamId:
         self._stream_count += 1

@@ -6,15 +6,14 @@ gets four copies, over different links.
 """
 
 import math
-from collections import OrderedDict
 from collections.abc import Iterator
 from itertools import cycle, islice
 
+from serfd.bounded import BoundedMap
 from serfd.effects import Address
-from serfd.gossip.deadlines import Due, GossipTimers
+from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.member_table import MemberTable
 from serfd.limits import Bucket
-from serfd.timers import Time
 
 RATE, BURST = 100.0, 32.0
 """User events, per second and in one moment, beyond which they are a flood."""
@@ -32,15 +31,14 @@ RELAYED_MAX = 256
 class Flood:
     """The events that wait for the next round."""
 
-    def __init__(self, table: MemberTable, timers: GossipTimers, time: Time) -> None:
+    def __init__(self, context: GossipContext, table: MemberTable) -> None:
+        self._context = context
         self._table = table
-        self._timers = timers
-        self._time = time
         self._bucket = Bucket(RATE, BURST)
         self._until = self._sent_at = -math.inf
         self._own: list[bytes] = []
         self._relayed: list[bytes] = []
-        self.recent: OrderedDict[bytes, None] = OrderedDict()
+        self.recent: BoundedMap[bytes, None] = context.sizes.mapping("flooded events", RELAYED_MAX)
         """The latest events, whose copies need not be decoded."""
 
     def __len__(self) -> int:
@@ -48,17 +46,15 @@ class Flood:
 
     def takes(self, message: bytes, *, is_own: bool) -> bool:
         """Count an event. Return whether it is part of a flood, and will be sent from here."""
-        now = self._time.now
+        now = self._context.time.now
         if not self._bucket.take(now):
             self._until = now + BURST / RATE
         if now >= self._until or len(self._relayed) >= RELAYED_MAX:
             return False
         (self._own if is_own else self._relayed).append(message)
         self.recent[message] = None
-        if len(self.recent) > RELAYED_MAX:
-            self.recent.popitem(last=False)
-        if Due.FLOOD not in self._timers:
-            self._timers.set(Due.FLOOD, max(now, self._sent_at + INTERVAL))
+        if Due.FLOOD not in self._context.timers:
+            self._context.timers.set(Due.FLOOD, max(now, self._sent_at + INTERVAL))
         return True
 
     def take_round(self, lost_at: float) -> Iterator[tuple[list[bytes], list[Address]]]:
@@ -67,14 +63,14 @@ class Flood:
         `lost_at`: when a packet of this node was last known to be lost.
         """
         # A round that is a little late does not delay the next.
-        self._sent_at = max(self._sent_at + INTERVAL, self._time.now - INTERVAL / 2)
+        self._sent_at = max(self._sent_at + INTERVAL, self._context.time.now - INTERVAL / 2)
         own, self._own = self._own[:OWN_PER_ROUND], self._own[OWN_PER_ROUND:]
         relayed, self._relayed = self._relayed, []
         if self._own:
-            self._timers.set(Due.FLOOD, self._sent_at + INTERVAL)
+            self._context.timers.set(Due.FLOOD, self._sent_at + INTERVAL)
         here = self._table.local.address
         others = {peer.address for peer in self._table if peer.is_present} - {here}
         ring = sorted(others, key=lambda address: (address < here, address))
-        copies = SPARE_COPIES * (2 if self._time.now < lost_at + LOSSY_FOR else 1)
+        copies = SPARE_COPIES * (2 if self._context.time.now < lost_at + LOSSY_FOR else 1)
         yield own, ring
         yield own + relayed, list(islice(cycle(ring), copies))

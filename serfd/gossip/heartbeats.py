@@ -4,16 +4,13 @@ The member chooses, so nobody has to agree on a list, and nodes that cannot watc
 Heartbeats cost half the packets of pings with acks; `watcher` has the other side.
 """
 
-import logging
 import math
-from random import Random
 
-from serfd.gossip.deadlines import Due, GossipTimers
+from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer
 from serfd.gossip.prober import Prober
 from serfd.gossip.watcher import FLAP_TIME
-from serfd.timers import Time
 from serfd.wire.watch_messages import Heartbeat, Offer
 
 WATCHERS = 3
@@ -36,20 +33,13 @@ class Heartbeats:
 
     def __init__(
         self,
+        context: GossipContext,
         table: MemberTable,
         prober: Prober,
-        *,
-        timers: GossipTimers,
-        time: Time,
-        rng: Random,
-        log: logging.Logger,
     ) -> None:
+        self._context = context
         self._table = table
         self._prober = prober
-        self._timers = timers
-        self._time = time
-        self._rng = rng
-        self._log = log
         self.fail_after = 0.0
         self.watchers: dict[Peer, int] = {}
         """Each with the number of heartbeats since its last offer."""
@@ -64,17 +54,17 @@ class Heartbeats:
         """Have this node declared failed within that many seconds of silence."""
         self.fail_after = fail_after
         self._logged = self.fallback
-        self._timers.set(Due.HEARTBEAT, self._time.now)
+        self._context.timers.set(Due.HEARTBEAT, self._context.time.now)
 
     def stop(self) -> None:
         """This process ends on purpose, so its silence will not be a failure."""
-        self._timers.cancel(Due.HEARTBEAT)
+        self._context.timers.cancel(Due.HEARTBEAT)
         self._dismiss()
 
     @property
     def is_flapping(self) -> bool:
         """Whether watchers refuse this node because it fails too often."""
-        return self._time.now < self._flapping_until
+        return self._context.time.now < self._flapping_until
 
     @property
     def fallback(self) -> str:
@@ -85,7 +75,7 @@ class Heartbeats:
 
     def due(self) -> None:
         """Send the heartbeats, and replace watchers that are gone."""
-        self._timers.set(Due.HEARTBEAT, self._time.now + INTERVAL * self.fail_after)
+        self._context.timers.set(Due.HEARTBEAT, self._context.time.now + INTERVAL * self.fail_after)
         self.watchers = {
             peer: beats + 1
             for peer, beats in self.watchers.items()
@@ -97,16 +87,16 @@ class Heartbeats:
         if self.fallback != self._logged:
             self._logged = self.fallback
             if self._logged:
-                self._log.warning("fail_after is not in effect: %s", self._logged)
+                self._context.log.warning("fail_after is not in effect: %s", self._logged)
             else:
-                self._log.info("fail_after is in effect")
+                self._context.log.info("fail_after is in effect")
 
     def offered(self, peer: Peer, offer: Offer) -> None:
         """A member is able to watch this node."""
         if peer not in self.watchers and peer not in self._invited:
             return
         if offer.flapping_ms:
-            self._flapping_until = self._time.now + min(offer.flapping_ms / 1000, FLAP_TIME)
+            self._flapping_until = self._context.time.now + min(offer.flapping_ms / 1000, FLAP_TIME)
             self._dismiss()
         elif peer in self.watchers:
             self.watchers[peer] = 0
@@ -127,9 +117,9 @@ class Heartbeats:
         if self._invite_in > 0 and self._table.present == self._present:
             return
         self._present = self._table.present
-        chosen = self._table.choose_alive(INVITED, self._rng)
+        chosen = self._table.choose_alive(INVITED, self._context.rng)
         self._invited = [peer for peer in chosen if peer not in self.watchers]
-        self._rng.shuffle(self._invited)
+        self._context.rng.shuffle(self._invited)
         if self._invitation_beats == 1:
             # Those on this node's machine would die with it, so the others are tried first.
             elsewhere = [peer for peer in self._invited if peer.addr != self._table.local.addr]

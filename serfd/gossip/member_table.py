@@ -63,12 +63,15 @@ class MemberTable:
         *,
         reclaim_time: float,
         forget_after: float,
+        upgraded: Callable[[str], None] = lambda name: None,
         members_max: int = MEMBERS_MAX,
     ) -> None:
         """`reclaim_time`: seconds after which a dead member's name may move to another address.
 
-        `forget_after`: seconds after which members that died or left are forgotten.
+        `forget_after`: seconds after which members that died or left are forgotten. `upgraded` is
+        called when a member announces other versions, which is not an event.
         """
+        self._upgraded = upgraded
         self.local = local
         self._moved_from: tuple[bytes, int] | None = None
         self._forget_after = forget_after
@@ -88,8 +91,6 @@ class MemberTable:
         """This node has announced that it leaves; rumours that it is alive are ignored."""
         self.has_leapt = False
         """Whether a member was ever believed to be above `LEAP_MAX`."""
-        self.upgraded: Callable[[str], None] = lambda name: None
-        """Called when a member announces other versions, which is not an event."""
 
     # Entries.
 
@@ -376,7 +377,7 @@ class MemberTable:
         peer.meta = rumour.meta
         if rumour.vsn != peer.versions:
             peer.versions = rumour.vsn
-            self.upgraded(peer.name)
+            self._upgraded(peer.name)
         if peer.state is not State.ALIVE:
             self._enter(peer, State.ALIVE, now)
         return Revived(peer, joined, before)

@@ -4,15 +4,13 @@ It knows which members are alive and spreads what it learns (spec/gossip). It kn
 the layer above is its `Delegate`.
 """
 
-import logging
 from collections import Counter
 from collections.abc import Hashable, KeysView, Sequence, Sized
 from copy import copy
-from random import Random
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
-from serfd.effects import Address, Effect, NonceSource, StreamId
+from serfd.effects import Address, StreamId
 from serfd.errors import WireError
 from serfd.gossip.allow_list import AllowList
 from serfd.gossip.contact import Contact
@@ -21,7 +19,7 @@ from serfd.gossip.deadlines import (
     BroadcastOverdue,
     ClaimDue,
     Due,
-    GossipTimers,
+    GossipContext,
     ProbeOverdue,
     RelayOverdue,
     StreamOverdue,
@@ -47,9 +45,6 @@ from serfd.gossip.stream_limits import HELD_MAX, HeldBytes
 from serfd.gossip.symptoms import Symptoms
 from serfd.gossip.votes import Votes
 from serfd.gossip.watcher import Watcher
-from serfd.limits import LimitedLog
-from serfd.metrics import Metrics
-from serfd.timers import Time, Timers
 from serfd.wire import watch_messages
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
@@ -79,12 +74,19 @@ class Delegate(
     def node_meta(self) -> bytes:
         """The metadata that this node announces; at most 512 bytes."""
 
+    def member_upgraded(self, name: str) -> None:
+        """A member announces other versions of the protocols, which is not an event."""
+
+    def listed_member(self, name: str) -> Peer | None:
+        """The member of that name, also if it failed so long ago that gossip has forgotten it."""
+
 
 class Memberlist:
     """The gossip layer of one node: who is alive."""
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
         *,
         name: str,
@@ -96,85 +98,63 @@ class Memberlist:
         broadcast_timeout: float,
         serf_members: Sized,
         delegate: Delegate,
-        effects: list[Effect],
-        time: Time,
-        rng: Random,
-        nonce: NonceSource,
-        metrics: Metrics,
-        log: logging.Logger,
     ) -> None:
-        """`addr`, `port`: the advertised address; `effects`: the list that effects are added to."""
+        """`addr`, `port`: the advertised address."""
+        self._context = context
         self._config = config
         self._delegate = delegate
         self._allow_list = allow_list
-        self._time = time
-        self._metrics = metrics
-        self._timers: GossipTimers = Timers()
         self._codec = PacketCodec(envelope)
         self._local = Peer(name, addr, port, delegate.node_meta(), versions)
-        limited_log = LimitedLog(log)
-        self._dropped = DroppedInput(limited_log, time)
+        self._dropped = DroppedInput(context)
         self._held = HeldBytes()
-        self.symptoms = Symptoms(effects, time)
+        context.sizes.add("bytes of streams", lambda: self._held.total, HELD_MAX)
+        self.symptoms = Symptoms(context)
         self.table = table = MemberTable(
             self._local,
             reclaim_time=config.dead_node_reclaim_time,
             forget_after=config.gossip_to_the_dead_time,
+            upgraded=delegate.member_upgraded,
         )
         self.outbox = Outbox(
+            context,
             config,
             table,
             serf_members=serf_members,
             seal_overhead=self._codec.overhead,
             broadcast_timeout=broadcast_timeout,
             owner=delegate,
-            timers=self._timers,
-            time=time,
-            metrics=metrics,
         )
         self._sender = Sender(
+            context,
             self._codec,
             self.outbox,
-            effects=effects,
-            nonce=nonce,
-            time=time,
-            metrics=metrics,
-            limited_log=limited_log,
         )
         self._exchanges = Exchanges(
+            context,
             config,
             table,
             envelope=envelope,
             held=self._held,
             delegate=delegate,
-            effects=effects,
-            nonce=nonce,
-            timers=self._timers,
-            time=time,
-            rng=rng,
-            metrics=metrics,
-            log=log,
             dropped=self._dropped,
             symptoms=self.symptoms,
         )
         self._prober = Prober(
+            context,
             config,
             table,
             sender=self._sender,
             streams=self._exchanges,
             delegate=delegate,
-            timers=self._timers,
-            time=time,
-            rng=rng,
-            metrics=metrics,
-            log=log,
             dropped=self._dropped,
             symptoms=self.symptoms,
         )
         self.contact = Contact(
-            config, table, prober=self._prober, exchanges=self._exchanges, time=time, rng=rng
+            context, config, table, prober=self._prober, exchanges=self._exchanges
         )
         self._rumours = Rumours(
+            context,
             config,
             table,
             allow_list=allow_list,
@@ -183,16 +163,11 @@ class Memberlist:
             exchanges=self._exchanges,
             contact=self.contact,
             listener=delegate,
-            timers=self._timers,
-            time=time,
-            rng=rng,
-            metrics=metrics,
-            log=log,
-            limited_log=limited_log,
             dropped=self._dropped,
             symptoms=self.symptoms,
         )
         self._merges = Merges(
+            context,
             config,
             table,
             rumours=self._rumours,
@@ -202,25 +177,18 @@ class Memberlist:
             joins=self._exchanges,
             held=self._held,
             delegate=delegate,
-            timers=self._timers,
-            time=time,
         )
-        self.votes = Votes(table, self._prober, self._sender, effects, time)
-        self.watcher = Watcher(
-            table, self._prober, self._rumours, timers=self._timers, time=time, log=log
-        )
-        self.heartbeats = Heartbeats(
-            table, self._prober, timers=self._timers, time=time, rng=rng, log=log
-        )
+        self.votes = Votes(context, table, self._prober, self._sender)
+        self.watcher = Watcher(context, table, self._prober, self._rumours)
+        self.heartbeats = Heartbeats(context, table, self._prober)
         self.examiner = Examiner(
+            context,
             config,
-            table,
             prober=self._prober,
             exchanges=self._exchanges,
             sender=self._sender,
             overhead=self._codec.overhead,
-            effects=effects,
-            time=time,
+            listed=delegate.listed_member,
         )
         # Probes and streams lead to rumours and merges, which in turn send pings and open streams.
         self._prober.listener = self._rumours
@@ -229,8 +197,8 @@ class Memberlist:
 
     def start(self) -> None:
         """Become alive. Call once, before any input."""
-        self._rumours.spread(self.table.start(self._time.now))
-        self._metrics.count("memberlist.msg.alive")
+        self._rumours.spread(self.table.start(self._context.time.now))
+        self._context.metrics.count("memberlist.msg.alive")
         self._delegate.member_joined(self._local)
         self._prober.start()
         self._exchanges.start()
@@ -239,7 +207,7 @@ class Memberlist:
 
     def packet_received(self, data: bytes, source: Address) -> None:
         """A datagram arrived."""
-        self._metrics.count("memberlist.udp.received", len(data))
+        self._context.metrics.count("memberlist.udp.received", len(data))
         try:
             messages, faults = self._codec.open(data)
         except WireError as error:
@@ -274,12 +242,12 @@ class Memberlist:
 
     def wake(self) -> None:
         """Time passed: do what is due."""
-        now = self._time.now
-        due = self._timers.next_deadline()
+        now = self._context.time.now
+        due = self._context.timers.next_deadline()
         self.symptoms.check_delay(due)
         if due is not None and now - due >= TIME_LOST:
             self._exchanges.catch_up(now - due)
-        while (timer := self._timers.pop_due(now)) is not None:
+        while (timer := self._context.timers.pop_due(now)) is not None:
             match timer:
                 case Due.PROBE:
                     self._prober.probe_next()
@@ -316,7 +284,7 @@ class Memberlist:
 
     def next_wakeup(self) -> float | None:
         """When to call `wake` next, in monotonic seconds; None: not until the next input."""
-        return self._timers.next_deadline()
+        return self._context.timers.next_deadline()
 
     # What the layer above may ask.
 
@@ -330,7 +298,7 @@ class Memberlist:
         """Announce changed metadata; the ticket is over when it was gossiped."""
         before = copy(self._local)
         self._rumours.spread(self.table.update_self(self._delegate.node_meta()), ticket=ticket)
-        self._metrics.count("memberlist.msg.alive")
+        self._context.metrics.count("memberlist.msg.alive")
         self._delegate.member_updated(self._local, before)
         if ticket is not None:
             self.outbox.await_broadcast(ticket)
@@ -348,10 +316,10 @@ class Memberlist:
         self.heartbeats.stop()
         name = self._local.name
         farewell = Dead(self._local.incarnation, name, name)
-        decision = self.table.dead(farewell, self._time.now)
+        decision = self.table.dead(farewell, self._context.time.now)
         assert isinstance(decision, Gone)
         self._rumours.spread(farewell, ticket=ticket)
-        self._metrics.count("memberlist.msg.dead")
+        self._context.metrics.count("memberlist.msg.dead")
         self._delegate.member_left(self._local)
         self.outbox.await_broadcast(ticket)
 
@@ -412,20 +380,8 @@ class Memberlist:
         return self._rumours.suspects
 
     def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing this layer holds, and how many it may hold."""
-        sizes = {
-            **self.outbox.sizes(),
-            **self._prober.sizes(),
-            **self._rumours.sizes(),
-            **self.contact.sizes(),
-            **self.watcher.sizes(),
-            **self._exchanges.sizes(),
-            **self._merges.sizes(),
-            **self.votes.sizes(),
-            **self.examiner.sizes(),
-            **self.symptoms.sizes(),
-            "bytes of streams": (self._held.total, HELD_MAX),
-        }
+        """How many of each thing this node holds, and how many it may hold."""
+        sizes = self._context.sizes.read()
         # At most one timer for each relay, suspicion and claim, two for each stream, a few more.
         timers_max = (
             sizes["relayed pings"][0]
@@ -435,11 +391,14 @@ class Memberlist:
             + 2 * sizes["streams"][0]
             + TIMERS_BESIDE
         )
-        timers = len(self._timers)
+        timers = len(self._context.timers)
         return {
             **sizes,
             "timers": (timers, timers_max),
-            "places in the timer heap": (self._timers.places, 2 * timers + 2 * TIMERS_BESIDE),
+            "places in the timer heap": (
+                self._context.timers.places,
+                2 * timers + 2 * TIMERS_BESIDE,
+            ),
         }
 
     def measure(self) -> None:
@@ -451,7 +410,7 @@ class Memberlist:
             ("memberlist.node.instances.dead", State.DEAD),
             ("memberlist.node.instances.left", State.LEFT),
         ):
-            self._metrics.gauge(name, counts[state])
+            self._context.metrics.gauge(name, counts[state])
 
     # Steps.
 
@@ -525,7 +484,7 @@ class Memberlist:
         self.outbox.round_started()
         config = self._config
         peers = self.table.next_to_gossip(
-            config.gossip_nodes, died_after=self._time.now - config.gossip_to_the_dead_time
+            config.gossip_nodes, died_after=self._context.time.now - config.gossip_to_the_dead_time
         )
         for peer in peers:
             self._sender.send_gossip(peer)

@@ -6,7 +6,7 @@ from typing import Protocol
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.contact import Contact
-from serfd.gossip.deadlines import Due, GossipTimers
+from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.exchange import Exchange, Inbound, PushPull
 from serfd.gossip.incarnations import LEAP_MAX
 from serfd.gossip.join import JoinRun
@@ -17,7 +17,6 @@ from serfd.gossip.prober import Prober
 from serfd.gossip.rumours import NAME_LOGGED_MAX, Rumours
 from serfd.gossip.stream_limits import HeldBytes
 from serfd.limits import HostShares
-from serfd.timers import Time
 from serfd.wire.swim_messages import Alive, Dead, NodeState, Suspect
 
 SLICE = 500
@@ -145,6 +144,7 @@ class Merges:
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
         table: MemberTable,
         *,
@@ -155,9 +155,8 @@ class Merges:
         joins: Joins,
         held: HeldBytes,
         delegate: MergeDelegate,
-        timers: GossipTimers,
-        time: Time,
     ) -> None:
+        self._context = context
         self._config = config
         self._table = table
         self._rumours = rumours
@@ -167,15 +166,10 @@ class Merges:
         self._joins = joins
         self._held = held
         self._delegate = delegate
-        self._timers = timers
-        self._time = time
         self._waiting: list[Merge] = []
+        context.sizes.add("states to merge", self._waiting, MERGES_MAX)
         self._shares = HostShares(MERGES_MAX, MERGES_SHARE)
         self._growth = Growth()
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"states to merge": (len(self._waiting), MERGES_MAX)}
 
     def refusal(self, exchange: Exchange) -> str | None:
         """Why a peer's state cannot be merged; None if it can."""
@@ -206,13 +200,13 @@ class Merges:
         self._shares.give_back(merge.peer.host)
         self._held.change(merge.peer.host, -merge.held)
         if self._waiting:
-            self._timers.set(Due.MERGE, self._time.now + SLICE_GAP)
+            self._context.timers.set(Due.MERGE, self._context.time.now + SLICE_GAP)
         if self._merge_slice(merge):
             # Behind the others, so that a long one does not hold them up.
             self._waiting.append(merge)
             self._shares.take(merge.peer.host)
             self._held.change(merge.peer.host, merge.held)
-            self._timers.set(Due.MERGE, self._time.now + SLICE_GAP)
+            self._context.timers.set(Due.MERGE, self._context.time.now + SLICE_GAP)
             return
         self._outbox.schedule()
         if self._is_from_another_node(merge):
@@ -224,7 +218,7 @@ class Merges:
         # The primary key stays in use as long as members answer what it encrypts: a single peer may
         # be the exception.
         understood_until = self._prober.acked_at + UNDERSTOOD_TURNS * self._config.probe_interval
-        if merge.other_key is not None and self._time.now > understood_until:
+        if merge.other_key is not None and self._context.time.now > understood_until:
             self._delegate.other_key_understood(merge.other_key)
         if merge.join is not None:
             merge.join.answered()

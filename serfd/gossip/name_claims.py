@@ -3,19 +3,16 @@
 `claim_records` holds the state of each claim; here are the pings, the timers and the outcomes.
 """
 
-import logging
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
-from serfd.gossip.claim_records import Claim, Claims
-from serfd.gossip.deadlines import ClaimDue, GossipTimers
+from serfd.gossip.claim_records import CLAIMS_MAX, Claim, Claims
+from serfd.gossip.deadlines import ClaimDue, GossipContext
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.outbox import Outbox
 from serfd.gossip.peer import Peer, socket_address
 from serfd.gossip.prober import Prober
-from serfd.limits import event_lines
-from serfd.timers import Time
 from serfd.wire.swim_messages import Alive, Dead, encode
 
 
@@ -40,38 +37,31 @@ class NameClaims:
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
         table: MemberTable,
         *,
         prober: Prober,
         outbox: Outbox,
         outcomes: ClaimOutcomes,
-        timers: GossipTimers,
-        time: Time,
-        log: logging.Logger,
     ) -> None:
+        self._context = context
         self._config = config
         self._table = table
         self._prober = prober
         self._outbox = outbox
         self._outcomes = outcomes
-        self._timers = timers
-        self._time = time
-        self._event_lines = event_lines(log)
         self._claims = Claims()
-
-    def __len__(self) -> int:
-        """The number of names with a second claimant."""
-        return len(self._claims)
+        context.sizes.add("claims", self._claims, CLAIMS_MAX)
 
     def raised(self, held: Peer, rumour: Alive) -> None:
         """A rumour places a member's name at another address."""
-        if self._claims.is_news(rumour, self._time.now):
+        if self._claims.is_news(rumour, self._context.time.now):
             self.ask_holder(held, rumour)
 
     def ask_holder(self, held: Peer, rumour: Alive) -> None:
         """Settle a claim by pinging both addresses, immediately and beside other claims."""
-        now, timeout = self._time.now, self._config.probe_timeout
+        now, timeout = self._context.time.now, self._config.probe_timeout
         patience: float = timeout
         if held.is_present:
             # A node that has just started has not yet heard from the member itself.
@@ -93,7 +83,7 @@ class NameClaims:
         claim, held = self._claims.open(name), self._table.get(name)
         assert claim is not None
         is_proven = claim.claimant_seq is None
-        if held is None or self._time.now >= claim.deadline:
+        if held is None or self._context.time.now >= claim.deadline:
             self._claims.drop(name)
             if is_proven:
                 self._grant(held, claim)
@@ -101,7 +91,7 @@ class NameClaims:
                 self._outcomes.dead(claim.notice, self._table.local.address)
             return
         self._ping_both(held, claim)
-        is_overdue = self._time.now - claim.since >= self._config.probe_timeout
+        is_overdue = self._context.time.now - claim.since >= self._config.probe_timeout
         if is_proven and is_overdue and not claim.is_spread:
             # Other members settle the claim by themselves, so let them start now.
             self._prober.ping_through_others(claim.seq, held)
@@ -110,11 +100,11 @@ class NameClaims:
 
     def acked(self, seq: int) -> bool:
         """Whether this ack settles a claim against the claimant."""
-        claim = self._claims.answered(seq, self._time.now)
+        claim = self._claims.answered(seq, self._context.time.now)
         if claim is None:
             return False
         held = self._table.get(claim.rumour.node)
-        self._timers.cancel(ClaimDue(claim.rumour.node))
+        self._context.timers.cancel(ClaimDue(claim.rumour.node))
         if held is not None:
             self._outcomes.claim_upheld(held, claim)
         return True
@@ -127,12 +117,12 @@ class NameClaims:
         claim = self._claims.open(rumour.node)
         if claim is None or rumour.node == rumour.accuser:
             return False
-        if self._table.is_credible(rumour, self._time.now):
+        if self._table.is_credible(rumour, self._context.time.now):
             claim.notice = rumour
-            claim.hasten(max(claim.since + self._config.probe_timeout, self._time.now))
-            due = self._timers.deadline(ClaimDue(rumour.node))
+            claim.hasten(max(claim.since + self._config.probe_timeout, self._context.time.now))
+            due = self._context.timers.deadline(ClaimDue(rumour.node))
             assert due is not None
-            self._timers.set(ClaimDue(rumour.node), min(due, claim.deadline))
+            self._context.timers.set(ClaimDue(rumour.node), min(due, claim.deadline))
         return True
 
     def holder_gone(self, peer: Peer) -> None:
@@ -142,13 +132,13 @@ class NameClaims:
         answered; it need not wait for its next state exchange.
         """
         claim = self._claims.get(peer.name)
-        if claim is not None and self._table.may_move(peer, self._time.now):
+        if claim is not None and self._table.may_move(peer, self._context.time.now):
             self.ask_holder(peer, claim.rumour)
 
     def forget(self, name: str) -> None:
         """The holder is present again, so the claim is void."""
         self._claims.drop(name)
-        self._timers.cancel(ClaimDue(name))
+        self._context.timers.cancel(ClaimDue(name))
 
     def spread_open(self) -> None:
         """Gossip the open claims again, because a new member has joined."""
@@ -160,16 +150,14 @@ class NameClaims:
         if claim.claimant_seq is not None:
             there = socket_address(claim.rumour.addr, claim.rumour.port)
             self._prober.ping(claim.claimant_seq, held.name, there)
-        self._timers.set(ClaimDue(held.name), claim.next_step(self._time.now))
+        self._context.timers.set(ClaimDue(held.name), claim.next_step(self._context.time.now))
 
     def _grant(self, held: Peer | None, claim: Claim) -> None:
         rumour = claim.rumour
         if held is not None:
             to = socket_address(rumour.addr, rumour.port)
-            self._event_lines(
-                logging.INFO,
+            self._context.log.member(
                 "moved",
-                self._time.now,
                 "%s has moved from %s to %s",
                 held.name,
                 held.address,

@@ -13,11 +13,9 @@ from typing import Protocol
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.broadcast_queue import TRACKED_MAX, BroadcastQueue, Target, retransmit_limit
-from serfd.gossip.deadlines import BroadcastOverdue, Due, GossipTimers
+from serfd.gossip.deadlines import BroadcastOverdue, Due, GossipContext
 from serfd.gossip.flood import Flood
 from serfd.gossip.member_table import MemberTable
-from serfd.metrics import Metrics
-from serfd.timers import Time
 from serfd.wire.packet import PARTS_MAX
 from serfd.wire.swim_messages import USER_HEAD
 
@@ -72,6 +70,7 @@ class Outbox:
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
         table: MemberTable,
         *,
@@ -79,9 +78,6 @@ class Outbox:
         seal_overhead: int,
         broadcast_timeout: float,
         owner: OutboxOwner,
-        timers: GossipTimers,
-        time: Time,
-        metrics: Metrics,
         rumours_max: int = RUMOURS_MAX,
     ) -> None:
         """`serf_members`: every member that Serf lists, failed and left ones too.
@@ -89,16 +85,13 @@ class Outbox:
         `seal_overhead`: bytes of a packet's label and encryption. `broadcast_timeout`: seconds that
         a ticket waits.
         """
+        self._context = context
         self._config = config
         self._table = table
         self._serf_members = serf_members
         self._broadcast_timeout = broadcast_timeout
         self._owner = owner
-        self._timers = timers
-        self._time = time
-        self._metrics = metrics
         self._seal_overhead = seal_overhead
-        self._rumours_max = rumours_max
         self.message_max = config.packet_size_max - MESSAGE_OVERHEAD - seal_overhead
         """Bytes of the longest message that gossip can carry."""
         self.rumours = BroadcastQueue(size_max=rumours_max, message_max=self.message_max)
@@ -106,10 +99,13 @@ class Outbox:
             topic: BroadcastQueue(size_max=MESSAGES_MAX, message_max=self.message_max)
             for topic in Topic
         }
+        context.sizes.add("rumours", self.rumours, rumours_max)
+        for topic, queue in self.topics.items():
+            context.sizes.add(f"{topic.value.lower()} messages", queue, MESSAGES_MAX)
         self._turns = list(self.topics.values())
         """Serf's queues; the first of them is the last to get room in the next packet."""
         self._topics_first = False
-        self._flood = Flood(table, timers, time)
+        self._flood = Flood(context, table)
         self._interval: float = config.gossip_interval
         self._gossiped_at = -math.inf
         self._rushed = 0
@@ -124,16 +120,6 @@ class Outbox:
     def dropped(self) -> int:
         """Messages lost because a queue was full, or because they fit no packet."""
         return self.rumours.dropped + sum(queue.dropped for queue in self.topics.values())
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many messages wait in each queue, and how many may wait."""
-        return {
-            "rumours": (len(self.rumours), self._rumours_max),
-            **{
-                f"{topic.value.lower()} messages": (len(queue), MESSAGES_MAX)
-                for topic, queue in self.topics.items()
-            },
-        }
 
     def add_rumour(self, rumour: bytes, name: str, ticket: Hashable | None = None) -> None:
         """Gossip a membership rumour. It replaces the rumour of the same `name`."""
@@ -170,7 +156,7 @@ class Outbox:
             for parts in self._packed(messages):
                 for to in addresses:
                     for part in parts:
-                        self._metrics.sample("serf.msgs.sent", len(part) - len(USER_HEAD))
+                        self._context.metrics.sample("serf.msgs.sent", len(part) - len(USER_HEAD))
                     yield tuple(parts), to
         self._owner.messages_taken()
 
@@ -207,7 +193,7 @@ class Outbox:
         If no other member is there, it is over immediately.
         """
         wait = self._broadcast_timeout if self._table.anyone_else else 0.0
-        self._timers.set(BroadcastOverdue(ticket), self._time.now + wait)
+        self._context.timers.set(BroadcastOverdue(ticket), self._context.time.now + wait)
 
     def schedule(self) -> None:
         """Set the time of the next round of gossip, if any message waits.
@@ -215,7 +201,7 @@ class Outbox:
         A new message is sent `URGENT_ROUNDS` times immediately, paced so that a flood is packed
         into few packets, and then again every gossip interval. An idle node has no gossip timer.
         """
-        held = self._timers.deadline(Due.GOSSIP)
+        held = self._context.timers.deadline(Due.GOSSIP)
         if held is not None and held <= self._gossiped_at + BURST_GAP:
             return  # It cannot be any sooner.
         rumours, messages = len(self.rumours), self._waiting_messages
@@ -231,11 +217,11 @@ class Outbox:
         )
         due = self._gossiped_at + (BURST_GAP if hurry else self._interval)
         if held is None or due < held:
-            self._timers.set(Due.GOSSIP, max(due, self._time.now))
+            self._context.timers.set(Due.GOSSIP, max(due, self._context.time.now))
 
     def round_started(self) -> None:
         """A round of gossip starts now."""
-        self._gossiped_at = self._time.now
+        self._gossiped_at = self._context.time.now
         self._rushed = max(0, self._rushed - 1)
         self._filled_beside.clear()
 
@@ -338,7 +324,7 @@ class Outbox:
                 )
                 budget -= sum(map(len, some)) + USER_OVERHEAD * len(some)
                 for message in some:
-                    self._metrics.sample("serf.msgs.sent", len(message))
+                    self._context.metrics.sample("serf.msgs.sent", len(message))
                 taken += some
         for queue in self._turns:
             self._settle(queue)
@@ -351,6 +337,6 @@ class Outbox:
             return
         finished, queue.finished = queue.finished, []
         for ticket, was_sent in finished:
-            if BroadcastOverdue(ticket) in self._timers:
-                self._timers.cancel(BroadcastOverdue(ticket))
+            if BroadcastOverdue(ticket) in self._context.timers:
+                self._context.timers.cancel(BroadcastOverdue(ticket))
                 self._owner.broadcast_over(ticket, in_time=was_sent)

@@ -3,14 +3,12 @@
 SWIM section 3.1; Lifeguard section IV.A; spec/gossip 6.
 """
 
-import logging
 import math
-from random import Random
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
-from serfd.gossip.deadlines import AckOverdue, Due, GossipTimers, ProbeOverdue, RelayOverdue
+from serfd.gossip.deadlines import AckOverdue, Due, GossipContext, ProbeOverdue, RelayOverdue
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.lifeguard import Awareness
 from serfd.gossip.member_table import MemberTable
@@ -19,8 +17,6 @@ from serfd.gossip.probe import Probe, RelayedPing
 from serfd.gossip.sender import Sender, takes_crc
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.limits import HostShares
-from serfd.metrics import Metrics
-from serfd.timers import Time
 from serfd.wire import watch_messages
 from serfd.wire.swim_messages import Ack, Alive, IndirectPing, Nack, Ping, Suspect, encode
 
@@ -84,37 +80,29 @@ class Prober:
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
         table: MemberTable,
         *,
         sender: Sender,
         streams: StreamPinger,
         delegate: ProbeDelegate,
-        timers: GossipTimers,
-        time: Time,
-        rng: Random,
-        metrics: Metrics,
-        log: logging.Logger,
         dropped: DroppedInput,
         symptoms: Symptoms,
     ) -> None:
+        self._context = context
         self._config = config
         self._table = table
         self._local = table.local
         self._sender = sender
         self._streams = streams
         self._delegate = delegate
-        self._timers = timers
-        self._time = time
-        self._rng = rng
-        self._metrics = metrics
-        self._log = log
         self._dropped = dropped
         self._symptoms = symptoms
         self.awareness = Awareness(config.awareness_max_multiplier)
         self.acked_at = -math.inf
         """When a probe was last answered."""
-        self.answered_at = time.now
+        self.answered_at = context.time.now
         """When any member last answered this node in any way, if only with a nack."""
         self.missed_at = -math.inf
         """When the direct ping of a probe last went unanswered."""
@@ -125,47 +113,48 @@ class Prober:
         """The next turn came while a probe was still running."""
         self._relays: dict[int, RelayedPing | Alive] = {}
         """Pings for other nodes, and those to a node that claims this node's name."""
+        context.sizes.add("relayed pings", self._relays, RELAYS_MAX)
         self._relay_shares = HostShares(RELAYS_MAX, RELAYS_SHARE)
         self._has_answered = False
         """The packet that is being handled has had its one answer."""
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"relayed pings": (len(self._relays), RELAYS_MAX)}
-
     def start(self) -> None:
         """Start probing."""
         self.change_health(0)
-        self._timers.set(Due.PROBE, self._time.now + self._config.probe_interval)
+        self._context.timers.set(Due.PROBE, self._context.time.now + self._config.probe_interval)
 
     # Probing.
 
     def probe_next(self) -> None:
         """Probe the next member, unless a probe is still running."""
-        now = self._time.now
-        self._timers.set(Due.PROBE, now + self._config.probe_interval)
+        now = self._context.time.now
+        self._context.timers.set(Due.PROBE, now + self._config.probe_interval)
         if self._probe is not None:
             # Turns that pass during a probe become one, which is taken when it ends.
             self._turn_missed = True
             return
-        peer = self._table.next_probed(now, self._rng)
+        peer = self._table.next_probed(now, self._context.rng)
         if peer is None:
             return
         interval = self.awareness.scale(self._config.probe_interval)
         self._probe = probe = Probe(peer, self.next_seq(), now, interval)
         if self.awareness.score:
-            self._metrics.count("memberlist.degraded.probe")
+            self._context.metrics.count("memberlist.degraded.probe")
         if peer.state is State.SUSPECT:
             self.ping_suspect(probe.seq, peer)
         else:
             self.ping(probe.seq, peer.name, peer.address, with_gossip=True)
-        self._timers.set(AckOverdue(probe.seq), now + self._config.probe_timeout)
+        self._context.timers.set(AckOverdue(probe.seq), now + self._config.probe_timeout)
 
     def unsent(self, to: Address) -> None:
         """A packet could not be sent there: do not wait for the ack of a ping that never left."""
         probe = self._probe
-        if probe is not None and probe.peer.address == to and AckOverdue(probe.seq) in self._timers:
-            self._timers.cancel(AckOverdue(probe.seq))
+        if (
+            probe is not None
+            and probe.peer.address == to
+            and AckOverdue(probe.seq) in self._context.timers
+        ):
+            self._context.timers.cancel(AckOverdue(probe.seq))
             self.ask_others(probe.seq)
 
     def ask_others(self, seq: int) -> None:
@@ -174,17 +163,19 @@ class Prober:
         assert probe is not None
         assert probe.seq == seq
         peer = probe.peer
-        self.missed_at = self._time.now
+        self.missed_at = self._context.time.now
         probe.nacks_expected = self.ping_through_others(seq, peer)
         if peer.protocol_max >= TCP_PING_PROTOCOL:
             self._streams.ping_over_tcp(probe)
-        self._timers.set(ProbeOverdue(seq), probe.deadline)
+        self._context.timers.set(ProbeOverdue(seq), probe.deadline)
 
     def ping_through_others(self, seq: int, peer: Peer) -> int:
         """Ask other members to ping this one. Return how many will send a nack if it is silent."""
         local = self._local
         nacks = 0
-        for between in self._table.choose_alive(self._config.indirect_checks, self._rng, but=peer):
+        for between in self._table.choose_alive(
+            self._config.indirect_checks, self._context.rng, but=peer
+        ):
             nack = between.protocol_max >= NACK_PROTOCOL
             nacks += nack
             request = IndirectPing(
@@ -204,7 +195,7 @@ class Prober:
             self.answered(peer)
             self._end_probe(-1)
             return
-        self._log.info("Suspect %s has failed, no acks received", peer.name)
+        self._context.log.info("Suspect %s has failed, no acks received", peer.name)
         self._end_probe(probe.blame)
         rumour = Suspect(probe.incarnation, peer.name, self._local.name)
         self.listener.suspect(rumour, self._local.address)
@@ -217,7 +208,7 @@ class Prober:
     def change_health(self, change: int) -> None:
         """Change the local health score (Lifeguard section IV.A)."""
         self.awareness.apply(change)
-        self._metrics.gauge("memberlist.health.score", self.awareness.score)
+        self._context.metrics.gauge("memberlist.health.score", self.awareness.score)
 
     def _answered_by_stream_only(self, probe: Probe) -> None:
         """Log it, and blame a node only as far as there is evidence."""
@@ -229,20 +220,22 @@ class Prober:
             hint = "no UDP at all arrives at this node; run serfctl doctor here"
         else:
             hint = "the fault may be on either node; serfctl doctor finds out"
-        self._log.warning("Reached %s over TCP but not over UDP: %s", probe.peer.name, hint)
+        self._context.log.warning("Reached %s over TCP but not over UDP: %s", probe.peer.name, hint)
 
     def _end_probe(self, health_change: int) -> None:
         assert self._probe is not None
         seq = self._probe.seq
-        self._metrics.sample("memberlist.probeNode", self._time.now - self._probe.started)
+        self._context.metrics.sample(
+            "memberlist.probeNode", self._context.time.now - self._probe.started
+        )
         self._probe = None
-        self._timers.cancel(AckOverdue(seq))
-        self._timers.cancel(ProbeOverdue(seq))
+        self._context.timers.cancel(AckOverdue(seq))
+        self._context.timers.cancel(ProbeOverdue(seq))
         if health_change > 0 or self.awareness.score:
             self.change_health(health_change)
         if self._turn_missed:
             self._turn_missed = False
-            self._timers.set(Due.PROBE, self._time.now)
+            self._context.timers.set(Due.PROBE, self._context.time.now)
 
     # Answers to this node's pings.
 
@@ -256,7 +249,7 @@ class Prober:
         if relay is None:
             self.listener.ping_acked(ack.seq)
             return
-        self._timers.cancel(RelayOverdue(ack.seq))
+        self._context.timers.cancel(RelayOverdue(ack.seq))
         if isinstance(relay, RelayedPing):
             self._relay_shares.give_back(relay.host)
             self._answer_asker(relay, Ack(relay.asker_seq))
@@ -271,15 +264,15 @@ class Prober:
 
     def answered(self, peer: Peer | None = None) -> None:
         """A member has answered, so this node is heard and can hear."""
-        silence = self._time.now - self.answered_at
-        self.answered_at = self._time.now
+        silence = self._context.time.now - self.answered_at
+        self.answered_at = self._context.time.now
         self.answered_by = peer or self.answered_by
         if silence > SILENCE_TURNS * self._config.probe_interval:
             self.listener.heard_again()
 
     def _probe_acked(self, probe: Probe, ack: Ack) -> None:
-        now = self._time.now
-        if ack.payload and AckOverdue(ack.seq) in self._timers:
+        now = self._context.time.now
+        if ack.payload and AckOverdue(ack.seq) in self._context.timers:
             # Only a direct answer measures the distance between the two nodes.
             self._delegate.ping_completed(probe.peer, now - probe.started, ack.payload)
         self.acked_at = now
@@ -308,7 +301,7 @@ class Prober:
     def answer_ping(self, ping: Ping, source: Address) -> None:
         """Send an ack, if the ping is for this node."""
         if ping.node and ping.node != self._local.name:
-            self._log.debug("ping for %s from %s is not for us", ping.node, source)
+            self._context.log.debug("ping for %s from %s is not for us", ping.node, source)
             return
         if self.may_answer(source):
             to, with_gossip = self._reply_address(ping, source)
@@ -332,7 +325,7 @@ class Prober:
             self._dropped.add("message", source, f"indirect pings: {refusal}")
             return
         self._relay_shares.take(source.host)
-        seq, now, config = self.next_seq(), self._time.now, self._config
+        seq, now, config = self.next_seq(), self._context.time.now, self._config
         self._relays[seq] = relay = RelayedPing(
             asker,
             request.seq,
@@ -343,7 +336,7 @@ class Prober:
         )
         nack_due = now + NACK_SHARE * (config.probe_interval - config.probe_timeout)
         due = min(nack_due, relay.deadline) if relay.nack else relay.deadline
-        self._timers.set(RelayOverdue(seq), due)
+        self._context.timers.set(RelayOverdue(seq), due)
         self.ping(seq, peer.name, peer.address, with_gossip=True)
 
     def relay_overdue(self, seq: int) -> None:
@@ -353,7 +346,7 @@ class Prober:
             self._answer_asker(relay, Nack(relay.asker_seq))
             # An ack that still arrives is relayed, too.
             relay.nack = False
-            self._timers.set(RelayOverdue(seq), relay.deadline)
+            self._context.timers.set(RelayOverdue(seq), relay.deadline)
             return
         del self._relays[seq]
         if isinstance(relay, RelayedPing):
@@ -393,7 +386,9 @@ class Prober:
             return
         seq = self.next_seq()
         self._relays[seq] = claim
-        self._timers.set(RelayOverdue(seq), self._time.now + self._config.probe_timeout)
+        self._context.timers.set(
+            RelayOverdue(seq), self._context.time.now + self._config.probe_timeout
+        )
         self.ping(seq, claim.node, socket_address(claim.addr, claim.port))
 
     def ping_suspect(self, seq: int, peer: Peer) -> None:
@@ -423,7 +418,7 @@ class Prober:
     def next_seq(self) -> int:
         """Return a random sequence number, so that only a receiver of the ping can ack it."""
         while True:
-            seq = self._rng.getrandbits(32)
+            seq = self._context.rng.getrandbits(32)
             if seq not in self._relays and (self._probe is None or seq != self._probe.seq):
                 return seq
 

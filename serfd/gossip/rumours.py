@@ -5,15 +5,14 @@
 
 import logging
 from collections.abc import Hashable, KeysView, Sequence
-from random import Random
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.allow_list import AllowList
-from serfd.gossip.claim_records import CLAIMS_MAX, Claim
+from serfd.gossip.claim_records import Claim
 from serfd.gossip.contact import Contact
-from serfd.gossip.deadlines import GossipTimers, SuspicionExpired
+from serfd.gossip.deadlines import GossipContext, SuspicionExpired
 from serfd.gossip.decisions import (
     Accused,
     AliveDecision,
@@ -37,9 +36,7 @@ from serfd.gossip.outbox import Outbox
 from serfd.gossip.peer import Peer, State, socket_address
 from serfd.gossip.prober import Prober
 from serfd.gossip.symptoms import Symptoms
-from serfd.limits import Bucket, LimitedLog, event_lines
-from serfd.metrics import Metrics
-from serfd.timers import Time
+from serfd.limits import Bucket
 from serfd.wire.swim_messages import Alive, Dead, Suspect, encode
 
 NAME_LOGGED_MAX = 128
@@ -81,6 +78,7 @@ class Rumours:
 
     def __init__(
         self,
+        context: GossipContext,
         config: GossipConfig,
         table: MemberTable,
         *,
@@ -90,15 +88,10 @@ class Rumours:
         exchanges: Exchanges,
         contact: Contact,
         listener: MemberListener,
-        timers: GossipTimers,
-        time: Time,
-        rng: Random,
-        metrics: Metrics,
-        log: logging.Logger,
-        limited_log: LimitedLog,
         dropped: DroppedInput,
         symptoms: Symptoms,
     ) -> None:
+        self._context = context
         self._config = config
         self._table = table
         self._local = table.local
@@ -108,38 +101,23 @@ class Rumours:
         self._exchanges = exchanges
         self._contact = contact
         self._listener = listener
-        self._timers = timers
-        self._time = time
-        self._rng = rng
-        self._metrics = metrics
-        self._log = log
-        self._event_lines = event_lines(log)
-        self._limited_log = limited_log
         self._dropped = dropped
         self._symptoms = symptoms
         self._suspicions: dict[str, Suspicion] = {}
         self._questions: dict[int, str] = {}
         """The suspects that were asked a last time, by the sequence number of the ping."""
+        context.sizes.add("suspicions", self._suspicions, lambda: len(table))
+        context.sizes.add("questions to suspects", self._questions, lambda: len(self._suspicions))
         self._doubts = Bucket(DOUBTS_RATE, DOUBTS_BURST)
         self._given_up = Bucket(GIVEN_UP_RATE, GIVEN_UP_BURST)
         self.claims = NameClaims(
+            context,
             config,
             table,
             prober=prober,
             outbox=outbox,
             outcomes=self,
-            timers=timers,
-            time=time,
-            log=log,
         )
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {
-            "claims": (len(self.claims), CLAIMS_MAX),
-            "suspicions": (len(self._suspicions), len(self._table)),
-            "questions to suspects": (len(self._questions), len(self._suspicions)),
-        }
 
     @property
     def suspects(self) -> KeysView[str]:
@@ -162,7 +140,7 @@ class Rumours:
 
     def suspect(self, rumour: Suspect, source: Address) -> None:
         """A member is said to be silent."""
-        match self._table.suspect(rumour, self._time.now):
+        match self._table.suspect(rumour, self._context.time.now):
             case Ignored():
                 pass
             case Doubted(peer, why):
@@ -178,14 +156,14 @@ class Rumours:
                     self.spread(rumour)
                     self._set_suspicion_timer(peer.name, suspicion)
             case Suspected(peer):
-                self._metrics.count("memberlist.msg.suspect")
+                self._context.metrics.count("memberlist.msg.suspect")
                 self._start_suspicion(peer, rumour)
 
     def dead(self, rumour: Dead, source: Address, watchers: Sequence[str] = ()) -> None:
         """A member is said to be dead or, by itself, to have left. `watchers`: those who agree."""
         if self.claims.take_death_notice(rumour):
             return
-        match self._table.dead(rumour, self._time.now):
+        match self._table.dead(rumour, self._context.time.now):
             case Ignored():
                 pass
             case Doubted(peer, why):
@@ -207,7 +185,7 @@ class Rumours:
                     self._contact.doubt(peer)
                 else:
                     self.spread(rumour)
-                self._metrics.count("memberlist.msg.dead")
+                self._context.metrics.count("memberlist.msg.dead")
                 self._listener.member_left(peer)
                 self.claims.holder_gone(peer)
 
@@ -216,7 +194,7 @@ class Rumours:
 
         Call it before the entry is treated as a rumour.
         """
-        refute = self._table.answered(name, incarnation, source, self._time.now)
+        refute = self._table.answered(name, incarnation, source, self._context.time.now)
         if refute is not None:
             self._refute(refute.incarnation, f"what {source} believes")
 
@@ -247,7 +225,7 @@ class Rumours:
                 peer.told_by = source
                 self._forget_suspicion(peer.name)
                 self.spread(rumour)
-                self._metrics.count("memberlist.msg.alive")
+                self._context.metrics.count("memberlist.msg.alive")
                 if joined:
                     self.claims.forget(peer.name)
                     self._listener.member_joined(peer)
@@ -265,7 +243,7 @@ class Rumours:
                 if held is self._local:
                     self._prober.ping_claimant(claim)
                     self._listener.name_conflict(held, claim)
-                elif not self._table.may_move(held, self._time.now):
+                elif not self._table.may_move(held, self._context.time.now):
                     self._listener.name_conflict(held, claim)
                 else:
                     self.claims.raised(held, claim)
@@ -274,23 +252,23 @@ class Rumours:
         decision = self._decide(rumour)
         if isinstance(decision, Revived):
             decision.peer.told_by = source
-            self._metrics.count("memberlist.msg.alive")
+            self._context.metrics.count("memberlist.msg.alive")
             self._listener.member_joined(decision.peer, is_news=False)
         elif isinstance(decision, Refused | Crowded):
             self._refused(rumour.node, decision.why, source)
 
     def _decide(self, rumour: Alive, *, moves: bool = False) -> AliveDecision:
         """Let the table decide; if it is full, a member that never answered may give way."""
-        decision = self._table.alive(rumour, self._time.now, self._rng, moves=moves)
-        if not isinstance(decision, Crowded) or not self._given_up.take(self._time.now):
+        decision = self._table.alive(rumour, self._context.time.now, self._context.rng, moves=moves)
+        if not isinstance(decision, Crowded) or not self._given_up.take(self._context.time.now):
             return decision
         silent = decision.peer
         was_present = silent.is_present
         self._forget_suspicion(silent.name)
-        self._table.remove(silent, self._time.now)
+        self._table.remove(silent, self._context.time.now)
         if was_present:
             self._listener.member_left(silent)
-        return self._table.alive(rumour, self._time.now, self._rng, moves=moves)
+        return self._table.alive(rumour, self._context.time.now, self._context.rng, moves=moves)
 
     def _refused(self, name: str, why: str, source: Address) -> None:
         self._dropped.add("member", source, f"{name[:NAME_LOGGED_MAX]!r}: {why}")
@@ -298,7 +276,7 @@ class Rumours:
     def _doubted(self, peer: Peer, why: str, source: Address) -> None:
         """Ask a member about an incarnation that is too high to be believed because of a rumour."""
         self._refused(peer.name, why, source)
-        may_ask = self._doubts.take(self._time.now)
+        may_ask = self._doubts.take(self._context.time.now)
         if peer is self._local:
             believer = self._table.at(source) if may_ask else None
             if believer is None:
@@ -311,10 +289,9 @@ class Rumours:
 
     def _refute(self, incarnation: int, what: str, *, level: int = logging.WARNING) -> None:
         alive = self._table.refute(incarnation)
-        self._limited_log(
+        self._context.log.limited(
             level,
             "refuting",
-            self._time.now,
             "Refuting %s (incarnation now %d)",
             what,
             alive.incarnation,
@@ -334,10 +311,13 @@ class Rumours:
     def claim_upheld(self, held: Peer, claim: Claim) -> None:
         """The name stays with its holder, which has answered."""
         self._listener.name_conflict(held, claim.rumour)
-        if held.name in self._suspicions and SuspicionExpired(held.name) not in self._timers:
+        if (
+            held.name in self._suspicions
+            and SuspicionExpired(held.name) not in self._context.timers
+        ):
             # Its time to refute ran out while it was being asked; it starts again.
-            again = self._time.now + self.suspicion_timeout_min()
-            self._timers.set(SuspicionExpired(held.name), again)
+            again = self._context.time.now + self.suspicion_timeout_min()
+            self._context.timers.set(SuspicionExpired(held.name), again)
 
     # Outcomes of probes (`prober.ProbeListener`).
 
@@ -378,7 +358,7 @@ class Rumours:
         suspicion = self._suspicions[name]
         if suspicion.needs_question(self._prober.acked_at):
             self._ask_suspect(name, suspicion)
-        elif self._time.now >= suspicion.verdict_at:
+        elif self._context.time.now >= suspicion.verdict_at:
             self._declare_dead(name)
         else:
             self._set_suspicion_timer(name, suspicion)
@@ -390,7 +370,7 @@ class Rumours:
         timeout_min = self.suspicion_timeout_min()
         suspicion = Suspicion(
             rumour.accuser,
-            self._time.now,
+            self._context.time.now,
             needed=needed,
             timeout_min=timeout_min,
             timeout_max=timeout_min * self._config.suspicion_max_timeout_mult,
@@ -398,12 +378,12 @@ class Rumours:
         self._suspicions[peer.name] = suspicion
         self._set_suspicion_timer(peer.name, suspicion)
         self.spread(rumour)
-        self._log.debug("%s is suspected by %s", peer.name, rumour.accuser)
+        self._context.log.debug("%s is suspected by %s", peer.name, rumour.accuser)
 
     def _forget_suspicion(self, name: str) -> None:
         suspicion = self._suspicions.pop(name, None)
         if suspicion is not None:
-            self._timers.cancel(SuspicionExpired(name))
+            self._context.timers.cancel(SuspicionExpired(name))
             if suspicion.question is not None:
                 self._questions.pop(suspicion.question, None)
 
@@ -411,7 +391,7 @@ class Rumours:
         due = suspicion.verdict_at
         if suspicion.needs_question(self._prober.acked_at):
             due -= self._config.probe_timeout
-        self._timers.set(SuspicionExpired(name), max(due, self._time.now))
+        self._context.timers.set(SuspicionExpired(name), max(due, self._context.time.now))
 
     def _ask_suspect(self, name: str, suspicion: Suspicion) -> None:
         """Ping a suspect before it is declared dead."""
@@ -421,7 +401,7 @@ class Rumours:
             self._questions.pop(suspicion.question, None)
         question = self._prober.next_seq()
         self._questions[question] = name
-        suspicion.ask(question, self._time.now, patience=self._config.probe_timeout)
+        suspicion.ask(question, self._context.time.now, patience=self._config.probe_timeout)
         self._prober.ping_suspect(question, peer)
         self._set_suspicion_timer(name, suspicion)
 
@@ -429,14 +409,14 @@ class Rumours:
         """A suspect is alive, but this node has missed its refutation: ask it for its state."""
         suspicion, peer = self._suspicions[name], self._table.get(name)
         assert peer is not None
-        suspicion.restart(self._time.now)
+        suspicion.restart(self._context.time.now)
         self._set_suspicion_timer(name, suspicion)
         self._exchanges.ask_member(peer.address)
 
     def _explain(self, rumour: Dead, watchers: Sequence[str]) -> None:
         suspicion = self._suspicions.get(rumour.node)
         accusers = watchers or (suspicion.accusers if suspicion else ())
-        self._symptoms.check_delay(self._timers.next_deadline())
+        self._symptoms.check_delay(self._context.timers.next_deadline())
         self._symptoms.failed(
             rumour.node, rumour.accuser, accusers, is_cut_off=self._contact.is_lost
         )
@@ -446,14 +426,12 @@ class Rumours:
         assert peer is not None
         assert peer.state is State.SUSPECT
         suspicion = self._suspicions[name]
-        self._event_lines(
-            logging.INFO,
+        self._context.log.member(
             "failed",
-            self._time.now,
             "Marking %s as failed, suspect timeout reached (%d peer confirmations)",
             name,
             suspicion.confirmations,
         )
         if not suspicion.is_confirmed:
-            self._metrics.count("memberlist.degraded.timeout")
+            self._context.metrics.count("memberlist.degraded.timeout")
         self.dead(Dead(peer.incarnation, name, self._local.name), self._local.address)

@@ -1,13 +1,9 @@
 """Packets that are sent: encrypted, measured, and filled up with gossip."""
 
-import logging
-
-from serfd.effects import Address, Effect, NonceSource, SendPacket
+from serfd.effects import Address, SendPacket
+from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.outbox import Outbox
 from serfd.gossip.peer import Peer
-from serfd.limits import LimitedLog
-from serfd.metrics import Metrics
-from serfd.timers import Time
 from serfd.wire.packet import PacketCodec
 from serfd.wire.swim_messages import USER_HEAD
 
@@ -22,22 +18,13 @@ class Sender:
 
     def __init__(
         self,
+        context: GossipContext,
         codec: PacketCodec,
         outbox: Outbox,
-        *,
-        effects: list[Effect],
-        nonce: NonceSource,
-        time: Time,
-        metrics: Metrics,
-        limited_log: LimitedLog,
     ) -> None:
+        self._context = context
         self._codec = codec
         self._outbox = outbox
-        self._effects = effects
-        self._nonce = nonce
-        self._time = time
-        self._metrics = metrics
-        self._limited_log = limited_log
         self.oversized = 0
         """Packets that were not sent because they were longer than any datagram."""
 
@@ -52,21 +39,19 @@ class Sender:
         """Send one packet. `with_gossip`: fill it up with waiting messages."""
         if with_gossip and len(self._outbox):
             parts = (*parts, *self._outbox.fill_beside(parts, to))
-        data = self._codec.seal(parts, crc=crc, nonce=self._nonce)
+        data = self._codec.seal(parts, crc=crc, nonce=self._context.nonce)
         if len(data) > DATAGRAM_MAX:
             self.oversized += 1
-            self._limited_log(
-                logging.WARNING,
+            self._context.log.warn_limited(
                 "oversized",
-                self._time.now,
                 "A packet of %d bytes for %s was not sent, UDP carries at most %d",
                 len(data),
                 to,
                 DATAGRAM_MAX,
             )
             return
-        self._effects.append(SendPacket(data, to))
-        self._metrics.count("memberlist.udp.sent", len(data))
+        self._context.effects.append(SendPacket(data, to))
+        self._context.metrics.count("memberlist.udp.sent", len(data))
 
     def send_gossip(self, peer: Peer) -> None:
         """Send a member one packet of a gossip round, if any message is for it."""

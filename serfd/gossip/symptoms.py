@@ -5,9 +5,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from serfd.effects import Effect, Notify
+from serfd.bounded import BoundedMap
+from serfd.effects import Notify
+from serfd.gossip.deadlines import GossipContext
 from serfd.limits import Bucket
-from serfd.timers import Time
 
 STALL_MIN = 1.0
 """Seconds by which a timer is late if the process has stalled."""
@@ -24,9 +25,8 @@ VERDICTS_MAX = 1024
 class Symptoms:
     """The other parts write here, and the node's owner reads."""
 
-    def __init__(self, effects: list[Effect], time: Time) -> None:
-        self._effects = effects
-        self._time = time
+    def __init__(self, context: GossipContext) -> None:
+        self._context = context
         self.listener: Callable[[str, str], None] | None = None
         """Gets a kind and a sentence for what happens to this node itself."""
         self.count = 0
@@ -34,17 +34,15 @@ class Symptoms:
         self.unheard_probes = 0
         """Probes that only TCP has answered since the last packet arrived."""
         self._accusations: deque[tuple[float, str]] = deque(maxlen=ACCUSATIONS)
-        self._verdicts: dict[str, str] = {}
+        self._verdicts: BoundedMap[str, str] = context.sizes.mapping(
+            "explained failures", VERDICTS_MAX
+        )
         self._stall = (-math.inf, -math.inf)
         self._notes = Bucket(rate=0.2, burst=10)
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"explained failures": (len(self._verdicts), VERDICTS_MAX)}
-
     def check_delay(self, due: float | None) -> None:
         """Notice a stall, given when the earliest timer is due."""
-        now = self._time.now
+        now = self._context.time.now
         if due is not None and now - due >= STALL_MIN and due >= self._stall[1]:
             self._stall = due, now
             self._note("stall", f"did not run for {now - due:.1f} s")
@@ -52,13 +50,15 @@ class Symptoms:
     def accused(self, accuser: str, how: str) -> None:
         """This node has refuted a rumour."""
         self.count += 1
-        self._accusations.append((self._time.now, accuser))
+        self._accusations.append((self._context.time.now, accuser))
         self._note("suspected", f"was {how} by {accuser}, and refuted it")
 
     @property
     def accusers(self) -> list[str]:
         """The members that keep suspecting this node, if any do."""
-        recent = [name for at, name in self._accusations if self._time.now - at < ACCUSATION_TIME]
+        recent = [
+            name for at, name in self._accusations if self._context.time.now - at < ACCUSATION_TIME
+        ]
         return sorted(set(recent)) if len(recent) == ACCUSATIONS else []
 
     def failed(self, name: str, judge: str, accusers: Sequence[str], *, is_cut_off: bool) -> None:
@@ -70,18 +70,16 @@ class Symptoms:
             parts.append(f"confirmed by {' and '.join(accusers[1:])}")
         text = ", ".join([*parts, f"declared by {judge}"])
         began, ended = self._stall
-        if (ago := self._time.now - ended) < STALL_RECENT:
+        if (ago := self._context.time.now - ended) < STALL_RECENT:
             text += f"; this node had stalled for {ended - began:.1f} s, {ago:.0f} s earlier"
         if is_cut_off:
             text += "; nobody answered this node at the time"
         self._verdicts[name] = text
-        if len(self._verdicts) > VERDICTS_MAX:
-            del self._verdicts[next(iter(self._verdicts))]
 
     def take_verdict(self, name: str) -> str:
         """Return how a member came to be declared failed, once."""
         return self._verdicts.pop(name, "")
 
     def _note(self, kind: str, text: str) -> None:
-        if self.listener is not None and self._notes.take(self._time.now):
-            self._effects.append(Notify(partial(self.listener, kind, text)))
+        if self.listener is not None and self._notes.take(self._context.time.now):
+            self._context.effects.append(Notify(partial(self.listener, kind, text)))

@@ -14,12 +14,13 @@ from typing import Annotated, NamedTuple, TypeVar
 from msgspec import Meta, MsgspecError, Struct, msgpack, structs
 
 from serfd.address import unmap_ipv4
-from serfd.effects import Address, Effect, Notify
+from serfd.bounded import BoundedMap
+from serfd.effects import Address, Notify
 from serfd.errors import WireError
+from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.prober import Prober
 from serfd.gossip.sender import Sender
-from serfd.timers import Time
 from serfd.wire.gomsgpack import as_bytes
 from serfd.wire.swim_messages import Ack, Ping, encode
 
@@ -140,19 +141,17 @@ class Votes:
     """Sends this node's ballots, and answers those of other members."""
 
     def __init__(
-        self, table: MemberTable, prober: Prober, sender: Sender, effects: list[Effect], time: Time
+        self, context: GossipContext, table: MemberTable, prober: Prober, sender: Sender
     ) -> None:
+        self._context = context
         self._table = table
         self._prober = prober
         self._sender = sender
-        self._effects = effects
-        self._time = time
-        self._claims = ClaimTable(table.local.name, time.now)
-        self._asked: dict[int, tuple[str, Ballot, Callable[[Vote], None]]] = {}
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"leases": (len(self._claims), KEYS_MAX), "ballots": (len(self._asked), ASKED_MAX)}
+        self._claims = ClaimTable(table.local.name, context.time.now)
+        context.sizes.add("leases", self._claims, KEYS_MAX)
+        self._asked: BoundedMap[int, tuple[str, Ballot, Callable[[Vote], None]]] = (
+            context.sizes.mapping("ballots", ASKED_MAX)
+        )
 
     def ask(self, voters: Iterable[str], ballot: Ballot, voted: Callable[[Vote], None]) -> None:
         """Send a ballot once; a `Notify` calls `voted` for each vote that arrives."""
@@ -160,11 +159,9 @@ class Votes:
         for name in voters:
             peer = self._table.get(name)
             if peer is self._table.local:
-                if vote := self._claims.vote(self._time.now, name, ballot):
-                    self._effects.append(Notify(partial(voted, vote)))
+                if vote := self._claims.vote(self._context.time.now, name, ballot):
+                    self._context.effects.append(Notify(partial(voted, vote)))
             elif peer is not None:
-                if len(self._asked) >= ASKED_MAX:
-                    del self._asked[next(iter(self._asked))]
                 ping = self._prober.ping_message(self._prober.next_seq(), name)
                 self._asked[ping.seq] = name, ballot, voted
                 self._sender.send((encode(ping._replace(ballot=encoded)),), peer.address)
@@ -180,7 +177,9 @@ class Votes:
             or not self._prober.may_answer(source)
         ):
             return
-        if vote := self._claims.vote(self._time.now, peer.name, _decode(ping.ballot, Ballot)):
+        if vote := self._claims.vote(
+            self._context.time.now, peer.name, _decode(ping.ballot, Ballot)
+        ):
             rivals, uptime = tuple(map(as_bytes, vote.rivals)), vote.uptime or 0.0
             answer = _Answer(rivals, vote.mark, uptime, vote.knows_holder, vote.mark_since)
             ack = Ack(ping.seq, _VERSION + msgpack.encode(answer))
@@ -198,7 +197,7 @@ class Votes:
             answer = _decode(ack.payload, _Answer)
             rivals = tuple(each.decode("utf-8", "surrogateescape") for each in answer.rivals)
             vote = Vote(name, ballot, rivals, *structs.astuple(answer)[1:])
-        self._effects.append(Notify(partial(voted, vote)))
+        self._context.effects.append(Notify(partial(voted, vote)))
 
 
 class _Answer(Struct, array_like=True):

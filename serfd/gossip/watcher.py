@@ -11,17 +11,16 @@ So a member survives a pause of 0.5. Prompt answers to the inquiries show that t
 running, heard and hearing while their pings went unanswered.
 """
 
-import logging
 import math
 from collections import deque
 
+from serfd.bounded import BoundedMap
 from serfd.config.settings import FAIL_AFTER_MAX, FAIL_AFTER_MIN
-from serfd.gossip.deadlines import GossipTimers, WatchDue
+from serfd.gossip.deadlines import GossipContext, WatchDue
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import Prober
 from serfd.gossip.rumours import Rumours
-from serfd.timers import Time
 from serfd.wire.swim_messages import Dead
 from serfd.wire.watch_messages import Heartbeat, Inquiry, Offer, Silence
 
@@ -74,44 +73,35 @@ class Watcher:
 
     def __init__(
         self,
+        context: GossipContext,
         table: MemberTable,
         prober: Prober,
         rumours: Rumours,
-        *,
-        timers: GossipTimers,
-        time: Time,
-        log: logging.Logger,
     ) -> None:
+        self._context = context
         self._table = table
         self._prober = prober
         self._rumours = rumours
-        self._timers = timers
-        self._time = time
-        self._log = log
-        self._watches: dict[str, _Watch] = {}
-        self._failures: dict[str, list[float]] = {}
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {
-            "watched members": (len(self._watches), WATCHED_MAX),
-            "members that may be flapping": (len(self._failures), FLAPPING_MAX),
-        }
+        self._watches: BoundedMap[str, _Watch] = context.sizes.mapping(
+            "watched members", WATCHED_MAX
+        )
+        self._failures: BoundedMap[str, list[float]] = context.sizes.mapping(
+            "members that may be flapping", FLAPPING_MAX
+        )
 
     def member_failed(self, name: str) -> None:
         """Count a failure here, because a member that keeps crashing cannot count its own."""
-        self._failures[name] = [*self._failures.pop(name, ()), self._time.now][-FLAPS:]
-        if len(self._failures) > FLAPPING_MAX:
-            del self._failures[next(iter(self._failures))]
+        failures = [*self._failures.get(name, ()), self._context.time.now]
+        self._failures.renew(name, failures[-FLAPS:])
 
     def heartbeat(self, peer: Peer, beat: Heartbeat) -> None:
         """A member is alive, and says whether and how it wants to be watched."""
         self._end(peer.name)
         if peer.state is State.DEAD:
             self._prober.ping_suspect(self._prober.next_seq(), peer)  # so that it refutes
-        if not peer.is_present or len(self._watches) >= WATCHED_MAX:
+        if not peer.is_present or self._watches.is_full:
             return
-        now, failures = self._time.now, self._failures.get(peer.name, [])
+        now, failures = self._context.time.now, self._failures.get(peer.name, [])
         flapping = max(0.0, failures[0] + FLAP_TIME - now) if len(failures) == FLAPS else 0.0
         if beat.wants_offer or (flapping and beat.fail_after_ms):
             self._prober.send_watch(Offer(math.ceil(1000 * flapping)), peer)
@@ -124,7 +114,7 @@ class Watcher:
 
     def due(self, name: str) -> None:
         """A member is still silent."""
-        watch, now, prober = self._watches[name], self._time.now, self._prober
+        watch, now, prober = self._watches[name], self._context.time.now, self._prober
         if not watch.peer.is_present or now > watch.ends_at:
             self._end(name)
             return
@@ -150,12 +140,12 @@ class Watcher:
         """Another watcher asks for how long a member has been silent here."""
         if (watch := self._watches.get(name)) is not None:
             self._notice_stall(watch)
-            silent = max(0.0, self._time.now - watch.pinged_since)
+            silent = max(0.0, self._context.time.now - watch.pinged_since)
             self._prober.send_watch(Silence(name, int(1000 * silent)), other, seq)
 
     def answered(self, other: Peer, seq: int, silence: Silence) -> None:
         """Another watcher has answered: declare the member failed if both have waited enough."""
-        watch, now = self._watches.get(silence.node), self._time.now
+        watch, now = self._watches.get(silence.node), self._context.time.now
         if watch is None or other not in watch.others or not watch.peer.is_present:
             return
         self._notice_stall(watch)
@@ -167,7 +157,7 @@ class Watcher:
         silent = now - max(watch.pinged_since, watch.others_since)
         if silent >= VERDICT_AFTER * watch.fail_after and len(watch.answered) >= ANSWERS_MIN:
             peer, local = watch.peer, self._table.local
-            self._log.info(
+            self._context.log.info(
                 "Marking %s as failed, fail_after reached (%s agrees)", peer.name, other.name
             )
             self._end(peer.name)
@@ -175,13 +165,13 @@ class Watcher:
             self._rumours.dead(verdict, local.address, (local.name, other.name))
 
     def _notice_stall(self, watch: _Watch) -> None:
-        if self._time.now > watch.due + STALL * watch.fail_after:
+        if self._context.time.now > watch.due + STALL * watch.fail_after:
             watch.reset()
 
     def _wait(self, watch: _Watch, share: float) -> None:
-        watch.due = self._time.now + share * watch.fail_after
-        self._timers.set(WatchDue(watch.peer.name), watch.due)
+        watch.due = self._context.time.now + share * watch.fail_after
+        self._context.timers.set(WatchDue(watch.peer.name), watch.due)
 
     def _end(self, name: str) -> None:
         self._watches.pop(name, None)
-        self._timers.cancel(WatchDue(name))
+        self._context.timers.cancel(WatchDue(name))

@@ -5,6 +5,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
+from serfd.context import Context
 from serfd.timers import Timers
 
 
@@ -64,3 +65,4 @@ class HeardOver(Struct, frozen=True):
 Timer: TypeAlias = Due | PruneDue | QueryOver | AskAgain | HeardOver
 
 SerfTimers: TypeAlias = Timers[Timer]
+SerfContext: TypeAlias = Context[Timer]

@@ -1,17 +1,13 @@
 """How the gossip layer of a node is set up from its configuration."""
 
-import logging
 from collections.abc import Sized
-from random import Random
 
 from serfd.config.settings import Config
 from serfd.config.value_checks import parse_networks
-from serfd.effects import Effect, NonceSource
 from serfd.gossip.allow_list import AllowList
+from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.memberlist import Delegate, Memberlist
 from serfd.gossip.peer import PROTOCOL, PROTOCOL_MAX, PROTOCOL_MIN
-from serfd.metrics import Metrics
-from serfd.timers import Time
 from serfd.wire.envelope import Envelope
 from serfd.wire.sealing import Keyring
 
@@ -20,6 +16,7 @@ SERF_PROTOCOL_MIN, SERF_PROTOCOL_MAX = 2, 5
 
 
 def build_memberlist(
+    context: GossipContext,
     config: Config,
     *,
     name: str,
@@ -29,15 +26,8 @@ def build_memberlist(
     broadcast_timeout: float,
     serf_members: Sized,
     delegate: Delegate,
-    effects: list[Effect],
-    time: Time,
-    rng: Random,
-    nonce: NonceSource,
-    metrics: Metrics,
-    log_suffix: str,
 ) -> Memberlist:
     """Return the gossip layer; log a warning if `cidrs_allowed` excludes this node itself."""
-    log = logging.getLogger("serfd.memberlist" + log_suffix)
     envelope = Envelope(
         label=config.cluster_label.encode("utf-8", "surrogateescape"),
         keyring=keyring,
@@ -47,10 +37,13 @@ def build_memberlist(
     )
     allow_list = AllowList(parse_networks(config.cidrs_allowed, key="cidrs_allowed"))
     if (refusal := allow_list.refusal(addr)) is not None:
-        log.warning("This node's own address %s; peers with the same list will reject it", refusal)
+        context.log.warning(
+            "This node's own address %s; peers with the same list will reject it", refusal
+        )
     protocol = (PROTOCOL_MIN, PROTOCOL_MAX, PROTOCOL)
     serf_protocol = (SERF_PROTOCOL_MIN, SERF_PROTOCOL_MAX, config.protocol)
     return Memberlist(
+        context,
         config.gossip,
         name=name,
         addr=addr,
@@ -61,10 +54,4 @@ def build_memberlist(
         broadcast_timeout=broadcast_timeout,
         serf_members=serf_members,
         delegate=delegate,
-        effects=effects,
-        time=time,
-        rng=rng,
-        nonce=nonce,
-        metrics=metrics,
-        log=log,
     )

@@ -4,12 +4,14 @@ It has no clock, socket or randomness of its own: inputs come in with the time, 
 wants done goes out as effects (see `serfd.effects`).
 """
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any
 
 from serfd.config.settings import Config
+from serfd.context import Context
 from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify, StreamId
 from serfd.errors import CommandError
 from serfd.events import Member, Query, QueryDone, Service, Status, Trust
@@ -18,7 +20,7 @@ from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.votes import Ballot, Vote
 from serfd.metrics import Metrics
 from serfd.serf.coordinates import Coordinate
-from serfd.serf.deadlines import AskAgain, Due, HeardOver, PruneDue, QueryOver, SerfTimers
+from serfd.serf.deadlines import AskAgain, Due, HeardOver, PruneDue, QueryOver, SerfContext
 from serfd.serf.joins import Joined
 from serfd.serf.keys import KeyResult
 from serfd.serf.leaving import Stage
@@ -26,7 +28,7 @@ from serfd.serf.membership import REAP_INTERVAL
 from serfd.serf.query_sender import UserAsker
 from serfd.serf.query_values import QueryParams, check_name
 from serfd.serf.serf_layer import SerfLayer
-from serfd.timers import Time, Timers
+from serfd.timers import Time
 from serfd.wire.sealing import Keyring
 from serfd.wire.swim_messages import name_fault
 
@@ -61,28 +63,29 @@ class Node:
             raise CommandError(f"This node cannot be announced: {fault}")
         self.name = name
         self.metrics = Metrics() if metrics is None else metrics
-        self._time = Time(now, epoch)
-        self._effects: list[Effect] = []
-        self._timers: SerfTimers = Timers()
+        context: SerfContext = Context(
+            time=Time(now, epoch),
+            rng=rng,
+            nonce=nonce,
+            metrics=self.metrics,
+            log=logging.getLogger("serfd.serf" + log_suffix),
+        )
+        self._time = context.time
+        self._effects = context.effects
+        self._timers = context.timers
         self.layer = layer = SerfLayer(
+            context,
             config,
             name=name,
             addr=addr,
             port=port,
             keyring=keyring,
-            rng=rng,
-            nonce=nonce,
             tags=config.tags if tags is None else tags,
             remembered=remembered,
-            effects=self._effects,
-            timers=self._timers,
-            time=self._time,
-            metrics=self.metrics,
             log_suffix=log_suffix,
         )
         self._memberlist = layer.memberlist
         self._members = layer.members
-        self._memberlist.table.upgraded = self._members.updated
         self._notify: Callable[[], None] | None = None
         self._timers.set(Due.REAP, now + REAP_INTERVAL)
 

@@ -6,18 +6,16 @@ and keys. `Node` feeds both.
 
 import logging
 from collections.abc import Hashable, Iterator, Mapping, Sequence
-from random import Random
 
 from serfd.config.settings import Config
-from serfd.effects import Address, Command, Effect, Finish, NonceSource
+from serfd.effects import Address, Command, Finish
 from serfd.errors import CommandError, WireError
 from serfd.events import MemberEventKind, UserEvent
 from serfd.gossip.join import JoinRun
 from serfd.gossip.outbox import Topic
 from serfd.gossip.peer import Peer
-from serfd.metrics import Metrics
 from serfd.serf import name_conflict
-from serfd.serf.deadlines import SerfTimers
+from serfd.serf.deadlines import SerfContext
 from serfd.serf.figures import Figures
 from serfd.serf.gossip_layer import build_memberlist
 from serfd.serf.joins import JoinAsked, Joins
@@ -36,13 +34,11 @@ from serfd.serf.query_values import PING, HeardQuery
 from serfd.serf.reconnect import Reconnector
 from serfd.serf.rejoin import Rejoin, Rejoining
 from serfd.serf.round_trips import RoundTrips
-from serfd.serf.serf_log import SerfLog
 from serfd.serf.services import Services
 from serfd.serf.snapshot_writer import SnapshotWriter
 from serfd.serf.trust import TrustRule
 from serfd.serf.user_events import EventReceiver, EventSender
 from serfd.text import shown
-from serfd.timers import Time
 from serfd.wire.sealing import Keyring
 from serfd.wire.serf_messages import (
     GOSSIPED,
@@ -70,26 +66,23 @@ class SerfLayer:
 
     def __init__(
         self,
+        context: SerfContext,
         config: Config,
         *,
         name: str,
         addr: bytes,
         port: int,
         keyring: Keyring,
-        rng: Random,
-        nonce: NonceSource,
         tags: Mapping[str, str],
         remembered: Sequence[str] | None,
-        effects: list[Effect],
-        timers: SerfTimers,
-        time: Time,
-        metrics: Metrics,
         log_suffix: str,
     ) -> None:
         """The arguments are those of `Node`. Raises CommandError if the tags are too long."""
+        effects, timers, time = context.effects, context.timers, context.time
+        rng, metrics = context.rng, context.metrics
         self._effects = effects
         self._metrics = metrics
-        self._log = log = SerfLog(logging.getLogger("serfd.serf" + log_suffix), time)
+        self._log = log = context.log
         self._commands: dict[Hashable, str] = {}
         """Commands that wait for their broadcast, each with the error if that takes too long."""
         self.tags = OwnTags(tags, protocol=config.protocol)
@@ -109,6 +102,7 @@ class SerfLayer:
                 log=log,
             )
         self.memberlist = build_memberlist(
+            context.for_layer(logging.getLogger("serfd.memberlist" + log_suffix)),
             config,
             name=name,
             addr=addr,
@@ -117,14 +111,7 @@ class SerfLayer:
             broadcast_timeout=broadcast_timeout,
             serf_members=self.members,
             delegate=self,
-            effects=effects,
-            time=time,
-            rng=rng,
-            nonce=nonce,
-            metrics=metrics,
-            log_suffix=log_suffix,
         )
-        self.memberlist.examiner.listed = self._listed
         table, self._outbox = self.memberlist.table, self.memberlist.outbox
         self.membership = Membership(
             config,
@@ -372,6 +359,15 @@ class SerfLayer:
         """Another node answers to this node's name."""
         self._name_conflicts.contested()
 
+    def member_upgraded(self, name: str) -> None:
+        """A member speaks other versions of the protocols than before."""
+        self.members.updated(name)
+
+    def listed_member(self, name: str) -> Peer | None:
+        """The member of that name, in any status."""
+        record = self.members.get(name)
+        return None if record is None else record.peer
+
     def ack_payload(self) -> bytes:
         """This node's coordinate, for the node that pings."""
         return b"" if self.round_trips is None else self.round_trips.ack_payload()
@@ -451,10 +447,6 @@ class SerfLayer:
 
     # Steps.
 
-    def _listed(self, name: str) -> Peer | None:
-        record = self.members.get(name)
-        return None if record is None else record.peer
-
     def _restore(self, snapshot: SnapshotWriter) -> None:
         """Continue as before the restart: with the same clocks, looking for the same members."""
         past = snapshot.past
@@ -469,7 +461,8 @@ class SerfLayer:
         places = snapshot.places_to_rejoin(self.memberlist.local.address)
         for name, address in places:
             self.reconnector.seek(name, address)
-        self.memberlist.contact.lacks_state |= bool(places)
+        if places:
+            self.memberlist.contact.expect_state()
         self.joins.skips_history &= not places
         self.rejoin.start(places)
 

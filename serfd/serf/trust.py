@@ -28,7 +28,9 @@ class TrustRule:
     ) -> None:
         self._table = memberlist.table
         self._contact = memberlist.contact
-        self._contact.lacks_state = self._is_meant_to_join = is_meant_to_join
+        self._is_meant_to_join = is_meant_to_join
+        if is_meant_to_join:
+            self._contact.expect_state()
         self._reconnector = reconnector
         self._leaving = leaving
         self._timers = timers

@@ -8,13 +8,14 @@ import pytest
 from serfd.config.settings import PROFILES
 from serfd.effects import SendPacket
 from serfd.gossip.broadcast_queue import TRACKED_MAX
+from serfd.gossip.deadlines import GossipContext
+from serfd.gossip.flood import RELAYED_MAX
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.outbox import MESSAGES_MAX, RUMOURS_MAX, Outbox, Topic
 from serfd.gossip.peer import Peer
-from serfd.metrics import Metrics
-from serfd.timers import Time, Timers
 from serfd.wire.packet import PARTS_MAX
 from serfd.wire.swim_messages import Ack, Alive, Suspect, User, encode
+from tests.contexts import new_context
 from tests.gossip.messages import PING
 from tests.one_node import VSN, OneNode, address
 
@@ -83,7 +84,11 @@ class Owner:
 
 
 def outbox(
-    *names: str, owner: Owner | None = None, seal_overhead: int = 0, rumours_max: int = RUMOURS_MAX
+    *names: str,
+    owner: Owner | None = None,
+    seal_overhead: int = 0,
+    rumours_max: int = RUMOURS_MAX,
+    context: GossipContext | None = None,
 ) -> Outbox:
     """The outbox of a node that knows these members."""
     table = MemberTable(
@@ -93,26 +98,26 @@ def outbox(
     for name in names:
         table.alive(OneNode.alive(name), 0.0, Random(1))
     return Outbox(
+        context or new_context(),
         PROFILES["lan"],
         table,
         serf_members=["n1", *names],
         seal_overhead=seal_overhead,
         broadcast_timeout=5.0,
         owner=owner or Owner(),
-        timers=Timers(),
-        time=Time(0.0),
-        metrics=Metrics(),
         rumours_max=rumours_max,
     )
 
 
 def test_the_number_of_waiting_rumours_and_messages_is_limited() -> None:
-    box = outbox("n2", rumours_max=500)
+    context = new_context()
+    box = outbox("n2", rumours_max=500, context=context)
     for number in range(MESSAGES_MAX + 1000):
         box.add_rumour(b"rumour", f"x{number}")
         for topic in Topic:
             box.add(topic, b"message")
-    assert box.sizes() == {
+    assert context.sizes.read() == {
+        "flooded events": (0, RELAYED_MAX),
         "rumours": (500, 500),
         "intent messages": (MESSAGES_MAX, MESSAGES_MAX),
         "query messages": (MESSAGES_MAX, MESSAGES_MAX),

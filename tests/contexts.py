@@ -1,0 +1,19 @@
+"""A context for tests of a single component of the core."""
+
+import logging
+from random import Random
+
+from serfd.context import Context
+from serfd.metrics import Metrics
+from serfd.timers import Time
+
+
+def new_context(now=0.0, *, seed=1, log="serfd.memberlist"):
+    """Return a context whose time the test sets, and whose timers and effects it reads."""
+    return Context(
+        time=Time(now),
+        rng=Random(seed),
+        nonce=lambda: bytes(12),
+        metrics=Metrics(),
+        log=logging.getLogger(log),
+    )
