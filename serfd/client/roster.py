@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Mapping
 
 from .values import Member, MemberEvent
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+SERVICES_TAG = "svc~"
+"""The tag by which a member of serfd announces its services."""
 
 
 class Roster:
-    """The members that match all patterns."""
+    """The members that match all patterns.
+
+    A member's services can change while all its fields stay the same. When n1 registers a service,
+    the agent of n2 first learns the new tag and sends an event. It then fetches the definitions
+    from n1, and sends a second event with the same fields; only now does `services` list the new
+    service. So any news of a member with services counts as a change.
+    """
 
     def __init__(
         self, *, tags: Mapping[str, str] | None = None, status: str = "", name: str = ""
@@ -31,7 +37,7 @@ class Roster:
         """Take a complete list from the agent; return whether anything changed."""
         before = self.members
         self.members = {each.name: each for each in members if self._matches(each)}
-        return self.members != before
+        return self.members != before or _any_has_services(self.members.values())
 
     def apply(self, event: MemberEvent) -> bool:
         """Take an event; return whether anything changed."""
@@ -40,7 +46,7 @@ class Roster:
             for member in event.members
         }
         if all(self.members.get(name) == member for name, member in changes.items()):
-            return False
+            return _any_has_services(filter(None, changes.values()))
         members = {**self.members, **changes}
         self.members = {name: member for name, member in members.items() if member is not None}
         return True
@@ -53,6 +59,10 @@ class Roster:
                 wanted.fullmatch(member.tags.get(tag, "")) for tag, wanted in self._tags.items()
             )
         )
+
+
+def _any_has_services(members: Iterable[Member]) -> bool:
+    return any(SERVICES_TAG in member.tags for member in members)
 
 
 def _compile(what: str, pattern: str) -> re.Pattern[str]:

@@ -2,6 +2,7 @@ import pytest
 
 from serfd.client.roster import Roster
 from serfd.client.values import Member, MemberEvent
+from serfd.events import SERVICES_TAG
 from tests.client.fake_agent import member
 
 
@@ -49,3 +50,20 @@ def test_patterns_are_for_the_complete_value(pattern: str, found: set[str]) -> N
 def test_an_invalid_pattern_is_named() -> None:
     with pytest.raises(ValueError, match=r"tag role: '\(' is not a regular expression: "):
         Roster(tags={"role": "("})
+
+
+@pytest.mark.parametrize("kind", ["member-update", "member-join"])
+def test_an_event_that_only_brings_the_services_of_a_member_is_a_change(kind: str) -> None:
+    offering = member("n1", role="web", **{SERVICES_TAG: "digest"})
+    plain, unlisted = member("n2", role="web"), member("n3", **{SERVICES_TAG: "digest"})
+    roster = Roster(tags={"role": "web"})
+    roster.replace(map(Member, (offering, plain, unlisted)))
+    assert roster.apply(event(kind, offering))
+    assert not roster.apply(event(kind, plain, unlisted))
+
+
+def test_services_may_have_arrived_while_events_were_missed() -> None:
+    members = [Member(member("n1", **{SERVICES_TAG: "digest"}))]
+    roster = Roster()
+    roster.replace(members)
+    assert roster.replace(members)
