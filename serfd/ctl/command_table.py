@@ -311,7 +311,14 @@ COMMANDS = {
             arguments="new NAME",
             about="NAME.py has settings and two hooks; test_NAME.py runs it in simulated clusters.",
             example="serfctl plugin new -dir /etc/serfd/plugins notebook",
-            options=(Option("dir", "DIR", "where to write them", default="the working directory"),),
+            options=(
+                Option(
+                    "dir",
+                    "DIR",
+                    "where to write them; created if missing",
+                    default="the working directory",
+                ),
+            ),
         ),
         Command(
             "plugins",

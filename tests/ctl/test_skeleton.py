@@ -87,8 +87,19 @@ def test_invalid_arguments_print_the_help(run, argv):
     assert err.startswith("new and a name must be specified.\n\nUsage: serfctl plugin")
 
 
-def test_a_directory_that_is_not_writable_is_reported(run, tmp_path):
-    missing = tmp_path / "missing"
-    code, _, err = run("plugin", "new", "-dir", str(missing), "notes")
-    assert code == 1
-    assert err == f"Cannot write {missing}/notes.py: No such file or directory\n"
+def test_a_missing_directory_is_created(run, tmp_path):
+    missing = tmp_path / "etc" / "plugins"
+    assert run("plugin", "new", "-dir", str(missing), "notes")[0] == 0
+    assert {path.name for path in missing.iterdir()} == {"notes.py", "test_notes.py"}
+
+
+def test_a_directory_that_cannot_be_created_is_reported(run, tmp_path):
+    (tmp_path / "file").touch()
+    code, _, err = run("plugin", "new", "-dir", f"{tmp_path}/file/plugins", "notes")
+    assert (code, err) == (1, f"Cannot create {tmp_path}/file/plugins: Not a directory\n")
+
+
+def test_a_file_that_cannot_be_written_is_reported(run, tmp_path):
+    name = "n" * 300
+    code, _, err = run("plugin", "new", "-dir", str(tmp_path), name)
+    assert (code, err) == (1, f"Cannot write {tmp_path}/{name}.py: File name too long\n")

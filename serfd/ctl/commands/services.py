@@ -30,7 +30,8 @@ def services(given: Parsed) -> str:
         found = client.services(name, healthy=healthy, stale=given.flag("stale"))
     if not (found or as_json):
         of = f" of {escape_line(name)}" if name else ""
-        complain(f"serfctl services: there are no {'healthy ' * healthy}instances{of}")
+        what = "healthy instances" if healthy else "instances"
+        complain(f"serfctl services: there are no {what}{of}")
         return ""
     return render(_json if as_json else _text, found)
 

@@ -50,6 +50,10 @@ def plugin(given: Parsed) -> str:
         if os.path.lexists(path):
             raise Failure(f"{path} already exists; nothing was written")
     try:
+        os.makedirs(directory or os.curdir, exist_ok=True)
+    except OSError as error:
+        raise Failure(f"Cannot create {directory}: {error.strerror}") from None
+    try:
         for path, text in texts.items():
             with open(path, "x", encoding="utf-8") as file:
                 file.write(text)
