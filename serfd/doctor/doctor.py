@@ -99,13 +99,13 @@ class Doctor:
         self._agent.reactor.callLater(CALM_TICK if is_calm else TICK, self._tick)
 
     def _tick(self) -> None:
-        if self._take_turn():
+        if self._begin_if_due():
             routine = Deferred.fromCoroutine(self._examine_itself())
             _ = routine.addErrback(_logged).addBoth(self._tick_later)
         else:
             self._tick_later()
 
-    def _take_turn(self) -> bool:
+    def _begin_if_due(self) -> bool:
         agent, problems = self._agent, self._agent.problem_list
         others = min(agent.table.present - 1, SAMPLE)
         if others < 1 or agent.trust is Trust.LEFT:
@@ -194,7 +194,7 @@ class Doctor:
         is_alone = agent.status_counts()[Status.ALIVE] < 2
         for visit in (each for each in visits if not each.tcp_out):
             problem = stream_problem(f"the seed {visit.address}", visit.tcp_error)
-            nodes = [agent.name] * is_alone
+            nodes = [agent.name] if is_alone else []
             if not is_alone or problem.kind == "unreachable":
                 nodes.append(str(visit.address))
             found.append(structs.replace(problem, severity="warning", nodes=tuple(nodes)))

@@ -54,7 +54,8 @@ def findings(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
                 yield _placed(fault, ", ".join(names), here.name)
         else:
             for name, fault in faults.items():
-                yield _placed(fault, name, *[here.name] * is_common, name)
+                suspects = (here.name, name) if is_common else (name,)
+                yield _placed(fault, name, *suspects)
 
 
 def untested(visits: Sequence[Visit]) -> Iterator[str]:
@@ -69,8 +70,10 @@ def untested(visits: Sequence[Visit]) -> Iterator[str]:
             gap = "the call back (busy, or this node is not listed there at its address)"
         else:
             gap = ""
-        for each in filter(None, (gap, "packet size, for lack of UDP" * (visit.size is None))):
-            gaps.setdefault(each, []).append(visit.name)
+        if gap:
+            gaps.setdefault(gap, []).append(visit.name)
+        if visit.size is None:
+            gaps.setdefault("packet size, for lack of UDP", []).append(visit.name)
     return (f"{', '.join(names)}: {gap}" for gap, names in gaps.items())
 
 

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import NamedTuple
 
 from twisted.internet.task import deferLater
 
@@ -17,6 +18,13 @@ CALLS_MIN = 3
 SIZE_MIN = 384
 """Bytes below which no size is tried: the longest label must fit."""
 SIZES_PER_ROUND, SIZE_ROUNDS = 11, 3
+
+
+class _Moment(NamedTuple):
+    """A reading of both clocks of this node, in seconds."""
+
+    date: float
+    monotonic: float
 
 
 class Visit:
@@ -79,10 +87,10 @@ class Visit:
         return self.tcp_out if self.facts is None else bool(self.udp_in and self.tcp_in)
 
     def _connect(self, way: Way) -> None:
-        heard = partial(self._heard, self._agent.wall_clock())
+        heard = partial(self._heard, self._now())
         self._agent.send_trial(Trial(way, self.address, self.name), heard)
 
-    def _heard(self, asked_at: float, what: Heard | Facts | str) -> None:
+    def _heard(self, asked: _Moment, what: Heard | Facts | str) -> None:
         match what:
             case Heard.PACKET:
                 self.udp_in = True
@@ -93,19 +101,32 @@ class Visit:
             case Facts():
                 self.tcp_out, self.facts = True, what
                 self._calls += what.calls_back
-                if (half := abs(self._agent.wall_clock() - asked_at) / 2) < self.clock_error:
-                    self.clock_ahead, self.clock_error = what.date - asked_at - half, half
+                self._compare_clocks(asked, what.date)
             case str() if not what.endswith("i/o timeout"):
                 self.tcp_error = what
                 self._errors += 1
             case str():
                 pass
 
+    def _compare_clocks(self, asked: _Moment, their_date: float) -> None:
+        """Keep the most exact comparison: the member has read its clock during the round trip."""
+        now = self._now()
+        round_trip = now.monotonic - asked.monotonic
+        # If NTP corrects the clocks of n1 and n2 while n1 waits for the answer of n2, the two
+        # readings differ by the step, although the clocks agreed before it and agree after it.
+        step = abs(now.date - asked.date - round_trip)
+        error = round_trip / 2 + step
+        if error < self.clock_error:
+            self.clock_ahead, self.clock_error = their_date - asked.date - round_trip / 2, error
+
+    def _now(self) -> _Moment:
+        return _Moment(self._agent.wall_clock(), self._agent.reactor.seconds())
+
     def _ping(self) -> None:
         self._agent.send_trial(Trial(Way.UDP, self.address, self.name), self._echoed)
         if self.facts is None:
-            trial = Trial(Way.UDP_ADVERTISED, self.address, self.name)
-            self._agent.send_trial(trial, partial(self._heard, 0.0))
+            test_ping = Trial(Way.UDP_ADVERTISED, self.address, self.name)
+            self._agent.send_trial(test_ping, partial(self._heard, self._now()))
 
     def _echoed(self, _: object) -> None:
         self.udp_echo = True
@@ -119,8 +140,8 @@ class Visit:
         def send(sizes: Iterable[int]) -> None:
             for size in sizes:
                 if size > max(passed):
-                    trial = Trial(Way.UDP, self.address, size=size)
-                    self._agent.send_trial(trial, partial(note, size))
+                    test_ping = Trial(Way.UDP, self.address, size=size)
+                    self._agent.send_trial(test_ping, partial(note, size))
 
         await self._repeat(partial(send, [size_max]), lambda: size_max in passed, 8, 1, 15)
         span = size_max - SIZE_MIN

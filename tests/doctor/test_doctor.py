@@ -108,6 +108,22 @@ def test_clocks_and_settings_are_compared(network):
     assert settings.cause.endswith(": gossip_nodes 7 and 3")
 
 
+@pytest.mark.parametrize("step", [-3600, 3600])
+def test_clocks_that_are_corrected_during_a_test_are_not_reported(network, step):
+    network.grow(2)
+    offset = 0
+
+    def read_clock_then_correct_all():
+        nonlocal offset
+        now, offset = network.seconds() + offset, step
+        return now
+
+    network.agents[1].wall_clock = read_clock_then_correct_all
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr("time.time", lambda: network.seconds() + offset)
+        assert network.examine(1).findings == []
+
+
 def test_each_seed_is_tried(network):
     network.grow(2)
     network.grow(1, retry_join=["10.0.0.1", "10.0.0.9", "nowhere"])
