@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from serfd.limits import Rates
+from serfd.limits import Backoff, Rates
 
 FREE: Final = 3
 """Wrong keys of a source that cost no time, since people mistype."""
@@ -12,6 +12,7 @@ DELAY_FIRST: Final = 0.25
 """Seconds for the first wrong key that is not free; doubled with each further one."""
 DELAY_MAX: Final = 4.0
 """Seconds; well below the time limit of clients, since the right key has to wait as well."""
+_DELAYS: Final = Backoff(first=DELAY_FIRST, longest=DELAY_MAX)
 
 
 class AuthThrottle:
@@ -26,8 +27,7 @@ class AuthThrottle:
         A right key has to wait as well; otherwise a client that hangs up early would know that its
         key was wrong.
         """
-        missing = self._free.of(source).missing(now)
-        return min(DELAY_MAX, DELAY_FIRST * 2 ** (missing - 1)) if missing > 0 else 0.0
+        return _DELAYS.pause(self._free.of(source).missing(now))
 
     def wrong_key(self, source: str, now: float) -> None:
         """A client of `source` showed a wrong key."""

@@ -55,8 +55,8 @@ log = logging.getLogger("serfd.agent.ipc")
 TAG_FILTERS_MAX: Final = 32
 VALUES_KEPT: Final = 256
 """Values of a tag whose match is cached during one request."""
-MEMBERS_PER_TURN: Final = 1024
-"""Members that are filtered in a row before other clients and the gossip get their turn."""
+MEMBERS_PER_ITERATION: Final = 1024
+"""Members that are filtered in a row before the reactor serves other clients and gossip."""
 
 Body: TypeAlias = Mapping[str, object] | bytes
 """A reply's body: to be packed, or already packed."""
@@ -103,8 +103,8 @@ class Session(Protocol):
     def after_reply(self, call: Callable[[], None]) -> None:
         """Call `call` when the reply to this request was sent."""
 
-    def next_turn(self) -> "Deferred[None]":
-        """Return a Deferred that fires in the reactor's next turn."""
+    def next_iteration(self) -> "Deferred[None]":
+        """Return a Deferred that fires in the reactor's next iteration."""
 
 
 class ErrorWithBody(CommandError):
@@ -190,7 +190,7 @@ async def query(
         if not over.called:
             # If this runs while the effects of another command are carried out, the node refuses
             # the query only after them.
-            await session.next_turn()
+            await session.next_iteration()
         if over.called:
             await over
     except BaseException:
@@ -220,10 +220,10 @@ async def members_filtered(session: Session, tags: dict[str, str], status: str, 
     if not (tags or status or name):
         return all_members.body
     members, found = all_members.members if statuses else (), list[int]()
-    for start in range(0, len(members), MEMBERS_PER_TURN):
+    for start in range(0, len(members), MEMBERS_PER_ITERATION):
         if start:
-            await session.next_turn()
-        some = range(start, min(start + MEMBERS_PER_TURN, len(members)))
+            await session.next_iteration()
+        some = range(start, min(start + MEMBERS_PER_ITERATION, len(members)))
         found += [i for i in some if wanted(members[i])]
     return all_members.body_of(found)
 
@@ -298,12 +298,12 @@ async def services(session: Session, name: str, healthy: bool, stale: bool) -> B
     agent = session.agent
     if not (agent.trust or stale):
         raise CommandError(f"the list may be incomplete (stale shows it): {agent.trust.reason}")
-    catalog, work, size = Catalog(agent.watches.rules), MEMBERS_PER_TURN, 0
+    catalog, work, size = Catalog(agent.watches.rules), MEMBERS_PER_ITERATION, 0
     packed: list[bytes] = []
     for member in sorted(filter(Catalog.LISTED, agent.members()), key=lambda each: each.name):
-        if work >= MEMBERS_PER_TURN:
+        if work >= MEMBERS_PER_ITERATION:
             work = 0
-            await session.next_turn()
+            await session.next_iteration()
         work += 1 + len(member.services)
         for each in catalog.instances([member], name):
             if each.is_healthy or not healthy:

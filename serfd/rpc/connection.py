@@ -45,8 +45,8 @@ ERRORS_BEFORE_AUTH_MAX: Final = 5
 """Error replies to a client that is not trusted yet; the last one closes the connection."""
 CLOSE_TIME_MAX: Final = 10.0
 """Seconds that a client has to receive what was written before its connection is aborted."""
-REQUESTS_PER_TURN: Final = 64
-"""Requests of one client that are served in a row before everything else gets its turn."""
+REQUESTS_PER_ITERATION: Final = 64
+"""Requests of one client that are served in a row before the reactor does other work."""
 
 INTERNAL_ERROR: Final = "internal error: see the agent's log"
 
@@ -57,7 +57,7 @@ class Phase(Enum):
     READING = 1
     """It waits for the next request or the rest of it."""
     SERVING = 2
-    """It serves a request, or waits for its turn or for the client to read."""
+    """It serves a request, or waits for the reactor or for the client to read."""
     CLOSED = 3
     """It has ended, or is about to."""
 
@@ -242,8 +242,8 @@ class RpcConnection(Protocol):
         """Call `call` when the reply to this request was sent."""
         self._after_reply.append(call)
 
-    def next_turn(self) -> "Deferred[None]":
-        """Return a Deferred that fires in the reactor's next turn."""
+    def next_iteration(self) -> "Deferred[None]":
+        """Return a Deferred that fires in the reactor's next iteration."""
         return deferLater(self._clients.clock, 0)
 
     # Serving.
@@ -253,9 +253,9 @@ class RpcConnection(Protocol):
             while True:
                 await self._serve_one()
                 self._served += 1
-                if self._served == REQUESTS_PER_TURN:
+                if self._served == REQUESTS_PER_ITERATION:
                     self._served = 0
-                    await self.next_turn()
+                    await self.next_iteration()
         except BadRequest as error:
             self._refuse(str(error))
         except _Gone:

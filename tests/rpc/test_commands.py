@@ -6,7 +6,7 @@ from serfd.agent.agent import PluginStats
 from serfd.errors import CommandError
 from serfd.events import MemberEvent, MemberEventKind, Status, UserEvent
 from serfd.rpc import commands
-from serfd.rpc.commands import COMMANDS, MEMBERS_PER_TURN
+from serfd.rpc.commands import COMMANDS, MEMBERS_PER_ITERATION
 from serfd.rpc.messages import boolean, string
 from serfd.rpc.records import EVENT_FILTERS_MAX, QUERY_END_DELAY, EventFilter
 from serfd.serf import keys
@@ -197,7 +197,7 @@ def test_filters_have_limits(body, error, connect):
 
 
 def test_filtering_many_members_lets_others_have_their_turn(connect, agent, clock):
-    agent.everybody = [member(f"n{i}") for i in range(2 * MEMBERS_PER_TURN + 1)]
+    agent.everybody = [member(f"n{i}") for i in range(2 * MEMBERS_PER_ITERATION + 1)]
     client, other = connect(), connect()
     assert client.ask("members-filtered", {"Name": "n.*9"}) == []
     assert other.ask("stop", {"Stop": 1}) == [OK]
@@ -205,7 +205,7 @@ def test_filtering_many_members_lets_others_have_their_turn(connect, agent, cloc
     header, reply = client.received()
     assert header == OK
     assert [m["Name"] for m in reply["Members"]] == [
-        f"n{i}" for i in range(9, 2 * MEMBERS_PER_TURN + 1, 10)
+        f"n{i}" for i in range(9, 2 * MEMBERS_PER_ITERATION + 1, 10)
     ]
 
 
@@ -376,7 +376,7 @@ def test_a_query_that_the_agent_rejects_is_refused(body, error, connect, agent, 
     assert client.received() == [OK]
 
 
-def test_a_refusal_in_the_next_turn_is_still_the_reply(connect, agent, clock):
+def test_a_refusal_in_the_next_iteration_is_still_the_reply(connect, agent, clock):
     client = connect()
     client.ask("query", {"Name": "load"})
     agent.sent_queries[0].done.errback(CommandError("Feature not supported"))

@@ -17,7 +17,7 @@ from serfd.rpc.connection import (
     CLOSE_TIME_MAX,
     ERRORS_BEFORE_AUTH_MAX,
     LOGIN_TIME_MAX,
-    REQUESTS_PER_TURN,
+    REQUESTS_PER_ITERATION,
 )
 from serfd.rpc.records import (
     QUERIES_MAX,
@@ -71,10 +71,10 @@ def test_no_data_is_read_while_a_request_is_served(connect, agent):
 
 def test_many_pipelined_requests_leave_turns_to_others(connect, clock):
     client = connect()
-    client.send(*[{"Command": "members", "Seq": 1}] * (2 * REQUESTS_PER_TURN))
-    assert client.received().count(OK) == REQUESTS_PER_TURN
+    client.send(*[{"Command": "members", "Seq": 1}] * (2 * REQUESTS_PER_ITERATION))
+    assert client.received().count(OK) == REQUESTS_PER_ITERATION
     clock.advance(0)
-    assert client.received().count(OK) == REQUESTS_PER_TURN
+    assert client.received().count(OK) == REQUESTS_PER_ITERATION
     clock.advance(0)
     assert client.received() == []
 
