@@ -4,6 +4,8 @@
 PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3; do \
 	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
 BIN := .venv/bin
+# The latest release.
+RELEASE ?= b4647b7
 NEWEST ?= python3.14
 # Where the Debian package gets its Python libraries: `own` or `debian`.
 LIBRARIES ?= own
@@ -20,7 +22,7 @@ test test-system check lowest newest: export PYTHONHASHSEED = 1
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd check lowest newest lock format reference docs man sim sim-nightly \
-	sweep experiments mutants bench storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
+	sweep experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	ci-background formatted lint types
 
 # Files that are built from the same commit are equal.
@@ -69,10 +71,10 @@ format: .venv/dev  ## format the code and apply ruff's automatic fixes
 reference: .venv/dev  ## rewrite the pages of docs/ that are generated from the code
 	$(BIN)/python -m scripts.generated_pages
 
-docs: .venv/dev  ## build the documentation site, build/site/index.html
+docs: .venv/docs  ## build the documentation site, build/site/index.html
 	$(SPHINX) -b html . build/site
 
-man: .venv/dev  ## build the man pages, build/man
+man: .venv/docs  ## build the man pages, build/man
 	$(SPHINX) -b man . build/man
 
 sim: .venv/dev  ## run SEEDS=200 simulated clusters and 10 drills, or repeat one cluster with SEED=4711
@@ -95,6 +97,15 @@ bench: .venv/dev  ## measure an installed serfd beside Serf; another benchmark: 
 	$(BIN)/python -m venv --clear build/bench
 	build/bench/bin/pip install --quiet '.[metrics,template]'
 	SERFD_BIN="$(CURDIR)/build/bench/bin" $(BIN)/python bench/$(or $(BENCH),compare).py $(ARGS)
+
+bench-release: .venv/dev  ## measure an installed serfd beside the RELEASE=commit; fails if a row is 10 % worse
+	rm -rf build/release && mkdir -p build/release/source
+	git archive $(RELEASE) | tar --extract --directory build/release/source
+	$(BIN)/python -m venv build/release/venv
+	build/release/venv/bin/pip install --quiet 'build/release/source[metrics,template]' pytest
+	$(BIN)/python -m venv --clear build/bench
+	build/bench/bin/pip install --quiet '.[metrics,template]' pytest
+	build/bench/bin/python bench/beside_release.py build/release/venv/bin $(ARGS)
 
 storm: .venv/dev  ## attack real daemons for MINUTES=10, then as long with encryption
 	$(BIN)/python -m tests.system.storm $(if $(MINUTES),--minutes $(MINUTES))
@@ -189,8 +200,8 @@ lint: .venv/dev
 types: .venv/dev
 	$(BIN)/mypy
 
-# The environment. The file `run` marks that serfd is installed in it, `dev` that its development tools
-# are too. The environment is rebuilt when pyproject.toml is newer.
+# The environment. The file `run` marks that serfd is installed in it, `docs` that Sphinx is too, and `dev`
+# the same of the development tools. The environment is rebuilt when pyproject.toml is newer.
 
 .venv/run: pyproject.toml
 	@"$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { \
@@ -202,8 +213,12 @@ types: .venv/dev
 		$(BIN)/pip install --quiet --editable .
 	@touch $@
 
-.venv/dev: .venv/run docs/site/requirements.txt
-	$(BIN)/pip install --quiet --editable '.[dev]' --requirement docs/site/requirements.txt
+.venv/docs: .venv/run docs/site/requirements.txt
+	$(BIN)/pip install --quiet --requirement docs/site/requirements.txt
+	@touch $@
+
+.venv/dev: .venv/docs
+	$(BIN)/pip install --quiet --editable '.[dev]'
 	@touch $@
 
 .venv-lowest/dev: .venv/run scripts/lowest.py

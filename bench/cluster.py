@@ -27,6 +27,8 @@ T = TypeVar("T")
 BIN = Path(os.environ.get("SERFD_BIN") or Path(sys.executable).parent)
 """The folder of the `serfd` and `serfctl` to measure."""
 KINDS = ("serf", "serfd")
+WITHOUT_SERF = bool(os.environ.get("WITHOUT_SERF"))
+"""Whether to spare the time of measuring Serf; the rows then have no value for it."""
 LIMIT = 120.0
 """Seconds to wait for a condition; then the run fails."""
 _PORTS = iter(range(10_000 + os.getpid() % 10_000, 32_000))
@@ -350,7 +352,7 @@ ROWS: list[Row] = []
 
 def row(what: str, serf: float | None, serfd: float, unit: str, goal: str) -> None:
     """Print a row of the table, and keep it."""
-    ROWS.append(Row(what, serf, serfd, unit, goal))
+    ROWS.append(Row(what, None if WITHOUT_SERF else serf, serfd, unit, goal))
     print(ROWS[-1], flush=True)
 
 
@@ -365,6 +367,10 @@ def in_turn(
 ) -> dict[str, list[T]]:
     """Results of `measure` for each kind. The kinds alternate, run after run."""
     taken: dict[str, list[T]] = {kind: [] for kind in kinds}
+    if WITHOUT_SERF and "serf" in kinds:
+        # Callers need no second path: `row` drops what they compute from this stand-in.
+        taken["serf"] = taken["serfd"]
+        kinds = [kind for kind in kinds if kind != "serf"]
     for run in range(runs):
         for kind in kinds:
             taken[kind].append(measure(kind))

@@ -9,6 +9,7 @@ results to docs/benchmarks.md, with a plot.
 
 import argparse
 import gc
+import json
 import os
 import resource
 import shutil
@@ -35,6 +36,7 @@ from cluster import (
     agents,
     announcement,
     both,
+    in_turn,
     row,
     say,
     until,
@@ -105,9 +107,8 @@ def kill(quick: bool) -> None:
 
 def leave(quick: bool) -> None:
     """One of 10 agents leaves: time until all others list it as left and the command returns."""
-    returned: dict[str, list[float]] = {kind: [] for kind in KINDS}
 
-    def once(kind: str) -> float:
+    def once(kind: str) -> tuple[float, float]:
         with agents(kind, 10) as made:
             tool = [str(BIN / "serfctl"), "leave"] if kind == "serfd" else ["serf", "leave"]
             start = time.monotonic()
@@ -118,13 +119,15 @@ def leave(quick: bool) -> None:
                 until(lambda a=agent: a.count("left") == 1, f"{agent.name} lists it as left")
             seen = time.monotonic() - start
             assert command.wait(LIMIT) == 0
-            returned[kind].append(time.monotonic() - start)
-            return seen
+            return seen, time.monotonic() - start
 
-    serf, serfd, _ = both(once, 3 if quick else 5, "leave seen by all of 10")
-    row("leave seen by all of 10", serf, serfd, "s", "≤ 0.15 s")
-    serf, serfd = (statistics.median(returned[kind]) for kind in KINDS)
-    row("leave, until the command returns", serf, serfd, "s", "≤ 0.6 s")
+    runs = in_turn(once, 3 if quick else 5, "leave")
+    for index, what, goal in (
+        (0, "leave seen by all of 10", "≤ 0.15 s"),
+        (1, "leave, until the command returns", "≤ 0.6 s"),
+    ):
+        serf, serfd = (statistics.median(run[index] for run in runs[kind]) for kind in KINDS)
+        row(what, serf, serfd, "s", goal)
 
 
 def exchange(quick: bool) -> None:
@@ -246,6 +249,9 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="fewer and shorter runs")
     parser.add_argument("--list", action="store_true", help="list the benchmarks")
     parser.add_argument("--page", action="store_true", help="write the results to docs/")
+    parser.add_argument(
+        "--rows", type=os.path.abspath, help="write the results to this file, as JSON"
+    )
     given = parser.parse_args()
     if given.list:
         for name, function in BENCHMARKS.items():
@@ -266,6 +272,8 @@ def main() -> int:
         began = time.monotonic()
         BENCHMARKS[name](given.quick)
         say(f"  {name} took {time.monotonic() - began:.0f} s")
+    if given.rows:
+        Path(given.rows).write_text(json.dumps(ROWS))
     if given.page:
         page.write(ROWS, quick=given.quick, minutes=(time.monotonic() - start) / 60)
     return 0

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from cluster import BIN, Agent, Streams, agents, row, say, until
+from cluster import BIN, WITHOUT_SERF, Agent, Streams, agents, row, say, until
 
 from serfd.config.settings import Config
 from serfd.sim.cluster import Cluster
@@ -52,7 +52,7 @@ def fail_after(quick: bool) -> None:
     """One of 10 agents, with `fail_after = "1s"`, is killed: time until all others report it."""
     with tempfile.NamedTemporaryFile("w", suffix=".toml") as config:
         print('fail_after = "1s"', file=config, flush=True)
-        serf = list(_kills("serf", 3 if quick else 7))
+        serf = [math.inf] if WITHOUT_SERF else list(_kills("serf", 3 if quick else 7))
         serfd = list(_kills("serfd", 10 if quick else 100, f"-config-file={config.name}"))
     what = "`fail_after` 1 s, kill to failed on all of 10"
     row(f"{what}, median", statistics.median(serf), statistics.median(serfd), "s", "≤ 0.2")

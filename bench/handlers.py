@@ -139,9 +139,9 @@ def plugins(quick: bool) -> None:
         apart.append(_plugin_rate(own_process=True))
         say(f"  events per second: script {scripts[-1]:.0f}, plugin {told[-1]:.0f}")
     serf, serfd = statistics.median(scripts), statistics.median(told)
-    row("events per second into a handler", serf, serfd, "1/s", "≥ 50")
+    row("events per second: a script of Serf, a plugin of serfd", serf, serfd, "1/s", "≥ 50")
     row(
-        "events per second into a plugin's own process",
+        "events per second: a script of Serf, a plugin in its own process",
         serf,
         statistics.median(apart),
         "1/s",
@@ -256,7 +256,7 @@ def _daemon(
     with tempfile.TemporaryDirectory() as folder:
         files = {name: Path(folder, f"{name}.txt") for name in sources}
         config = Path(folder, "serfd.toml")
-        lines = [f'plugin_dirs = ["{folder}"]', *["own_process = true"] * own_process]
+        lines = [f'plugin_dirs = ["{folder}"]', *(["own_process = true"] if own_process else [])]
         for name, source in sources.items():
             Path(folder, f"{name}.py").write_text(source)
             lines.append(f"[plugins.{name}]")
