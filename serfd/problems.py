@@ -5,7 +5,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from serfd.text import cut, escape_line
+from serfd.text import cut, escape_line, is_printable
 
 Severity: TypeAlias = Literal["error", "warning"]
 
@@ -75,7 +75,7 @@ class ProblemSlot:
 
 def printable(text: str) -> str:
     """Return a cause, a remedy or an entry as it is kept."""
-    is_fine = len(text) <= TEXT_MAX and text.isprintable()
+    is_fine = len(text) <= TEXT_MAX and is_printable(text)
     return text if is_fine else cut(escape_line(text), TEXT_MAX)
 
 

@@ -1,4 +1,4 @@
-"""Untrusted strings in a line of output, and suggestions for misspelt names.
+"""Which text is printable, untrusted strings in a line of output, and suggestions for names.
 
 An escaped string can neither forge another line nor control a terminal.
 """
@@ -10,12 +10,33 @@ if TYPE_CHECKING:
 SHOWN_MAX = 128
 """Characters of an untrusted name that the log shows."""
 
+_NOT_PRINTABLE = (
+    (0x0000, 0x001F),  # control characters
+    (0x007F, 0x009F),  # more of them
+    (0x2028, 0x202E),  # line and paragraph separators; embeddings and overrides of direction
+    (0x2066, 0x206F),  # isolates of direction; deprecated controls
+    (0xD800, 0xDFFF),  # surrogates, which stand for bytes that were not UTF-8
+    (0xFDD0, 0xFDEF),  # noncharacters, like the last two code points of each plane
+    (0xFEFF, 0xFEFF),  # the byte order mark
+    (0xFFF9, 0xFFFB),  # controls for annotations
+)
+
+
+def is_printable(text: str) -> bool:
+    """Whether text can neither break nor reorder a line, nor control a terminal.
+
+    Unlike `str.isprintable`, this is the same in every version of Python. It admits all spaces,
+    joiners, and the characters of future versions of Unicode.
+    """
+    # Only a shortcut: no version of Python admits a character that the rule refuses.
+    return text.isprintable() or all(map(_is_printable_character, set(text)))
+
 
 def escape_line(text: str) -> str:
     r"""Escape every character that is not printable: a newline becomes `\n`."""
-    if text.isprintable():
+    if is_printable(text):
         return text
-    return "".join([char if char.isprintable() else _escaped(char) for char in text])
+    return "".join([char if is_printable(char) else _escaped(char) for char in text])
 
 
 def shown(name: str) -> str:
@@ -50,6 +71,14 @@ def nearest(name: str, known: "Iterable[str]", *, cutoff: float = 0.6) -> str:
     from difflib import get_close_matches
 
     return next(iter(get_close_matches(name, list(known), 1, cutoff)), "")
+
+
+def _is_printable_character(char: str) -> bool:
+    code = ord(char)
+    for first, last in _NOT_PRINTABLE:
+        if code <= last:
+            return code < first
+    return code & 0xFFFF < 0xFFFE
 
 
 def _escaped(char: str) -> str:

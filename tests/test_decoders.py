@@ -109,9 +109,9 @@ def _services(data: bytes) -> None:
     with suppress(WireError):
         found = services.decode_answer(data)
         assert services.decode_answer(services.encode_answer(found.values())) == found
-    with suppress(WireError):
-        decoded = services.decode_definitions(data)
-        assert services.decode_definitions(services.encode_definitions(decoded)) == decoded
+    decoded = [*services.decode_definitions(data).valid.values()]
+    again = services.decode_definitions(services.encode_definitions(decoded))
+    assert [*again.valid.values()] == decoded
 
 
 def _stream(data: bytes) -> None:

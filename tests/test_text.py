@@ -4,7 +4,34 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from serfd.text import escape_line, escape_lines, nearest, readable
+from serfd.text import escape_line, escape_lines, is_printable, nearest, readable
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "10\xa0GB",
+        "本番\u3000環境",
+        "می\u200cخ",
+        "👩\u200d💻",
+        "שלום\u200f",
+        "\U0001fa77 of Unicode 15, \U0001fae9 of 16, \U000efffd of none",
+    ],
+)
+def test_spaces_joiners_and_new_characters_are_printable(text: str) -> None:
+    assert is_printable(text)
+    assert escape_line(text) == text
+
+
+@pytest.mark.parametrize("char", "\0\t\n\x7f\x85\u2029\u202e\u2066\ufdd0\ufeff\uffff\U0010fffe")
+def test_controls_and_noncharacters_are_not_printable(char: str) -> None:
+    assert not is_printable(f"a{char}b")
+
+
+@pytest.mark.slow
+def test_all_that_python_calls_printable_is_printable_by_the_rule_too() -> None:
+    accepted = "".join(filter(str.isprintable, map(chr, range(0x110000))))
+    assert is_printable(accepted + "\xa0")  # Python refuses the last one, so the rule decides
 
 
 @pytest.mark.parametrize(
@@ -33,8 +60,8 @@ def test_escape_lines_keeps_newlines_and_tabs() -> None:
 
 @given(st.text(st.characters(exclude_categories=())))
 def test_any_string_becomes_printable(text: str) -> None:
-    assert escape_line(text).isprintable()
-    assert "".join(escape_lines(text).split()).isprintable()
+    assert is_printable(escape_line(text))
+    assert is_printable("".join(escape_lines(text).split()))
     escape_line(text).encode()
 
 

@@ -1,6 +1,6 @@
 """`Definitions`: instances of this node with their checks, as one validated value."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 import msgspec
@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import CommandError
+from serfd.text import is_printable
+from serfd.wire.portable_text import escaped, unescaped
 
 if TYPE_CHECKING:
     from serfd.checks.plan import CheckPlan
@@ -74,15 +76,25 @@ class Definitions(NamedTuple):
     def from_json(cls, value: Any) -> Self:
         """Return what `as_json` has stored."""
         stored = convert(value, _Stored)
-        found = cls(stored.instances, maintenance=stored.maintenance)
+        instances = {
+            unescaped(instance): _with_text(settings, unescaped)
+            for instance, settings in stored.instances.items()
+        }
+        found = cls(instances, maintenance={unescaped(k): v for k, v in stored.maintenance.items()})
         for check, each in stored.checks.items():
-            found = found.with_check(check, each.instance, each.check)
+            found = found.with_check(unescaped(check), unescaped(each.instance), each.check)
         return found
 
     def as_json(self) -> Any:
-        """Return plain values."""
-        checks = {k: _StoredCheck(v.instance, v.settings) for k, v in self.checks.items()}
-        stored = _Stored(self.instances, checks, self.maintenance)
+        """Return plain values, which serfd 0.3.0 can read too."""
+        stored = _Stored(
+            {escaped(k): _with_text(v, escaped) for k, v in self.instances.items()},
+            {
+                escaped(check): _StoredCheck(escaped(each.instance), each.settings)
+                for check, each in self.checks.items()
+            },
+            {escaped(k): v for k, v in self.maintenance.items()},
+        )
         return msgspec.to_builtins(stored, enc_hook=_duration)
 
     def with_instance(
@@ -156,8 +168,18 @@ class Definitions(NamedTuple):
 
 
 def _check_name(key: str, name: str) -> None:
-    if not (0 < len(name) <= NAME_MAX and name.isprintable()):
+    if not (0 < len(name) <= NAME_MAX and is_printable(name)):
         raise ValueError(f"{key} is {name[:80]!r}, expected 1 to {NAME_MAX} printable characters")
+    if len(escaped(name)) > NAME_MAX:
+        raise ValueError(
+            f"{key} is {name[:80]!r}, which is too long: its special spaces, joiners and newer "
+            f"characters are sent as escapes, and with them it has over {NAME_MAX} characters"
+        )
+
+
+def _with_text(settings: ServiceSettings, change: Callable[[Any], Any]) -> ServiceSettings:
+    name, tags, meta = change((settings.name, settings.tags, settings.meta))
+    return replace(settings, name=name, tags=tags, meta=meta)
 
 
 def _limit_checks(count: int) -> None:

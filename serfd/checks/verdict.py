@@ -3,6 +3,8 @@
 from enum import IntEnum
 from typing import Final, Literal, NamedTuple
 
+from serfd.text import is_printable
+
 _TEXTS: Final = ("passing", "warning", "critical")
 
 NOTE_MAX = 200
@@ -66,5 +68,5 @@ class Verdict:
 
 def one_line(text: str) -> str:
     """Return the text without control characters, at most `NOTE_MAX` characters."""
-    text = "".join(c if c.isprintable() else " " for c in text[: NOTE_MAX + 1]).strip()
+    text = "".join(c if is_printable(c) else " " for c in text[: NOTE_MAX + 1]).strip()
     return text if len(text) <= NOTE_MAX else text[: NOTE_MAX - 1] + "…"

@@ -9,6 +9,7 @@ from msgspec import Meta, Struct
 
 from serfd.config.checks import CheckSettings
 from serfd.config.durations import Seconds
+from serfd.text import is_printable
 
 
 class ServiceCheck(CheckSettings, frozen=True, kw_only=True, omit_defaults=True):
@@ -59,7 +60,7 @@ class ServiceSettings(
         """Check the strings, which other members write into files and DNS answers."""
         for key, texts in (("tags", self.tags), ("meta", (*self.meta, *self.meta.values()))):
             for text in texts:
-                if not text.isprintable():
+                if not is_printable(text):
                     raise ValueError(f"{key} contains {text[:40]!r}, expected printable text")
         if self.address and not is_service_address(self.address):
             raise ValueError(

@@ -44,7 +44,7 @@ from serfd.serf.patterns import matcher
 from serfd.storage.atomic_file import write_atomically
 from serfd.subprocesses.command import argv_of
 from serfd.subprocesses.process import ProcessResult, inherited_environment, last_lines
-from serfd.text import readable
+from serfd.text import is_printable, readable
 from serfd.toolkit.generated_file import (
     CannotMake,
     FilePlugin,
@@ -105,6 +105,7 @@ __all__ = [
     "SERVICES_TAG",
     "lacks_tags",
     "NOT_WELL",
+    "is_printable",
     "readable",
     "write_atomically",
     "read_text",

@@ -1,7 +1,7 @@
 """Definitions of services by their digest: one copy, however many members have the same."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -16,23 +16,25 @@ _INSTANCE_COST, _STRING_COST = 1024, 96
 
 
 class _Entry:
-    __slots__ = ("cost", "data", "services", "unwell")
+    __slots__ = ("cost", "data", "positions", "services", "unwell")
 
-    def __init__(self, data: bytes, services: tuple[Service, ...]) -> None:
+    def __init__(self, data: bytes, by_position: Mapping[int, Service]) -> None:
         self.data = data
-        self.services = services
+        self.services = services = tuple(by_position.values())
+        self.positions = bytes(by_position)
+        """Where each instance's health is in the tag, which counts invalid instances too."""
         self.unwell: dict[tuple[int, int], Service] = {}
-        """Copies of instances, by position and health."""
+        """Copies of instances, by index and health."""
         strings = sum(len(it.tags) + 2 * len(it.meta) + len(it.checks) for it in services)
         # Beside its encoding, a character can take four bytes.
         self.cost = 5 * len(data) + _INSTANCE_COST * (1 + len(services)) + _STRING_COST * strings
 
-    def with_health(self, position: int, health: int) -> Service:
+    def with_health(self, index: int, health: int) -> Service:
         if not health:
-            return self.services[position]
-        if (position, health) not in self.unwell:
-            self.unwell[position, health] = replace(self.services[position], health=HEALTHS[health])
-        return self.unwell[position, health]
+            return self.services[index]
+        if (index, health) not in self.unwell:
+            self.unwell[index, health] = replace(self.services[index], health=HEALTHS[health])
+        return self.unwell[index, health]
 
 
 class ServiceStore:
@@ -57,8 +59,8 @@ class ServiceStore:
             self._forget_oldest()
         return self._cost < MEMORY_MAX
 
-    def add(self, digest: bytes, data: bytes, services: tuple[Service, ...]) -> None:
-        """Keep definitions, both encoded and decoded. The caller retains the digest."""
+    def add(self, digest: bytes, data: bytes, services: Mapping[int, Service]) -> None:
+        """Keep definitions, encoded and as instances by position. The caller retains the digest."""
         if digest not in self._entries:
             entry = self._entries[digest] = _Entry(data, services)
             self._cost += entry.cost
@@ -87,7 +89,10 @@ class ServiceStore:
         entry, healths = self._entries[announced.digest], announced.healths
         if not healths:
             return entry.services
-        return tuple(entry.with_health(n, healths >> 2 * n & 3) for n in range(len(entry.services)))
+        return tuple(
+            entry.with_health(index, healths >> 2 * position & 3)
+            for index, position in enumerate(entry.positions)
+        )
 
     def _forget_oldest(self) -> None:
         digest = next(iter(self._unused))

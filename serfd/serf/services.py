@@ -5,7 +5,7 @@ from itertools import islice
 from random import Random
 
 from serfd.config.settings import GossipConfig
-from serfd.errors import CommandError, WireError
+from serfd.errors import CommandError
 from serfd.events import SERVICES_TAG, Service
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.merges import SLICE_GAP
@@ -75,15 +75,17 @@ class Services:
 
     # This node's services.
 
-    def check(self, services: Sequence[Service]) -> tuple[bytes, tuple[Service, ...]]:
+    def check(self, services: Sequence[Service]) -> tuple[bytes, dict[int, Service]]:
         """Return the definitions, encoded and as peers will read them. Raises CommandError."""
         if len(services) > INSTANCES_MAX:
             raise CommandError(f"a node can have at most {INSTANCES_MAX} instances of services")
         try:
             data = wire.encode_definitions(services)
-            decoded = wire.decode_definitions(data)
-        except (WireError, UnicodeError) as error:
+        except UnicodeError as error:
             raise CommandError(str(error)) from None
+        decoded, faults = wire.decode_definitions(data)
+        if faults:
+            raise CommandError(faults[0])
         if len(data) > DEFINITIONS_MAX:
             raise CommandError(
                 f"the services of this node would take {len(data):,} bytes, at most "
@@ -156,12 +158,10 @@ class Services:
             line = "No room for the services of %s: the catalog has reached its limit of %d MiB"
             self._log.error_limited("catalog", line, shown(owner), MEMORY_MAX >> 20)
             return False
-        try:
-            services = wire.decode_definitions(data)
-        except WireError as error:  # They match the digest, so no other member has better ones.
-            line = "Ignoring the services of %s: %s"
-            self._log.warn_limited("definitions", line, shown(owner), error)
-            services = ()
+        services, faults = wire.decode_definitions(data)
+        if faults:  # The definitions match the digest, so no other member has better ones.
+            line = "Ignoring what is invalid in the services of %s: %s"
+            self._log.warn_limited("definitions", line, shown(owner), faults[0])
         self._store.add(digest, data, services)
         return True
 

@@ -13,6 +13,8 @@ from msgspec import DecodeError, Meta, Raw, msgpack
 from serfd.config.services import is_service_address
 from serfd.errors import WireError
 from serfd.events import HEALTHS, Service
+from serfd.text import is_printable
+from serfd.wire.portable_text import MARK, escaped, unescaped
 
 INSTANCES_MAX = 256
 """Instances of services on one node."""
@@ -30,7 +32,8 @@ _U16: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
 _Row: TypeAlias = tuple[
     _Name, _Name, _U16, str, tuple[str, ...], dict[str, str], _U16, tuple[str, ...]
 ]
-_ROWS = msgpack.Decoder(Annotated[list[_Row], Meta(max_length=INSTANCES_MAX)])
+_ROW = msgpack.Decoder(_Row)
+_ROWS = msgpack.Decoder(Annotated[list[Raw], Meta(max_length=INSTANCES_MAX)])
 _ANSWER = msgpack.Decoder(Annotated[list[bytes], Meta(max_length=BATCH_MAX)])
 
 
@@ -40,6 +43,15 @@ class Announcement(NamedTuple):
     digest: bytes
     healths: int
     """Two bits for each instance, the first one lowest: an index of `HEALTHS`."""
+
+
+class Instances(NamedTuple):
+    """What a member's definitions say."""
+
+    valid: dict[int, Service]
+    """The valid instances, as passing, by their position among all."""
+    faults: list[str]
+    """Why each of the others was left out."""
 
 
 def digest_of(definitions: bytes) -> bytes:
@@ -75,18 +87,31 @@ def encode_definitions(services: Iterable[Service]) -> bytes:
         (s.id, s.name, s.port, s.address, s.tags, dict(sorted(s.meta.items())), s.weight, s.checks)
         for s in services
     ]
-    return msgpack.encode(rows)
+    return msgpack.encode(escaped(rows))
 
 
-def decode_definitions(data: bytes) -> tuple[Service, ...]:
-    """Read definitions as passing instances. Raises WireError.
+def decode_definitions(data: bytes) -> Instances:
+    """Read definitions; an invalid instance does not affect the others.
 
     Their strings end up in files and DNS answers, so they are checked like the node's own.
     """
-    services = tuple(map(_service, _decode(_ROWS, data, "definitions of services")))
-    if len({each.id for each in services}) < len(services):
-        raise WireError("two instances have the same id")
-    return services
+    found = Instances({}, [])
+    try:
+        rows = _decode(_ROWS, data, "definitions of services")
+    except WireError as error:
+        return Instances({}, [str(error)])
+    ids: set[str] = set()
+    for position, row in enumerate(rows):
+        try:
+            service = _service(_decode(_ROW, row, f"instance {position + 1}"))
+            if service.id in ids:
+                raise WireError(f"two instances have the same id, {service.id[:40]!r}")
+        except WireError as error:
+            found.faults.append(str(error))
+        else:
+            ids.add(service.id)
+            found.valid[position] = service
+    return found
 
 
 def decode_request(data: bytes) -> list[bytes]:
@@ -114,7 +139,7 @@ def decode_answer(data: bytes) -> dict[bytes, bytes]:
     return {digest_of(each): each for each in found}
 
 
-def _decode(decoder: "msgpack.Decoder[Any]", data: bytes, what: str) -> Any:
+def _decode(decoder: "msgpack.Decoder[Any]", data: bytes | Raw, what: str) -> Any:
     try:
         # Skipping it first proves that the lengths in it are true before memory is reserved.
         return decoder.decode(msgpack.decode(data, type=Raw))
@@ -125,7 +150,9 @@ def _decode(decoder: "msgpack.Decoder[Any]", data: bytes, what: str) -> Any:
 def _service(row: _Row) -> Service:
     instance, name, port, address, tags, meta, weight, checks = row
     text = "".join((instance, name, *tags, *meta, *meta.values(), *checks))
-    if not text.isprintable():
+    if MARK in text:
+        instance, name, tags, meta, checks = unescaped((instance, name, tags, meta, checks))
+    if not is_printable(text):
         raise WireError(f"the instance {instance[:40]!r} has text that is not printable")
     if address and not is_service_address(address):
         raise WireError(f"the instance {instance[:40]!r} has the address {address[:80]!r}")

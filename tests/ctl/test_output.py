@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from serfd.ctl import output as ctl_text
 from serfd.ctl.output import address_text
+from serfd.text import is_printable
 from tests.ctl.runs import member_map
 
 
@@ -86,7 +87,7 @@ def test_missing_fields_of_a_member_are_empty():
 def test_a_malicious_tag_cannot_add_a_line(text):
     found = ctl_text.members_text([member_map("n1", Tags={text: text}), member_map(text)])
     assert found.count("\n") == 2
-    assert all(line.isprintable() for line in found.split("\n"))
+    assert all(is_printable(line) for line in found.split("\n"))
 
 
 JSON = st.recursive(

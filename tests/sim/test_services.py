@@ -233,13 +233,14 @@ def test_damaged_answers_are_never_shown(monkeypatch):
     assert served(cluster)[0] > 60
 
 
-def test_invalid_definitions_are_fetched_once_and_ignored(monkeypatch, caplog):
+def test_an_invalid_instance_is_fetched_once_and_hides_no_other(monkeypatch, caplog):
     cluster = make(2, 1)
     services = cluster.processes["n0"].node.layer.services
-    monkeypatch.setattr(services, "check", lambda it: (wire.encode_definitions(it), it))
-    publish(cluster, "n0", replace(WEB, name="web\nserver other"))
+    monkeypatch.setattr(services, "check", lambda it: (wire.encode_definitions(it), {}))
+    critical = replace(API, health="critical")
+    publish(cluster, "n0", replace(WEB, name="web\nserver other"), critical)
     cluster.pass_time(10)
-    assert (seen(cluster, "n0", "n1"), served(cluster)) == ((), [1, 0])
+    assert (seen(cluster, "n0", "n1"), served(cluster)) == ((critical,), [1, 0])
     assert "not printable" in caplog.text
 
 

@@ -1,0 +1,61 @@
+"""Text of services in a form that serfd 0.3.0 accepts, on the wire and in `services.json`.
+
+That release accepts only what `str.isprintable` does, and discards all instances of a node if one
+of them has, say, a no-break space. So such a character is written as `␛{a0}`. Later releases read
+the character, and 0.3.0 shows the escape. Text that 0.3.0 accepts is written as it is.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from serfd.text import is_printable
+
+MARK = "␛{"
+"""How each escape begins."""
+_ESCAPE = r"␛\{((?:10|[0-9a-f])?[0-9a-f]{2,4})\}"
+
+
+def escaped(value: Any) -> Any:
+    """Return a string, or lists and mappings of strings, in the form that 0.3.0 accepts."""
+    return _with_each_string(value, _escape)
+
+
+def unescaped(value: Any) -> Any:
+    """Undo `escaped`."""
+    return _with_each_string(value, _unescape)
+
+
+def _with_each_string(value: Any, change: Callable[[str], str]) -> Any:
+    match value:
+        case str():
+            return change(value)
+        case list() | tuple():
+            return type(value)(_with_each_string(each, change) for each in value)
+        case Mapping():
+            return {change(key): _with_each_string(each, change) for key, each in value.items()}
+        case _:
+            return value
+
+
+def _escape(text: str) -> str:
+    text = text.replace(MARK, _escape_of(MARK[0]) + MARK[1])
+    if text.isprintable():
+        return text
+    # What no release accepts stays as it is, so that readers refuse it.
+    return "".join(
+        _escape_of(char) if is_printable(char) and not char.isprintable() else char for char in text
+    )
+
+
+def _escape_of(char: str) -> str:
+    return f"{MARK}{ord(char):x}}}"
+
+
+def _unescape(text: str) -> str:
+    return re.sub(_ESCAPE, _character_of, text) if MARK in text else text
+
+
+def _character_of(escape: re.Match[str]) -> str:
+    char = chr(int(escape[1], 16))
+    return char if is_printable(char) else escape[0]

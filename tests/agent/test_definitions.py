@@ -1,0 +1,26 @@
+"""Text in registered instances: what is accepted, and how it is stored."""
+
+import json
+
+import pytest
+
+from serfd.agent.definitions import Definitions
+from serfd.config.durations import Seconds
+from serfd.config.services import ServiceCheck, ServiceSettings
+
+TEXT = "10\xa0GB 👩\u200d💻 \U000efffd"
+
+
+def test_spaces_and_joiners_are_stored_in_a_form_that_0_3_0_accepts():
+    settings = ServiceSettings(
+        tags=(TEXT,), meta={TEXT: TEXT}, check=ServiceCheck(ttl=Seconds(5.0))
+    )
+    registered = Definitions(maintenance={TEXT: "why"}).with_instance(TEXT, settings)
+    stored = json.dumps(registered.as_json(), ensure_ascii=False)
+    assert stored.isprintable()
+    assert Definitions.from_json(json.loads(stored)) == registered
+
+
+def test_a_name_must_fit_with_its_escapes():
+    with pytest.raises(ValueError, match="too long: its special spaces"):
+        Definitions().with_instance("\xa0" * 100, ServiceSettings())
