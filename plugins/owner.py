@@ -120,7 +120,7 @@ class Thing:
         self._agent = agent
         self._name = name
         self.owners = settings.owners(agent)
-        start_max = settings.timeout * (bool(settings.unit) + bool(settings.gained))
+        start_max = sum(settings.timeout for step in (settings.unit, settings.gained) if step)
         self._lease = self.owners.lease(name, self._lease_changed, start_max=start_max)
         self.holder = Holder(
             agent, name, take=self._take, release=self._release, changed=self._changed,

@@ -25,7 +25,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import structs
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from serfd.hooks import (
@@ -39,18 +39,18 @@ from serfd.hooks import (
     ProcessResult,
     Query,
     Selection,
+    StateFile,
     Struct,
     UserEvent,
     hookimpl,
     problem,
-    write_atomically,
 )
 
 from .history import OUTPUT_MAX, History, Record
 from .jobs import Job
 from .messages import Done, Gate, NotHere, Refused, Start
 from .once import CLOCK_CHECK, OnceJob
-from .turns import Turns
+from .slots import Slots
 
 RUN: Final = "run"
 """The name of the queries and user events that ask for a run."""
@@ -104,15 +104,16 @@ class Plugin:
         self._run = run
         self._now = now or agent.wall_clock
         self._signing_clock = now or (lambda: datetime.now(UTC).timestamp())
-        self._turns = Turns(agent)
+        self._slots = Slots(agent)
         self._once: dict[str, OnceJob] = {}
         self._selections = {name: Selection(tags=job.tags) for name, job in settings.jobs.items()}
         self._running: dict[str, str] = {}
-        """The id of the current run of each job that runs or waits for its turn."""
+        """The id of the current run of each job that runs or waits for its slot."""
         self._awaited: set[str] = set()
         """The jobs for which a request waits until they are handed over to this member."""
         self._refused = 0
         """Refused requests since the last log line about them."""
+        self._files: list[StateFile] = []
         self._gate: Gate
         self._history: History
 
@@ -122,17 +123,22 @@ class Plugin:
         directory = self._agent.state_dir
         try:
             self._gate = Gate(
-                self._settings.secret or "", directory / "requests.json", self._signing_clock
+                self._agent,
+                self._settings.secret or "",
+                directory / "requests.json",
+                self._signing_clock,
             )
         except OSError as error:
             raise ConfigError(str(error)) from None
+        self._keep(self._gate.file)
         self._history = History(directory / "runs")
         for name, job in self._settings.jobs.items():
             if job.once:
                 self._once[name] = OnceJob(
                     self._agent, name, job, file=self._file(name, "json"), now=self._now,
-                    begin=partial(self._begin_turn, name), missed=partial(self._missed, name),
+                    begin=partial(self._begin_occurrence, name), missed=partial(self._missed, name),
                 )  # fmt: skip
+                self._keep(self._once[name].file)
             elif job.runs_at_boot:
                 self._agent.later(0, self._run_after_boot, name)
             elif job.runs_by_itself:
@@ -151,7 +157,7 @@ class Plugin:
             except Refused as error:
                 self._log_refusal("report", error)
             else:
-                self._turns.reported(done.id, done.node, ok=done.ok)
+                self._slots.reported(done.id, done.node, ok=done.ok)
 
     @hookimpl
     def query(self, query: Query) -> None:
@@ -178,8 +184,8 @@ class Plugin:
 
     @hookimpl
     def member_failed(self, members: Sequence[Member]) -> None:
-        """Let others take their turn."""
-        self._turns.gone(members)
+        """Let the members after them start."""
+        self._slots.gone(members)
 
     member_leave = member_reap = member_failed
 
@@ -198,9 +204,11 @@ class Plugin:
         return None
 
     @hookimpl
-    def stop(self) -> None:
-        """Give up jobs that wait for their turn. Programs are left running."""
-        self._turns.stop()
+    async def stop(self) -> None:
+        """Give up jobs that wait for their slot, and finish writing. Programs are left running."""
+        self._slots.stop()
+        for file in self._files:
+            await file.stop()
 
     # Requests.
 
@@ -212,19 +220,28 @@ class Plugin:
         try:
             start, job, is_signed = self._checked(payload)
             argv = job.argv(start.args)
-            if is_signed:
-                self._gate.admit(start)
+            stored = self._gate.admit(start) if is_signed else succeed("")
         except NotHere as error:
             answer({"skipped": str(error)})
             return ""
-        except (Refused, OSError) as error:
-            self._log_refusal("request", error)
-            answer({"error": f"refused: {error}"})
+        except Refused as error:
+            self._refuse(error, answer)
             return ""
         identity = start.id if is_signed and start.id else _digest(payload, start, occasion)
-        deadline = self._agent.reactor.seconds() + HANDOVER_WAIT
-        self._begin_if_here(identity, start.job, argv, answer, deadline)
+
+        def begin(error: str) -> None:
+            if error:
+                self._refuse(Refused(error), answer)
+            else:
+                deadline = self._agent.reactor.seconds() + HANDOVER_WAIT
+                self._begin_if_here(identity, start.job, argv, answer, deadline)
+
+        self._watch(stored.addCallback(begin), f"Job {start.job!r}")
         return identity
+
+    def _refuse(self, why: Refused, answer: Answer) -> None:
+        self._log_refusal("request", why)
+        answer({"error": f"refused: {why}"})
 
     def _begin_if_here(
         self, identity: str, name: str, argv: Sequence[str], answer: Answer, deadline: float
@@ -304,36 +321,51 @@ class Plugin:
 
     # Timers.
 
-    def _plan(self, name: str, job: Job, at: float) -> None:
-        """Run a job at a time, in seconds since 1970, and at all following ones."""
-        left = at - self._now()
-        if left > 0:  # the clock may be set meanwhile
-            self._agent.later(min(left, CLOCK_CHECK), self._plan, name, job, at)
-            return
-        self._begin_turn(name, at)
-        self._plan(name, job, job.next_time(max(at, self._now())))
+    def _plan(self, name: str, job: Job, at: float, last: float | None = None) -> None:
+        """Run a job at a time, in seconds since 1970, and at all following ones.
+
+        The clock may be set meanwhile. If it is set forward, one run makes up for all that were
+        skipped. If it is set back, the job follows it, but does not repeat its `last` occurrence:
+        a backup that began at 3:30 does not begin again because the clock is corrected to 3:29.
+        """
+        now = self._now()
+        if at <= now:
+            self._begin_occurrence(name, at)
+            last = at
+        at = job.next_time(now)
+        if at == last:
+            at = job.next_time(at)
+        self._agent.later(min(at - now, CLOCK_CHECK), self._plan, name, job, at, last)
 
     async def _run_after_boot(self, name: str) -> None:
-        file, boot = self._file(name, "boot"), BOOT_ID.read_bytes()
-        if not file.exists() or file.read_bytes() != boot:
-            await self._agent.in_thread(write_atomically, file, boot)
-            self._begin_turn(name, self._now())
+        agent, path, boot = self._agent, self._file(name, "boot"), BOOT_ID.read_bytes()
+        if not path.exists() or path.read_bytes() != boot:
+            file = StateFile(path, lambda: boot, agent.in_thread, agent.reactor, encode=bytes)
+            self._keep(file)
+            # On a full disk the job runs all the same; the file is written when there is room.
+            await file.save()
+            self._begin_occurrence(name, self._now())
 
-    def _begin_turn(self, name: str, at: float) -> None:
+    def _begin_occurrence(self, name: str, at: float) -> None:
         def ended(outcome: Mapping[str, Any]) -> None:
             if "error" in outcome:
                 self._missed(name, [at], outcome["error"])
 
-        # All members give the same id to the same turn, so `at_once` works for timers too.
+        # All members give the same id to the same occurrence, so `at_once` works for timers too.
         identity = sha256(f"{name} at {at:.0f}".encode()).hexdigest()[:16]
         if name in self._once or self._selections[name](self._agent.me):
             self._begin(identity, name, self._settings.jobs[name].argv({}), ended)
 
-    def _missed(self, name: str, turns: Sequence[float], why: str) -> None:
-        first, last = (f"{datetime.fromtimestamp(turns[at], UTC):%FT%TZ}" for at in (0, -1))
-        which = f"its turn of {first}" if first == last else f"its turns from {first} to {last}"
-        self._agent.logger.warning("Job %r has missed %s: %s", name, which, why)
-        self._agent.metrics.count("missed", len(turns))
+    def _missed(self, name: str, times: Sequence[float], why: str) -> None:
+        first, last = (f"{datetime.fromtimestamp(times[at], UTC):%FT%TZ}" for at in (0, -1))
+        which = f"occurrence of {first}" if first == last else f"occurrences from {first} to {last}"
+        self._agent.logger.warning("Job %r has missed its %s: %s", name, which, why)
+        self._agent.metrics.count("missed", len(times))
+
+    def _keep(self, file: StateFile) -> None:
+        """Report it while the file cannot be written, and finish writing it at the stop."""
+        file.problem.connect(self._agent.report_problem)
+        self._files.append(file)
 
     def _file(self, name: str, suffix: str) -> Path:
         return self._agent.state_dir / f"job-{sha256(name.encode()).hexdigest()[:16]}.{suffix}"
@@ -357,27 +389,27 @@ class Plugin:
     async def _take_part(
         self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer
     ) -> None:
-        """Run a job, with `at_once` when it is this node's turn."""
+        """Run a job, with `at_once` when this node's slot has come."""
         try:
             if not job.at_once:
                 await self._carry_out(identity, name, job, argv, answer)
                 return
-            turn = self._turns.take(identity, job)
+            slot = self._slots.take(identity, job)
             try:
                 agent = self._agent
-                why = await turn.verdict or ("" if agent.is_survivor else agent.trust.reason)
+                why = await slot.verdict or ("" if agent.is_survivor else agent.trust.reason)
                 if why:
                     agent.logger.warning("Job %r (%s) is not run: %s", name, identity, why)
                     answer({"id": identity, "skipped": why})
                     is_good = False
                 else:
                     is_good = await self._carry_out(identity, name, job, argv, answer)
-                if not turn.is_overdue:  # otherwise the others give up too, without a report
+                if not slot.is_overdue:  # otherwise the others give up too, without a report
                     self._report(identity, job, ok=is_good)
-                turn.advanced()
-                await turn.over
+                slot.advanced()
+                await slot.over
             finally:
-                self._turns.forget(identity)
+                self._slots.forget(identity)
         finally:
             del self._running[name]
             if name in self._once:

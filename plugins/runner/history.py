@@ -11,6 +11,8 @@ from serfd.hooks import Struct, write_atomically
 
 RUNS_MAX: Final = 100
 DAYS_MAX: Final = 7
+AHEAD_MAX: Final = 2.0
+"""Seconds by which the time of a new file may be ahead of the clock."""
 OUTPUT_MAX: Final = 262_144
 """Bytes that are kept of the end of a program's stdout, and of its stderr."""
 
@@ -48,10 +50,12 @@ class History:
             return None
 
     def _delete_old(self) -> None:
-        files = [(file.stat().st_mtime, file) for file in self._directory.iterdir()]
-        oldest = datetime.now(UTC).timestamp() - DAYS_MAX * 86_400
-        for place, (written, file) in enumerate(sorted(files, reverse=True)):
-            if place >= RUNS_MAX or written < oldest:
+        now = datetime.now(UTC).timestamp()
+        ages = [(now - file.stat().st_mtime, file) for file in self._directory.iterdir()]
+        # A file from the future was written before the clock was set back, so it is not the newest.
+        ages.sort(key=lambda each: (each[0] < -AHEAD_MAX, each))
+        for place, (age, file) in enumerate(ages):
+            if place >= RUNS_MAX or age > DAYS_MAX * 86_400:
                 file.unlink()
 
     def _file(self, run: str) -> Path:

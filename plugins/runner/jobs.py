@@ -56,7 +56,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Only one of the members runs it."""
 
     catch_up: Seconds = Seconds(300.0)
-    """With `once`: a turn that was missed is made up within this time."""
+    """With `once`: an occurrence that was missed is made up within this time."""
 
     quorum: int | str = 0
     """With `once`: it runs only where so many of its members answer, such as `"majority of 5"`."""

@@ -10,14 +10,16 @@ from pathlib import Path
 from typing import Annotated, Final, TypeVar
 
 import msgspec
+from twisted.internet.defer import Deferred
 
-from serfd.hooks import Meta, Struct, write_atomically
+from serfd.hooks import Agent, Meta, StateFile, Struct
 
 AGE_MAX: Final = 60
 """Seconds by which the time of a signed request and this node's clock may differ."""
 REMEMBERED: Final = 2 * AGE_MAX
-"""Seconds for which the id of a request is kept; the second half is for a clock that
-is set back."""
+"""Seconds for which the id of a request is kept at least: it may have come `AGE_MAX` early."""
+LATEST_KEPT: Final = 256
+"""So many ids are kept however old they are: a clock that is set back makes them valid again."""
 IDS_MAX: Final = 4096
 """Ids that are kept. When so many are there, further requests are refused: an id that were
 forgotten early could be used again."""
@@ -59,21 +61,26 @@ T = TypeVar("T", Start, Done)
 class Gate:
     """Decides which messages are genuine, and lets each signed request in once."""
 
-    def __init__(self, secret: str, file: Path, now: Callable[[], float]) -> None:
+    def __init__(self, agent: Agent, secret: str, file: Path, now: Callable[[], float]) -> None:
         """`file` keeps the ids of requests, so that a restart does not forget them.
 
         `now` returns the seconds since 1970. Raises OSError if the file cannot be read.
         """
         self._key = secret.encode()
-        self._file = file
+        self._clock = agent.reactor
         self._now = now
         self._ids: dict[str, int] = {}
-        """The time of each request that was let in."""
+        """The time of each request that was let in, in the order of their arrival."""
+        self.file = StateFile(
+            file, lambda: self._ids, agent.in_thread, agent.reactor, encode=msgspec.json.encode
+        )
         if file.exists():
             try:
                 self._ids = msgspec.json.decode(file.read_bytes(), type=dict[str, int])
             except msgspec.MsgspecError as error:
                 raise OSError(f"{file} is damaged, delete it: {error}") from None
+        self._arrivals = dict.fromkeys(self._ids, self._clock.seconds())
+        """When each of them arrived or was read, on the reactor's clock."""
 
     def seal(self, message: Start | Done) -> bytes:
         """Return the message as it is sent, signed if there is a secret."""
@@ -107,15 +114,26 @@ class Gate:
             raise Refused("it was received before")
         return start.id
 
-    def admit(self, start: Start) -> None:
-        """Let a signed request in, this once. Raises Refused; OSError if it cannot be noted."""
+    def admit(self, start: Start) -> Deferred[str]:
+        """Let a signed request in, this once. Raises Refused.
+
+        Fires with "" when its id is stored, or with why that failed.
+        """
         identity = self.check(start)
-        oldest = self._now() - REMEMBERED
-        self._ids = {each: time for each, time in self._ids.items() if time > oldest}
+        self._forget_expired()
         if len(self._ids) >= IDS_MAX:
             raise Refused(f"there were {IDS_MAX} requests within {REMEMBERED} s")
         self._ids[identity] = start.time
-        write_atomically(self._file, msgspec.json.encode(self._ids))
+        self._arrivals[identity] = self._clock.seconds()
+        return self.file.save()
+
+    def _forget_expired(self) -> None:
+        """Both clocks must agree: the wall clock may be ahead now, and be corrected in a moment."""
+        date, now = self._now(), self._clock.seconds()
+        for identity in list(self._ids)[:-LATEST_KEPT]:
+            is_valid = abs(date - self._ids[identity]) <= AGE_MAX
+            if not is_valid and now - self._arrivals[identity] > REMEMBERED:
+                del self._ids[identity], self._arrivals[identity]
 
     def _sign(self, body: bytes, key: bytes) -> bytes:
         return hmac.new(key, body, "sha256").hexdigest().encode()

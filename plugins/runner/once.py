@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from serfd.hooks import Agent, Meta, Owners, Selection, Struct, write_atomically
+from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct
 
 from .jobs import Job
 
@@ -75,6 +75,9 @@ class OnceJob:
         self._cancel: Callable[[], None] = lambda: None
         self._members = agent.watch(Selection(tags=job.tags), trusted=False)
         """Those that have failed or left too."""
+        self.file = StateFile(
+            file, self._saved, agent.in_thread, agent.reactor, encode=msgspec.json.encode
+        )
         self.owners = Owners(agent, tags=job.tags, quorum=job.quorum, allowance=0)
         self._lease = self.owners.lease(name, self._lease_changed)
         if job.runs_by_itself:
@@ -83,7 +86,7 @@ class OnceJob:
 
     def set_running(self, *, is_running: bool) -> None:
         """Note that a run has begun or ended. The job does not move during a run."""
-        self._running_since = self._now() if is_running else None
+        self._running_since = self._agent.reactor.seconds() if is_running else None
         self._lease.use(self, is_running=is_running)
         self._wake_in(0)
 
@@ -124,7 +127,7 @@ class OnceJob:
             self._wake_in(turn - now)
         elif self._running_since is not None:
             # A run that only began late delays the next turn; one that is too long costs it.
-            if now - self._running_since >= job.next_time(turn) - turn:
+            if self._agent.reactor.seconds() - self._running_since >= job.next_time(turn) - turn:
                 self._skip(turn, now, "it is still running")
             self._wake_in(1)
         elif not (self._may_act() and self._is_confirmed()):
@@ -143,7 +146,7 @@ class OnceJob:
 
     def _report_unserved(self, now: float, oldest: float) -> None:
         """Report the turns that expire while, for all that this node knows, nobody can run them."""
-        if self._may_act() and self.owners.owner(self._name) is not None:
+        if (self._may_act() and self.owners.owner(self._name) is not None) or now < self._served_at:
             self._served_at = now
         elif (turn := self._job.next_time(max(self._served_at, self._lease.mark))) < oldest:
             self._skip(turn, oldest, self._agent.trust.reason or "too few of its members are alive")
@@ -182,19 +185,17 @@ class OnceJob:
         if 0 < seen < lease.mark_since and (turn := self._job.next_time(seen)) <= lease.mark_since:
             self._report(turn, lease.mark_since, "a member that knew no earlier turn took over")
 
-    async def _save_mark(self) -> None:
+    def _save_mark(self) -> None:
         lease = self._lease
         if not lease.mark or (turn := self._job.next_time(lease.mark)) == self._saved_turn:
             return
         self._saved_turn = turn
-        members = self._members.by_name
+        _ = self.file.save()
+
+    def _saved(self) -> _Saved:
+        members, lease = self._members.by_name, self._lease
         witnesses = sorted({*members, *self._unseen}) if len(members) <= WITNESSES_MAX else []
-        saved = _Saved(1, self._schedule, lease.mark, witnesses, lease.mark_since)
-        content = msgspec.json.encode(saved)
-        try:
-            await self._agent.in_thread(write_atomically, self._file, content)
-        except OSError as error:
-            self._agent.logger.error("The last turn of job %r is not saved: %s", self._name, error)
+        return _Saved(1, self._schedule, lease.mark, witnesses, lease.mark_since)
 
     def _read(self) -> tuple[int, int]:
         try:

@@ -63,7 +63,7 @@ class Link:
         else:
             options = _TARGET_LINK + self._own
             # Without the router flag, hosts delete their default route through this address.
-            flags = _OVERRIDE | _ROUTER * is_router(self._interface)
+            flags = _OVERRIDE | _ROUTER if is_router(self._interface) else _OVERRIDE
             self._send_ndp(_ADVERTISEMENT, flags, self._ip, _ALL_NODES, options)
 
     def holder(self) -> str:

@@ -42,6 +42,7 @@ from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.patterns import matcher
 from serfd.storage.atomic_file import write_atomically
+from serfd.storage.state_file import StateFile
 from serfd.subprocesses.command import argv_of
 from serfd.subprocesses.process import ProcessResult, inherited_environment, last_lines
 from serfd.text import is_printable, readable
@@ -108,6 +109,7 @@ __all__ = [
     "is_printable",
     "readable",
     "write_atomically",
+    "StateFile",
     "read_text",
     "is_litter",
     "install_command",

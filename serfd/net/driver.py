@@ -5,7 +5,6 @@ what the messages mean.
 """
 
 import logging
-import time
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
@@ -38,6 +37,7 @@ from serfd.events import Event
 from serfd.limits import LimitedLog
 from serfd.net.alarm import Alarm, Clock
 from serfd.net.transport import ConnectFactory, StreamProtocol
+from serfd.net.wall_clock import WallClock
 from serfd.serf.node import Node
 from serfd.storage.snapshot_file import SnapshotFile
 
@@ -115,6 +115,7 @@ class Driver:
         self._beat_interval = 0.0
         self._beat_due: float | None = None
         self._limited_log = LimitedLog(_log)
+        self._wall_clock = WallClock()
         self.internal_errors = 0
         """Inputs and effects that raised because of a bug. Each was logged and dropped."""
         self.send_errors = 0
@@ -268,7 +269,7 @@ class Driver:
         """
         try:
             now = self._reactor.seconds()
-            self._node.clock_read(now, time.time())  # noqa: TID251 - a date, not a duration
+            self._node.clock_read(now, self._wall_clock.read())
             return happened(now, *args, **kwargs)
         except Exception:
             self._internal_error("An input was dropped by an internal error", happened.__name__)

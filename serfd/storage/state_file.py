@@ -26,6 +26,10 @@ class _Content(msgspec.Struct):
     state: Any = None
 
 
+def _versioned(state: object) -> bytes:
+    return msgspec.json.encode(_Content(VERSION, state))
+
+
 class StateFile:
     """Saves that are asked for during a write share the next one."""
 
@@ -35,8 +39,14 @@ class StateFile:
         current: Callable[[], object],
         in_thread: Callable[..., Deferred[str]],
         clock: Any,
+        *,
+        encode: Callable[[Any], bytes] = _versioned,
     ) -> None:
-        """`current` returns the value to write. Without a `path`, nothing is stored."""
+        """`current` returns the value to write. Without a `path`, nothing is stored.
+
+        `encode` is for a file with a format of its own, which `load` cannot read.
+        """
+        self._encode = encode
         self._path = path
         self._current = current
         self._in_thread = in_thread
@@ -77,9 +87,9 @@ class StateFile:
         return saved
 
     def stop(self) -> Deferred[str]:
-        """Retry a failed write for the last time: a successor may take the file over."""
+        """Finish writing, and retry a failure for the last time: a successor may take the file."""
         self._is_stopped = True
-        return self.save() if self.problem.current else succeed("")
+        return self.save() if self._is_writing or self.problem.current else succeed("")
 
     def _cancel_retry(self) -> None:
         if self._retry is not None and self._retry.active():
@@ -90,7 +100,7 @@ class StateFile:
         try:
             while self._waiting:
                 waiting, self._waiting = self._waiting, []
-                content = msgspec.json.encode(_Content(VERSION, self._current()))
+                content = self._encode(self._current())
                 error = await self._in_thread(_write, path, content)
                 if error and unwritable(error) != self.problem.current:
                     _log.error("%s", error)

@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.selection import Selection
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
+from serfd.limits import Backoff
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
@@ -133,8 +134,9 @@ class Holder:
         self._was_taken = False
         self._is_busy = self._is_taking = False
         self._waiting: list[Deferred[None]] = []
-        self._retry = self._retry_min = min(RETRY_MIN, retry_max)
-        self._retry_max = retry_max
+        self._backoff = Backoff(first=RETRY_MIN, longest=retry_max)
+        self._failures = 0
+        """How often the current step has failed."""
         self._logged_at = -math.inf
         """When the last failure was logged."""
         self._cancel_retry: Callable[[], None] = lambda: None
@@ -149,7 +151,7 @@ class Holder:
     def want(self, *, is_wanted: bool) -> None:
         """Take the thing, or release it, as soon as the step in progress has ended."""
         if is_wanted is not self._is_wanted:
-            self._retry = self._retry_min
+            self._failures = 0
         elif self.error:
             return  # the next attempt is planned
         self._is_wanted = is_wanted
@@ -187,14 +189,16 @@ class Holder:
             try:
                 await self._steps[goal]()
             except Exception as error:  # noqa: BLE001 - logged; the step is repeated
-                self._failed(error, goal=goal)
+                self._failures += 1
+                pause = self._backoff.pause(self._failures)
+                self._failed(error, pause, goal=goal)
                 if goal is self._is_wanted:
-                    self._cancel_retry = self._agent.later(self._retry, self._start)
-                    self._retry = min(2 * self._retry, self._retry_max)
+                    self._cancel_retry = self._agent.later(pause, self._start)
                     return
+                self._failures = 0
             else:
                 self.error = ""
-                self._retry = self._retry_min
+                self._failures = 0
                 if self._was_taken:
                     text = f"{self._name}: {'taken' if goal else 'released'}"
                     self._agent.logger.info("%s", text)
@@ -207,15 +211,15 @@ class Holder:
             self.is_held = is_held
             self._changed()
 
-    def _failed(self, error: Exception, *, goal: bool) -> None:
+    def _failed(self, error: Exception, pause: float, *, goal: bool) -> None:
         before, self.error = self.error, str(error) or type(error).__name__
         what = f"{self._name}: cannot be {'taken' if goal else 'released'}: {self.error}"
         details = {} if isinstance(error, HolderError) else {"details": error}
-        next_one = f"; next attempt in {self._retry:g} s" * (goal is self._is_wanted)
+        next_one = f"; next attempt in {pause:g} s" if goal is self._is_wanted else ""
         self._agent.failed(what)
         # With a short `retry_max`, the same failure is logged once a minute only.
         now = self._agent.reactor.seconds()
-        if self.error != before or self._retry < self._retry_max or now > self._logged_at + 59:
+        if self.error != before or pause < self._backoff.longest or now > self._logged_at + 59:
             self._logged_at = now
             self._agent.logger.error("%s%s", what, next_one, extra=details)
 

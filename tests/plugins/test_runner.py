@@ -5,7 +5,7 @@ import json
 import os
 import subprocess
 from datetime import UTC, datetime
-from itertools import count
+from itertools import count, pairwise
 from random import Random
 from zoneinfo import ZoneInfo, available_timezones
 
@@ -14,7 +14,7 @@ import pytest
 from plugins.runner import Plugin
 from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, History, Record
 from plugins.runner.jobs import Job
-from plugins.runner.messages import AGE_MAX, IDS_MAX, Refused
+from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
 from serfd.ctl.commands.run import request
 from serfd.hooks import ConfigError, ProcessResult, Seconds
 from serfd.subprocesses.pid_file import remember
@@ -142,11 +142,30 @@ def test_a_request_may_be_a_minute_old(cluster, age, is_run):
     assert runs(cluster) == is_run
 
 
+def flood(cluster, size):
+    """Let the gate remember further requests, without the cost of writing each."""
+    gate, ids = cluster.plugin()._gate, [f"{n:016x}" for n in range(10**9, 10**9 + size)]
+    gate._ids |= dict.fromkeys(ids, int(cluster.now))
+    gate._arrivals |= dict.fromkeys(ids, cluster.now)
+
+
+@pytest.mark.parametrize(("further", "pause"), [(LATEST_KEPT, 0), (0, 300)])
+def test_a_request_is_not_accepted_again_after_steps_of_the_clock(cluster, further, pause):
+    runner, sent_at = cluster.plugin(), int(cluster.now)
+    first = signed("signed", time=sent_at)
+    cluster.user_event("run", first)
+    flood(cluster, further)
+    cluster.run(pause)
+    runner.clock_error = 7200.0
+    cluster.user_event("run", signed("signed", time=int(cluster.now) + 7200))
+    runner.clock_error = sent_at - cluster.now
+    assert "received before" in answers(cluster, first)["n1"]["error"]
+
+
 def test_a_flood_does_not_make_the_plugin_forget_a_request(cluster):
-    gate = cluster.plugin()._gate
     first = signed("signed", time=int(cluster.now))
     cluster.user_event("run", first)
-    gate._ids |= {f"{n:016x}": int(cluster.now) for n in range(10**9, 10**9 + IDS_MAX)}
+    flood(cluster, IDS_MAX)
     refused = answers(cluster, signed("signed", time=int(cluster.now)))
     assert refused == {"n1": {"error": f"refused: there were {IDS_MAX} requests within 120 s"}}
     assert "received before" in answers(cluster, first)["n1"]["error"]
@@ -240,6 +259,15 @@ def test_old_output_is_deleted(tmp_path):
     history.write(Record(id="e" * 16, job="a", exit=0, seconds=1.0, stdout="", stderr=""))
     assert [file.stem for file in (tmp_path / "runs").iterdir()] == ["e" * 16]
     assert [file.name for file in tmp_path.iterdir()] == ["runs"]
+
+
+def test_output_from_before_the_clock_was_set_back_does_not_displace_new_output(tmp_path):
+    history, ahead = History(tmp_path), datetime.now(UTC).timestamp() + 7200
+    for number in range(RUNS_MAX):
+        (file := tmp_path / f"{number:016x}.json").touch()
+        os.utime(file, (ahead, ahead))
+    history.write(Record(id="f" * 16, job="a", exit=0, seconds=1.0, stdout="", stderr=""))
+    assert history.read("f" * 16)
 
 
 def test_a_request_over_http_runs_on_all_members(serf_cluster):
@@ -363,9 +391,9 @@ def test_a_request_waits_for_the_handover_of_its_job(serf_cluster):
 class Ledger(Runner):
     """Notes the turns that it begins."""
 
-    def _begin_turn(self, name, at):
+    def _begin_occurrence(self, name, at):
         self.turns.append((at, self._agent.name))
-        super()._begin_turn(name, at)
+        super()._begin_occurrence(name, at)
 
 
 def once(cluster, monkeypatch, **job):
@@ -468,7 +496,7 @@ def test_a_member_that_never_ran_the_job_reports_what_was_missed(serf_cluster, m
     cluster.fail(owner)
     cluster.restart(standby)
     cluster.run(3)
-    assert "turn of 1970-01-01T00:01:00Z" in cluster.log
+    assert "occurrence of 1970-01-01T00:01:00Z" in cluster.log
 
 
 def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatch):
@@ -596,6 +624,50 @@ def test_a_timer_follows_a_clock_that_is_set(serf_cluster):
     assert len(runner.spans) == 1
     cluster.run(3600)
     assert len(runner.spans) == 2
+
+
+@pytest.mark.parametrize(
+    "job", [{"every": "20s"}, {"every": "20s", "once": True}, {"cron": "* * * * *"}]
+)
+def test_a_job_goes_on_when_a_clock_that_was_ahead_is_corrected(serf_cluster, job):
+    cluster = serf_cluster(1)
+    (runner,) = load(cluster, **job, catch_up="0s")
+    runner.clock_error = 7200.0
+    cluster.run(95)
+    runner.clock_error, before = 0.0, len(runner.spans)
+    cluster.run(120)
+    assert len(runner.spans) - before >= (1 if "cron" in job else 5)
+
+
+def test_the_last_occurrence_is_not_repeated_when_the_clock_is_set_back(serf_cluster):
+    cluster = serf_cluster(1)
+    (runner,) = load(cluster, every="200s")
+    cluster.run(215)
+    runner.clock_error = -100.0
+    cluster.run(300)
+    assert [round(span[0]) for span in runner.spans] == [200, 500]
+
+
+def test_a_slow_disk_gets_one_write_of_a_watermark_at_a_time(serf_cluster):
+    cluster = serf_cluster(1)
+    writes = []
+
+    class SlowDisk(Runner):
+        def __init__(self, agent, settings):
+            super().__init__(agent, settings)
+            in_thread = agent.in_thread
+
+            def slowly(function, *args):
+                if args and str(args[0]).endswith(".json"):
+                    writes.append(cluster.now)
+                return agent.sleep(7).addCallback(lambda _: in_thread(function, *args))
+
+            agent.in_thread = slowly
+
+    cluster.load(SlowDisk, jobs={"work": {"command": ["true"], "every": "5s", "once": True}})
+    cluster.run(100)
+    assert len(writes) > 2
+    assert min(later - earlier for earlier, later in pairwise(writes)) > 6.9
 
 
 def test_a_short_secret_is_refused_without_being_shown(serf_cluster):

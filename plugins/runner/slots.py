@@ -1,4 +1,4 @@
-"""`Turns`: at most a few members run a job at the same time, in the order of their names.
+"""`Slots`: at most a few members run a job at the same time, in the order of their names.
 
 A member may start while fewer than `at_once` of the members before it are unfinished. Of all that
 run at some moment, the last one by name has the others before it, so there are never more. And no
@@ -20,13 +20,13 @@ MARGIN = 30.0
 """Seconds that a member may need, besides the job itself, until its report is here."""
 
 
-class Turn:
-    """The turn of this node in one run, and the end of the run."""
+class Slot:
+    """The place of this node in one run, and the end of the run."""
 
     def __init__(
         self, agent: Agent, job: Job, before: Collection[str], after: Iterable[str]
     ) -> None:
-        """`before` and `after` are the other members, by when their turn comes."""
+        """`before` and `after` are the other members, by when they start."""
         self._agent = agent
         self._job = job
         self._before = set(before)
@@ -74,29 +74,30 @@ class Turn:
             self.verdict.callback(verdict)
 
 
-class Turns:
-    """The turns of this node, and what other members reported."""
+class Slots:
+    """The slots of this node, and what other members reported."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self._turns: dict[str, Turn] = {}
-        """The turns in runs that are not over, by the id of the run; at most one for each job."""
+        self._slots: dict[str, Slot] = {}
+        """The slots in runs that are not over, by the id of the run; at most one for each job."""
         self._reports: OrderedDict[str, dict[str, bool]] = OrderedDict()
 
-    def take(self, run: str, job: Job) -> Turn:
-        """Return this node's turn in a run that starts now."""
+    def take(self, run: str, job: Job) -> Slot:
+        """Return this node's slot in a run that starts now."""
         members = self._agent.members(status=Status.ALIVE, tags=job.tags)
         me = self._agent.name
         before = [member.name for member in members if member.name < me]
         after = [member.name for member in members if member.name > me]
-        turn = self._turns[run] = Turn(self._agent, job, before, after)
+        slot = self._slots[run] = Slot(self._agent, job, before, after)
         for node, ok in self._reports.get(run, {}).items():
-            turn.ended(node, ok=ok)
-        return turn
+            slot.ended(node, ok=ok)
+        return slot
 
     def forget(self, run: str) -> None:
         """Forget a run that is over."""
-        del self._turns[run]
+        del self._slots[run]
+        self._reports.pop(run, None)  # a clock that is set back brings the same id again
 
     def reported(self, run: str, node: str, *, ok: bool) -> None:
         """Take note that a member has finished its part."""
@@ -105,16 +106,16 @@ class Turns:
         self._reports.setdefault(run, {})[node] = ok
         if len(self._reports) > REPORTS_MAX:
             self._reports.popitem(last=False)
-        if (turn := self._turns.get(run)) is not None:
-            turn.ended(node, ok=ok)
+        if (slot := self._slots.get(run)) is not None:
+            slot.ended(node, ok=ok)
 
     def gone(self, members: Iterable[Member]) -> None:
         """Take note that members are gone: if they had not finished, they have failed."""
-        for turn in list(self._turns.values()):
+        for slot in list(self._slots.values()):
             for member in members:
-                turn.ended(member.name, ok=False)
+                slot.ended(member.name, ok=False)
 
     def stop(self) -> None:
-        """Wait no longer for any turn."""
-        for turn in list(self._turns.values()):
-            turn.stop("the plugin is stopping")
+        """Wait no longer for any slot."""
+        for slot in list(self._slots.values()):
+            slot.stop("the plugin is stopping")
