@@ -70,7 +70,7 @@ def main() -> int:
     parser.add_argument("earlier", metavar="BIN", type=lambda text: Path(text).absolute())
     parser.add_argument("names", nargs="*", help="benchmarks to run (default: all)")
     parser.add_argument("--rounds", type=int, default=2, help="the least number (default: 2)")
-    given = parser.parse_args()
+    given = parser.parse_intermixed_args()
     if unknown := set(given.names) - BENCHMARKS.keys():
         parser.error(f"unknown benchmark {min(unknown)!r}, expected one of {', '.join(BENCHMARKS)}")
     print("| what | earlier | current | ratio | |\n|---|---:|---:|---:|---|", flush=True)
