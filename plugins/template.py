@@ -32,6 +32,7 @@ from serfd.hooks import (
     hookimpl,
     install_command,
     is_port,
+    is_printable,
     read_text,
 )
 
@@ -334,7 +335,7 @@ def labels(values: Mapping[str, str]) -> Labels:
 
 def printable(text: str) -> str:
     """Replace every character that is not printable, such as a line break, by `_`."""
-    return text if text.isprintable() else "".join(c if c.isprintable() else "_" for c in text)
+    return text if is_printable(text) else "".join(c if is_printable(c) else "_" for c in text)
 
 
 class Words:

@@ -135,9 +135,11 @@ def test_a_missing_template_is_reported(tmp_path):
 
 
 def test_control_characters_in_names_and_tags_are_replaced(render):
-    evil = member("n1\n    server evil", 7, {"a\nb": "1\r\n\x00\x1b\u2028\udc80", "c": "grüße"})
+    evil = member(
+        "n1\n    server evil", 7, {"a\nb": "1\r\n\x00\x1b\u2028\udc80", "c": "grü\u200cße"}
+    )
     text = render("{{ members[0].name }}|{{ members[0].tags }}", evil)
-    assert text == "n1_    server evil|{'a_b': '1______', 'c': 'grüße'}"
+    assert text == "n1_    server evil|{'a_b': '1______', 'c': 'grü\\u200cße'}"
 
 
 def test_the_word_filter_replaces_separators(render):
