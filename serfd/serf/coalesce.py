@@ -68,8 +68,8 @@ class MemberCoalescer:
     """Holds back changes of members; of each member, only the last change is emitted.
 
     It is left out if the member is back where it was. Unlike in a real agent, an update does not
-    hide the join before it, and a member that is back with another address or other tags is
-    reported as updated.
+    hide the join before it, and a member that is back with another address, other tags or other
+    services is reported as updated.
     """
 
     def __init__(self, period: float, quiet: float) -> None:
@@ -120,4 +120,7 @@ def _after(
 
 
 def _differ(one: Member, other: Member) -> bool:
-    return (one.addr, one.port, one.tags) != (other.addr, other.port, other.tags)
+    return any(
+        getattr(one, field) != getattr(other, field)
+        for field in ("addr", "port", "tags", "services")
+    )

@@ -1,8 +1,9 @@
 """Coalescing: what is held back, for how long, and what is emitted in the end."""
 
 import pytest
+from msgspec.structs import replace
 
-from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.events import Member, MemberEvent, MemberEventKind, Service, Status, UserEvent
 from serfd.serf.coalesce import CoalesceWindow, MemberCoalescer, UserCoalescer
 from tests.one_node import VSN
 
@@ -133,3 +134,13 @@ def test_a_member_that_was_reaped_may_join_again() -> None:
     for kind in (JOIN, REAP, JOIN):
         coalescer.take(change(kind, "a"), 0.0)
         assert coalescer.flush() == [change(kind, "a")]
+
+
+def test_a_member_that_is_back_with_other_services_is_reported_as_updated() -> None:
+    coalescer = MemberCoalescer(3, 1)
+    coalescer.take(change(JOIN, "n2"), 0)
+    coalescer.flush()
+    serving = replace(member("n2"), services=(Service(id="web", name="web"),))
+    coalescer.take(change(FAILED, "n2"), 5)
+    coalescer.take(MemberEvent(JOIN, (serving,)), 5)
+    assert coalescer.flush() == [MemberEvent(UPDATE, (serving,), (member("n2"),))]
