@@ -30,14 +30,19 @@ _SIGNING = x509.KeyUsage(
     encipher_only=False,
     decipher_only=False,
 )
-"""Python 3.13 and later reject an authority without this extension."""
+"""The default settings of Python 3.13 and later reject an authority without this extension."""
 
 
 class Authority:
     """Signs certificates; all files are PEM."""
 
     def __init__(
-        self, folder: Path, name: str = "authority", *, over: "Authority | None" = None
+        self,
+        folder: Path,
+        name: str = "authority",
+        *,
+        over: "Authority | None" = None,
+        has_key_usage: bool = True,
     ) -> None:
         """`over` signs this authority's certificate; without it, the authority signs its own."""
         self._folder = folder
@@ -45,12 +50,12 @@ class Authority:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self.file = folder / f"{name}.crt"
         signer = over or self
-        certificate = (
-            _builder(self._name, signer, self._key, valid=DAY)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .add_extension(_SIGNING, critical=True)
-            .sign(signer._key, hashes.SHA256())
+        builder = _builder(self._name, signer, self._key, valid=DAY).add_extension(
+            x509.BasicConstraints(ca=True, path_length=None), critical=True
         )
+        if has_key_usage:
+            builder = builder.add_extension(_SIGNING, critical=True)
+        certificate = builder.sign(signer._key, hashes.SHA256())
         self.file.write_bytes(certificate.public_bytes(Encoding.PEM))
 
     def delegate(self, name: str) -> "Authority":
@@ -88,6 +93,11 @@ class Authority:
         encryption = BestAvailableEncryption(passphrase) if passphrase else NoEncryption()
         files[1].write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption))
         return files
+
+
+def unusual_authorities(folder: Path) -> list[Authority]:
+    """Return authorities that curl can trust, and the defaults of only some versions of Python."""
+    return [Authority(folder, "plain", has_key_usage=False), Authority(folder).delegate("issuing")]
 
 
 def _builder(

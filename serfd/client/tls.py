@@ -1,5 +1,7 @@
 """TLS for the RPC client: a connection that behaves like a plain socket, and clear errors.
 
+`client_context` decides which certificates are accepted, for checks and webhooks too.
+
 Imported only when TLS is used: ssl takes as long to import as everything else in a `serfctl`.
 """
 
@@ -13,6 +15,7 @@ from .errors import CannotConnect
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import _socket
+    from collections.abc import Callable
 
     from .tls_files import TlsFiles
 
@@ -97,6 +100,43 @@ class TlsSocket:
         self._socket.close()
 
 
+class TlsLayer:
+    """TLS for a connection that an event loop drives; `send` takes the encrypted bytes."""
+
+    def __init__(self, context: ssl.SSLContext, host: str, send: Callable[[bytes], object]) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self._send = send
+        self._unsent = b""
+        self.is_established = False
+        """Whether the handshake has succeeded."""
+
+    def write(self, data: bytes) -> None:
+        """Send data as soon as the handshake allows."""
+        self._unsent += data
+        if self.is_established and self._unsent:
+            self._tls.write(self._unsent)
+            self._unsent = b""
+            self._send(self._outgoing.read())
+
+    def received(self, data: bytes) -> bytes:
+        """Continue the handshake, which the first call begins, or decrypt. Raises ssl.SSLError."""
+        self._incoming.write(data)
+        plain = bytearray()
+        try:
+            if not self.is_established:
+                self._tls.do_handshake()
+                self.is_established = True
+                self.write(b"")
+            while part := self._tls.read(65_536):
+                plain += part
+        except ssl.SSLWantReadError:
+            pass
+        finally:
+            self._send(self._outgoing.read())
+        return bytes(plain)
+
+
 def tls_failure(error: OSError, address: str, files: TlsFiles) -> CannotConnect:
     """Return the error for a connection over TLS that failed, or was refused."""
     if isinstance(error, ssl.SSLCertVerificationError):
@@ -128,13 +168,30 @@ def refusing_alert(error: OSError) -> str:
     return (reason or "").partition("_ALERT_")[2].replace("_", " ").lower()
 
 
+def client_context(authority: str, *, verify: bool = True) -> ssl.SSLContext:
+    """Return settings that accept the same chains of certificates as curl, on every Python.
+
+    `authority` is a PEM file of trusted certificates; empty: those of the system. Raises OSError.
+    """
+    # The default context verifies certificates and host names, and requires TLS 1.2 or later. Its
+    # flags depend on the version of Python: 3.13 added both of those below.
+    context = ssl.create_default_context(cafile=authority or None)
+    # An intermediate authority may be trusted without its root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    # An authority from a plain `openssl req -x509` lacks extensions that RFC 5280 demands.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    if not verify:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
 def tls_context(files: TlsFiles) -> ssl.SSLContext:
     """Return the settings for connections. Raises CannotConnect if a file is invalid."""
     authority, certificate, key = files.authority, files.certificate, files.key
     _try_reading("authority", authority)
     try:
-        # The default context verifies certificates and host names, and requires TLS 1.2 or later.
-        context = ssl.create_default_context(cafile=authority)
+        context = client_context(authority)
     except ssl.SSLError:
         raise _invalid_file("authority", authority, "it contains no PEM certificate") from None
     if certificate:

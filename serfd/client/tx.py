@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import re
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
-from pathlib import Path
+from functools import partial
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from twisted.internet import defer, error
 from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint, wrapClientTLS
-from twisted.internet.interfaces import IStreamClientEndpoint
+from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -28,7 +26,7 @@ from .dial import (
     tcp_failure,
     unix_failure,
 )
-from .errors import CannotConnect, SerfError
+from .errors import SerfError
 from .link import Link
 from .methods import describe
 from .sessions import Answers, Events, LogLines, Session, View
@@ -55,7 +53,7 @@ def connect(
         reactor: Twisted's.
         address: `host`, `host:port`, `[v6]:port` or `unix:path`; the port defaults to 7373.
         auth: the agent's rpc_auth; empty if it has none.
-        tls: use TLS with these files; ignored for a unix socket. It needs `twisted[tls]`.
+        tls: use TLS with these files; ignored for a unix socket.
         timeout: seconds that the agent may take for each answer, in addition to the time that a
             join itself may take. None: wait forever.
     """
@@ -161,11 +159,11 @@ class _Driver:
         except OSError:
             unknown = socket.gaierror(socket.EAI_SERVICE, "")
             raise lookup_failure(host, port, unknown) from None
-        endpoint: IStreamClientEndpoint = HostnameEndpoint(self._reactor, host, number)
         if link.tls is not None:
-            endpoint = wrapClientTLS(_tls_options(host, link.tls), endpoint)
+            receiver = _TlsReceiver(link, host, link.tls)
+            factory = Factory.forProtocol(lambda: receiver)
         try:
-            await endpoint.connect(factory)
+            await HostnameEndpoint(self._reactor, host, number).connect(factory)
         except error.DNSLookupError as failure:
             raise lookup_failure(host, port, failure) from None
         except error.ConnectError as failure:
@@ -189,29 +187,6 @@ def _os_error(failure: error.ConnectError) -> OSError:
     return OSError(failure.osError, "") if isinstance(failure.osError, int) else TimeoutError()
 
 
-def _tls_options(host: str, files: TlsFiles) -> Any:
-    # Only now: Twisted's TLS needs pyOpenSSL.
-    from twisted.internet import ssl
-
-    from .tls import tls_context
-
-    tls_context(files)  # names a file that is invalid
-    authorities = re.findall(
-        r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----",
-        Path(files.authority).read_text(encoding="ascii", errors="replace"),
-        re.DOTALL,
-    )
-    own = None
-    if files.certificate:
-        pem = Path(files.key).read_bytes() + b"\n" + Path(files.certificate).read_bytes()
-        own = ssl.PrivateCertificate.loadPEM(pem)
-    return ssl.optionsForClientTLS(
-        host,
-        trustRoot=ssl.trustRootFromCertificates(map(ssl.Certificate.loadPEM, authorities)),
-        clientCertificate=own,
-    )
-
-
 class _Receiver(Protocol):
     """Passes on to a link what Twisted reports."""
 
@@ -221,10 +196,9 @@ class _Receiver(Protocol):
     def connectionMade(self) -> None:
         transport: Any = self.transport
         if not self._link.address.startswith(UNIX_PREFIX):
-            # With TLS, the socket belongs to the transport below.
-            keep_alive(getattr(transport, "transport", transport).getHandle())
+            keep_alive(transport.getHandle())
         self._link.connected(
-            write=transport.write,
+            write=self._write,
             close=transport.loseConnection,
             abort=transport.abortConnection,
         )
@@ -233,10 +207,47 @@ class _Receiver(Protocol):
         self._link.received(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        failure: SerfError | None = None
-        if not reason.check(error.ConnectionDone, error.ConnectionLost):
-            failure = CannotConnect(
-                f"tls {self._link.address}: {reason.getErrorMessage()}",
-                "Each side must have a certificate that the other one accepts: see `tls`.",
-            )
-        self._link.lost(failure)
+        self._link.lost(None)
+
+    def _write(self, data: bytes) -> None:
+        transport: Any = self.transport
+        transport.write(data)
+
+
+class _TlsReceiver(_Receiver):
+    """The same over TLS. Twisted's own TLS would accept other certificates than the other clients.
+
+    Raises CannotConnect if one of the files is invalid.
+    """
+
+    def __init__(self, link: Link, host: str, files: TlsFiles) -> None:
+        from . import tls  # ssl takes 4 MB
+
+        super().__init__(link)
+        self._tls = tls.TlsLayer(tls.tls_context(files), host, super()._write)
+        self._explain = partial(tls.tls_failure, address=link.address, files=files)
+        self._failure: SerfError | None = None
+
+    def connectionMade(self) -> None:
+        self.dataReceived(b"")
+        super().connectionMade()
+
+    def dataReceived(self, data: bytes) -> None:
+        try:
+            plain = self._tls.received(data)
+        except OSError as failure:
+            self._failure = self._explain(failure)
+            transport: Any = self.transport
+            transport.loseConnection()
+            return
+        if plain:
+            super().dataReceived(plain)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._failure is None and not self._tls.is_established:
+            self._failure = self._explain(ConnectionResetError())
+        self._link.lost(self._failure)
+
+    def _write(self, data: bytes) -> None:
+        if self._failure is None:
+            self._tls.write(data)

@@ -101,7 +101,7 @@ class HttpPost:
         try:
             connection.connect()
             connection.sock.sendall(exchange.request)
-            while (response := exchange.received(connection.sock.recv(65_536))) is None:
+            while (response := exchange.received(_next_bytes(connection.sock))) is None:
                 pass
             pause = retry_after(response.headers.get("retry-after", ""), datetime.now(UTC))
             return HttpReply(f"status {response.status}", response.status, pause)
@@ -150,6 +150,14 @@ class _Socket:
     def close(self) -> None:
         if self.sock is not None:
             self.sock.close()
+
+
+def _next_bytes(connected: socket.socket) -> bytes:
+    """Return what arrives; nothing at the end of the connection."""
+    try:
+        return connected.recv(65_536)
+    except ConnectionResetError:  # a receiver has closed without reading all of the request
+        return b""
 
 
 def retry_after(value: str, now: datetime) -> float:

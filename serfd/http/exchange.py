@@ -1,4 +1,4 @@
-"""The HTTP client without I/O: one request and its response, on h11.
+"""The HTTP client without I/O: one request, which h11 writes, and its response.
 
 `serfd.http.fetch` carries an exchange out on the reactor, `serfd.http.client` in a thread.
 """
@@ -11,17 +11,10 @@ from urllib.parse import unquote, urlsplit
 
 import h11
 
+from serfd.http.response import Response, ResponseReader
+
 if TYPE_CHECKING:
     from ssl import SSLContext
-
-HEAD_MAX = 65_536
-"""Bytes of a response's status line and headers."""
-PIECES_MAX = 2048
-"""Chunks and interim responses that are read; the rest of the response is not."""
-
-
-class BadResponse(OSError):
-    """The server has not sent a complete HTTP response."""
 
 
 class Url(NamedTuple):
@@ -51,12 +44,13 @@ class Url(NamedTuple):
         except ValueError:
             raise ValueError("url is not of the form https://HOST[:PORT]/PATH") from None
         user = f"{unquote(parts.username or '')}:{unquote(parts.password or '')}"
+        path = parts.path or "/"
         return cls(
             parts.scheme,
             parts.netloc.rpartition("@")[2],
             host.replace("%25", "%"),  # before the zone of an IPv6 address: RFC 6874
             port or (443 if parts.scheme == "https" else 80),
-            (parts.path or "/") + f"?{parts.query}" * bool(parts.query),
+            f"{path}?{parts.query}" if parts.query else path,
             "" if parts.username is None else f"Basic {b64encode(user.encode()).decode()}",
         )
 
@@ -70,16 +64,6 @@ class Url(NamedTuple):
         """The default headers of a request."""
         headers = {"Host": self.authority, "User-Agent": "serfd", "Accept": "*/*"}
         return headers | ({"Authorization": self.authorization} if self.authorization else {})
-
-
-class Response(NamedTuple):
-    """A final response."""
-
-    status: int
-    reason: str
-    headers: Mapping[str, str]
-    """By name in lower case."""
-    body: bytes
 
 
 def merged(*headers: Mapping[str, str]) -> dict[str, str]:
@@ -98,7 +82,7 @@ class Exchange:
         own = {"Connection": "close"}
         if body or method in ("POST", "PUT", "PATCH"):
             own["Content-Length"] = str(len(body))
-        self._connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_MAX)
+        connection = h11.Connection(h11.CLIENT)
         try:
             lines = [
                 (name.encode(), value.strip(" \t").encode("latin-1"))
@@ -106,66 +90,25 @@ class Exchange:
             ]
             head = h11.Request(method=method, target=target, headers=lines)
             events = (head, h11.Data(body), h11.EndOfMessage())
-            self.request = b"".join(self._connection.send(each) or b"" for each in events)
+            self.request = b"".join(connection.send(each) or b"" for each in events)
             """The bytes to send."""
         except (h11.LocalProtocolError, UnicodeError):  # their messages would show the header
             raise ValueError("the method or a header is not valid in HTTP") from None
-        self._body_max = body_max
-        self._head: h11.Response | None = None
-        self._body = bytearray()
-        self._pieces = 0
+        self._reader = ResponseReader(0 if method == "HEAD" else body_max)
 
     def received(self, data: bytes) -> Response | None:
         """Return the response once it is complete. No data means that the connection has ended.
 
         Raises BadResponse.
         """
-        self._connection.receive_data(data)
-        try:
-            if not self._read():
-                return None
-        except h11.RemoteProtocolError:
-            if self._head is None:
-                why = "it is not HTTP" if data else "the connection was closed"
-                raise BadResponse(f"no answer: {why}") from None
-            why = "malformed" if data else "truncated"
-            raise BadResponse(f"status {self._head.status_code}, but the body is {why}") from None
-        if self._head is None:
-            raise BadResponse("no answer: only interim responses")
-        return Response(
-            self._head.status_code,
-            self._head.reason.decode("latin-1"),
-            {name.decode(): value.decode("latin-1") for name, value in self._head.headers},
-            bytes(self._body[: self._body_max]),
-        )
-
-    def _read(self) -> bool:
-        """Return whether enough has been read."""
-        while self._pieces < PIECES_MAX and (
-            self._head is None or len(self._body) < self._body_max
-        ):
-            event = self._connection.next_event()
-            if event is h11.NEED_DATA:
-                return False
-            self._pieces += 1
-            if isinstance(event, h11.Response):
-                self._head = event
-            elif isinstance(event, h11.Data):
-                self._body += event.data
-            elif not isinstance(event, h11.InformationalResponse):
-                break
-        return True
+        return self._reader.received(data)
 
 
 def tls_context(ca_file: str, *, verify: bool) -> "SSLContext":
     """Return the TLS settings of connections. Raises ValueError if `ca_file` cannot be used."""
-    import ssl  # takes 4 MB
+    from serfd.client.tls import client_context  # ssl takes 4 MB
 
     try:
-        context = ssl.create_default_context(cafile=ca_file or None)
+        return client_context(ca_file, verify=verify)
     except OSError as error:  # ssl.SSLError among them
         raise ValueError(f"ca_file: cannot use {ca_file}: {error}") from None
-    if not verify:
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    return context

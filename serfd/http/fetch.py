@@ -6,7 +6,8 @@ from string import punctuation
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urljoin
 
-from serfd.http.exchange import BadResponse, Exchange, Response, Url, merged
+from serfd.http.exchange import Exchange, Url, merged
+from serfd.http.response import BadResponse, Response
 from serfd.net.dial import Stream, TlsStream, dial
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from serfd.client.connection import Connection
 from serfd.client.errors import CannotConnect, ConnectionClosed, RpcError
 from serfd.client.tls import TlsSocket
 from serfd.client.tls_files import TlsFiles
-from tests.certificates import Authority
+from tests.certificates import Authority, unusual_authorities
 from tests.recorded_agent import HELLO, RecordedAgent, reply
 
 MEMBERS = HELLO + reply(2, "", {"Members": []})
@@ -63,6 +63,15 @@ def test_the_agent_can_be_reached_over_tls(good, tls, host):
         with Connection(address, tls=tls) as client:
             assert client.members() == []
     assert b"handshake" in agent.received
+
+
+def test_an_intermediate_authority_and_one_without_key_usage_can_be_trusted(tmp_path):
+    for authority in unusual_authorities(tmp_path):
+        with (
+            RecordedAgent(MEMBERS, tls=serving(authority.sign("server", "127.0.0.1"))) as agent,
+            Connection(agent.address, tls=TlsFiles(str(authority.file)), timeout=10) as client,
+        ):
+            assert not client.members()
 
 
 def test_an_answer_longer_than_a_tls_record_arrives_completely(good, tls):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
+from tests.certificates import Authority, unusual_authorities
 from tests.recorded_agent import HELLO, RecordedAgent, reply
 
 pytestmark = pytest.mark.daemon
@@ -114,16 +114,17 @@ def test_the_agent_can_be_reached_over_a_unix_socket(tmp_path) -> None:
 
 
 def test_the_agent_can_be_reached_over_tls(tmp_path) -> None:
-    authority, stranger = Authority(tmp_path), Authority(tmp_path, "other")
+    plain, authority = unusual_authorities(tmp_path)
+    stranger = Authority(tmp_path, "other")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*authority.sign("server", "127.0.0.1"))
     context.verify_mode = ssl.CERT_REQUIRED
-    context.load_verify_locations(authority.file)
-    own = map(str, authority.sign("alice", client=True))
+    context.load_verify_locations(plain.file)
+    own = map(str, plain.sign("alice", client=True))
     with RecordedAgent(HELLO, when=ASKED, tls=context) as agent:
         assert run(MEMBERS, agent.address, str(authority.file), *own) == "[]\n"
     with RecordedAgent(HELLO, tls=context) as agent:
         out = run(MEMBERS, agent.address, str(stranger.file))
         assert out.startswith(f"tls {agent.address}: ")
-        assert "certificate verify failed" in out
+        assert "the agent's certificate is not accepted" in out
     assert "`tls.authority`: none: No such file" in run(MEMBERS, "127.0.0.1:1", "none")
