@@ -2,33 +2,25 @@
 
 import json
 from collections.abc import Callable, Mapping
+from math import inf
 from pathlib import Path
 
-from msgspec import Struct, convert
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from serfd.checks.check import Check, CheckOwner, TlsContexts
 from serfd.checks.pace import Pace
 from serfd.checks.plan import CheckPlan
+from serfd.checks.reports import Reports
 from serfd.checks.verdict import Finding, Health, Verdict, one_line
+from serfd.limits import Backoff
 from serfd.problems import NodeProblem, ProblemSlot
-from serfd.storage.state_file import StateFile
 
-FIRST_RETRY = 10.0
-"""Seconds after which a check that has been critical from its start runs again, however long its
-interval: its program may be starting too. The time doubles with each run."""
+EARLY_RETRY = Backoff(first=10.0, longest=inf)
+"""When a check that has been critical from its start runs again, if that is sooner than its
+interval: its program may be starting too."""
 SUMMARY_MAX = 800
 """Bytes of an answer to a query, of which gossip carries 1,024 with everything around them."""
-SAVE_DELAY = 1.0
-"""Seconds until a report that changes no status is stored."""
-
-
-class _Report(Struct, frozen=True):
-    health: Health
-    note: str
-    time: float
-    """Seconds since 1970."""
 
 
 class Rounds:
@@ -54,16 +46,10 @@ class Rounds:
         self._timers: dict[str, Callable[[], None]] = {}
         """For each check a function that cancels its next start, or the end of its `ttl`."""
         self._running: dict[str, Deferred[Finding]] = {}
-        self._retries: dict[str, float] = {}
-        """The next pause of each check that has been critical from its start."""
-        self._file: StateFile = StateFile(
-            file, lambda: self._reports, agent.in_thread, agent.reactor
-        )
-        self._file.problem.connect(agent.report_problem)
+        self._early_failures: dict[str, int] = {}
+        """For each check that has been critical from its start, how often it has run."""
         self._problems: dict[str, ProblemSlot] = {}
-        stored = self._file.load(lambda value: convert(value, dict[str, _Report]))
-        self._reports: dict[str, _Report] = stored or {}
-        self._cancel_save: Callable[[], None] | None = None
+        self._reports = Reports(agent, file)
         self.verdicts: dict[str, Verdict] = {}
 
     def run(self, plans: Mapping[str, CheckPlan]) -> None:
@@ -73,10 +59,7 @@ class Rounds:
         for name in before.keys() - plans.keys():
             self._halt(name)
             self._problems.pop(name, ProblemSlot()).set(None)
-        if obsolete := [name for name in self._reports if not self.is_reported(name)]:
-            for name in obsolete:
-                del self._reports[name]
-            self._save()
+        self._reports.keep_only(self.is_reported)
         for name, plan in plans.items():
             if plan != before.get(name):
                 self._halt(name)
@@ -91,9 +74,7 @@ class Rounds:
         for name in self._plans:
             self._halt(name)
         self._plans = {}
-        self._drop_planned_save()
-        stopped = self._file.stop()
-        return self._file.save() if self._reports else stopped
+        return self._reports.stop()
 
     def is_reported(self, name: str) -> bool:
         """Whether there is a check of this name whose program reports its status itself."""
@@ -118,32 +99,28 @@ class Rounds:
     def report(self, name: str, health: Health, note: str) -> None:
         """Take the status that a program has reported, which needs no confirmation."""
         finding = Finding(health, one_line(note))
-        self._reports[name] = _Report(*finding, self._agent.wall_clock())
-        if health is not self.verdicts[name].health:
-            self._save()
-        elif self._cancel_save is None:
-            self._cancel_save = self._agent.later(SAVE_DELAY, self._save)
+        self._reports.add(name, finding, is_news=health is not self.verdicts[name].health)
         self._halt(name)
         self._timers[name] = self._agent.later(self._lifetime(name), self._missed, name)
         self._record(name, finding)
 
     def _begin(self, name: str, plan: CheckPlan) -> None:
+        now = self._agent.reactor.seconds()
         if plan.check.ttl is None:
-            now = self._agent.reactor.seconds()
             check = Check(self._agent, plan.check, plan.timeout, self._contexts)
-            self._retries[name] = FIRST_RETRY
+            self._early_failures[name] = 0
             self._later(name, self._pace.first(now) - now, check)
             return
         left = self._lifetime(name)
-        if (report := self._reports.get(name)) is not None:
-            left -= max(0.0, self._agent.wall_clock() - report.time)
+        if (report := self._reports.latest(name)) is not None:
+            left -= now - report.received_at
             if left > 0 and self.verdicts[name].health is None:
-                self.verdicts[name].add(Finding(report.health, report.note))
+                self.verdicts[name].add(report.finding)
                 self._list_problem(name)
         self._timers[name] = self._agent.later(max(0.0, left), self._missed, name)
 
     def _halt(self, name: str) -> None:
-        self._retries.pop(name, None)
+        self._early_failures.pop(name, None)
         if name in self._timers:
             self._timers.pop(name)()
         if name in self._running:
@@ -182,15 +159,6 @@ class Rounds:
         del self._timers[name]
         self._record(name, Finding(Health.CRITICAL, f"no report for {self._lifetime(name):g} s"))
 
-    def _save(self) -> None:
-        self._drop_planned_save()
-        _ = self._file.save()
-
-    def _drop_planned_save(self) -> None:
-        cancel, self._cancel_save = self._cancel_save, None
-        if cancel is not None:
-            cancel()
-
     # Checks that serfd runs.
 
     def _later(self, name: str, delay: float, check: Check) -> None:
@@ -213,12 +181,13 @@ class Rounds:
         if self._running.pop(name, None) is None:
             return
         plan, now = self._plans[name], agent.reactor.seconds()
-        interval, retry = plan.interval, self._retries.pop(name, plan.interval)
-        if finding.health is Health.CRITICAL and retry < interval:
-            interval, self._retries[name] = retry, 2 * retry
+        interval, failures = plan.interval, self._early_failures.pop(name, None)
+        if failures is not None and finding.health is Health.CRITICAL:
+            self._early_failures[name] = failures + 1
+            interval = min(interval, EARLY_RETRY.pause(failures + 1))
         self._later(name, self._pace.next(now, started, interval) - now, check)
         agent.metrics.count("checks")
-        agent.metrics.count("failed", finding.health is not Health.PASSING)
+        agent.metrics.count("failed", 0 if finding.health is Health.PASSING else 1)
         agent.metrics.sample("seconds", now - started)
         self._record(name, finding, failures=plan.failures, successes=plan.successes)
 

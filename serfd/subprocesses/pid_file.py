@@ -42,13 +42,18 @@ def check_ended(file: str, kill_after: float) -> None:
     raise BlockingIOError(errno.EAGAIN, why)
 
 
+def boot_id() -> str:
+    """Return what identifies this boot of the machine; nothing if a sandbox hides it."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return ""
+
+
 def _birth(pid: int) -> str:
     """Return what identifies a running process; nothing if it has ended."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
         return ""
-    boot = ""
-    with suppress(OSError):  # a sandbox may hide it
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return "" if fields[0] == b"Z" else f"{boot}/{int(fields[19])}"
+    return "" if fields[0] == b"Z" else f"{boot_id()}/{int(fields[19])}"
