@@ -2,11 +2,13 @@
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
-from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.defer import Deferred, TimeoutError, succeed
 from twisted.internet.error import CannotListenError, ConnectError
+from twisted.python.failure import Failure
 
 from serfd.checks import dns
 from serfd.checks.plan import parse_address, parse_statuses, request_of
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
 OUTPUT_MAX = 4096
 """Bytes of a command's output to keep, counted from its end."""
 
-TlsContexts: TypeAlias = "dict[tuple[str, bool], SSLContext]"
+TlsContexts: TypeAlias = "dict[tuple[str, bool], _SharedContext]"
 """By `ca_file` and `verify`."""
 
 
@@ -126,14 +128,43 @@ class Check:
         key = ca_file, verify = self._settings.ca_file, self._settings.verify
         if key not in self._contexts:
             # In a thread: reading the certificates of all authorities takes many milliseconds.
-            self._contexts[key] = await self._agent.in_thread(tls_context, ca_file, verify=verify)
-        return self._contexts[key]
+            load = partial(self._agent.in_thread, tls_context, ca_file, verify=verify)
+            self._contexts[key] = _SharedContext(load)
+        return await self._contexts[key].get()
 
     async def _command(self, argv: Sequence[str]) -> ProcessResult:
         result = await self._agent.run(argv, timeout=self._timeout, output_max=OUTPUT_MAX)
         if result.timed_out:
             raise TimeoutError
         return result
+
+
+class _SharedContext:
+    """A TLS context that is loaded once, also if many checks ask for it at the same time."""
+
+    def __init__(self, load: "Callable[[], Deferred[SSLContext]]") -> None:
+        self._load = load
+        self._context: SSLContext | None = None
+        self._is_loading = False
+        self._waiting: list[Deferred[SSLContext]] = []
+
+    def get(self) -> "Deferred[SSLContext]":
+        """Return the context. Cancelling ends only this wait; a load that failed is repeated."""
+        if self._context is not None:
+            return succeed(self._context)
+        result: Deferred[SSLContext] = Deferred(self._waiting.remove)
+        self._waiting.append(result)
+        if not self._is_loading:
+            self._is_loading = True
+            _ = self._load().addBoth(self._loaded)
+        return result
+
+    def _loaded(self, outcome: "SSLContext | Failure") -> None:
+        self._is_loading = False
+        if not isinstance(outcome, Failure):
+            self._context = outcome
+        while self._waiting:
+            self._waiting.pop(0).callback(outcome)
 
 
 def judge_command(result: ProcessResult) -> Finding:

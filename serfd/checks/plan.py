@@ -1,7 +1,9 @@
 """`CheckPlan`: the settings of a check, validated and with their defaults filled in."""
 
+import os
 import re
 from collections.abc import Iterable
+from functools import lru_cache
 from math import fsum
 from typing import NamedTuple, Self
 
@@ -12,6 +14,8 @@ from serfd.serf.patterns import matcher
 
 INTERVAL_MIN = 1.0
 """Seconds: the shortest interval."""
+CA_FILES_MAX = 1024
+"""Files of certificate authorities that are remembered as valid, and not parsed for each check."""
 
 KINDS = ("http", "tcp", "command", "ttl", "dns", "systemd")
 
@@ -122,7 +126,22 @@ def _validate(check: CheckSettings) -> None:
     if check.systemd and not _UNIT.fullmatch(check.systemd):
         raise ValueError(f"systemd is {check.systemd!r}, expected a unit like 'nginx.service'")
     if check.ca_file:
-        tls_context(check.ca_file, verify=check.verify)
+        _validate_authorities(check.ca_file, _version_of(check.ca_file))
+
+
+@lru_cache(CA_FILES_MAX)
+def _validate_authorities(ca_file: str, version: object) -> None:
+    """Parsing takes milliseconds, and hundreds of checks may name the same version of a file."""
+    tls_context(ca_file, verify=True)
+
+
+def _version_of(file: str) -> object:
+    """Return a value that changes when the file is replaced, written to or made unreadable."""
+    try:
+        found = os.stat(file)
+    except OSError:
+        return None
+    return found.st_dev, found.st_ino, found.st_size, found.st_ctime_ns
 
 
 def _validate_http(check: CheckSettings) -> None:
