@@ -33,6 +33,10 @@ class JoinFailed(CommandError):
     """None of the addresses to join answered. The message lists each one with the reason."""
 
 
+class NotStored(CommandError):
+    """A command was carried out, but its change is not on disk yet. serfd keeps trying."""
+
+
 class ConfigError(SerfdError):
     """A setting is invalid. The message names the file, the key and what was expected."""
 

@@ -188,7 +188,7 @@ class Registry:
             has_changed = registered != self._registered
             self._take(configured, registered)
             if has_changed:
-                _ = self._file.save()
+                self._file.save_soon()
 
         return declare
 
@@ -216,7 +216,7 @@ class Registry:
         registered = registered.beside(configured)
         self._check_room(registered.together_with(configured))
         self._take(configured, registered)
-        return self._file.save().addCallback(_raise_unless_stored)
+        return self._file.commit()
 
     def _take(self, configured: Definitions, registered: Definitions) -> None:
         for instance in sorted(registered.instances.keys() ^ self._registered.instances.keys()):
@@ -348,11 +348,6 @@ def _without(values: Mapping[str, T], key: str) -> dict[str, T]:
 def _refuse_configured(kind: str, ids: set[str], configured: Mapping[str, object]) -> None:
     if taken := ids & configured.keys():
         raise CommandError(f"the {kind} {min(taken)!r} is in serfd's configuration: edit it there")
-
-
-def _raise_unless_stored(error: str) -> None:
-    if error:
-        raise CommandError(f"the change holds, but a restart would undo it: {error}")
 
 
 def _logged_already(failure: Any) -> None:

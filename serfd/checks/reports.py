@@ -100,7 +100,7 @@ class Reports:
 
     def _save(self) -> None:
         self._drop_planned_save()
-        _ = self._file.save()
+        self._file.save_soon()
 
     def _drop_planned_save(self) -> None:
         cancel, self._cancel_save = self._cancel_save, None

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
+from serfd.errors import NotStored
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import write_atomically
 
@@ -17,6 +18,8 @@ T = TypeVar("T")
 VERSION = 1
 RETRY = 5.0
 """Seconds after a failed write until the next attempt."""
+WRITE_TIME_MAX = 5.0
+"""Seconds after which a write counts as hanging: it is a problem, and no command waits for it."""
 
 _log = logging.getLogger("serfd.agent")
 
@@ -54,7 +57,13 @@ class StateFile:
         self._retry: Any = None
         self._is_stopped = False
         self._waiting: list[Deferred[str]] = []
+        self._commits: list[Deferred[None]] = []
+        """Those that have not been answered."""
+        self._is_wanted = False
+        """Whether the value has changed since the last write began."""
         self._is_writing = False
+        self._hanging = ""
+        """Why a write that has not ended is a problem; empty while it is none."""
         self.problem = ProblemSlot()
 
     def load(self, parse: Callable[[Any], T]) -> T | None:
@@ -79,12 +88,31 @@ class StateFile:
         """Write the current value; fires with why that failed, which is logged, or with ""."""
         if self._path is None:
             return succeed("")
-        self._cancel_retry()
         saved: Deferred[str] = Deferred()
         self._waiting.append(saved)
-        if not self._is_writing:
-            _ = Deferred.fromCoroutine(self._write_while_wanted(self._path))
+        self.save_soon()
         return saved
+
+    def save_soon(self) -> None:
+        """Write the current value, for a caller that does not need the outcome."""
+        self._cancel_retry()
+        self._is_wanted = True
+        if self._path is not None and not self._is_writing:
+            _ = Deferred.fromCoroutine(self._write_while_wanted(self._path))
+
+    def commit(self) -> Deferred[None]:
+        """Write the current value, for a command whose change holds already.
+
+        Fails with NotStored if the write fails or hangs. Writing continues in either case.
+        """
+        committed: Deferred[None] = Deferred()
+        self._commits.append(committed)
+        if self._hanging:
+            self.save_soon()
+            self._answer(committed, self._hanging)
+        else:
+            _ = self.save().addCallback(lambda error: self._answer(committed, error))
+        return committed
 
     def stop(self) -> Deferred[str]:
         """Finish writing, and retry a failure for the last time: a successor may take the file."""
@@ -98,19 +126,45 @@ class StateFile:
     async def _write_while_wanted(self, path: Path) -> None:
         self._is_writing = True
         try:
-            while self._waiting:
-                waiting, self._waiting = self._waiting, []
+            while self._is_wanted:
+                waiting, self._waiting, self._is_wanted = self._waiting, [], False
                 content = self._encode(self._current())
-                error = await self._in_thread(_write, path, content)
-                if error and unwritable(error) != self.problem.current:
-                    _log.error("%s", error)
-                self.problem.set(unwritable(error) if error else None)
-                if error and not (self._waiting or self._is_stopped):
-                    self._retry = self._clock.callLater(RETRY, self.save)
+                overdue = self._clock.callLater(WRITE_TIME_MAX, self._write_hangs)
+                try:
+                    error = await self._in_thread(_write, path, content)
+                finally:
+                    self._hanging = ""
+                    if overdue.active():
+                        overdue.cancel()
+                self._report(error)
+                if error and not (self._is_wanted or self._is_stopped):
+                    self._retry = self._clock.callLater(RETRY, self.save_soon)
                 for saved in waiting:
                     saved.callback(error)
         finally:
             self._is_writing = False
+
+    def _write_hangs(self) -> None:
+        why = f"cannot write {self._path}: the disk has not answered for {WRITE_TIME_MAX:g} s"
+        self._hanging = why
+        self._report(why)
+        for committed in self._commits.copy():
+            self._answer(committed, why)
+
+    def _report(self, error: str) -> None:
+        problem = unwritable(error) if error else None
+        if error and problem != self.problem.current:
+            _log.error("%s", error)
+        self.problem.set(problem)
+
+    def _answer(self, committed: Deferred[None], error: str) -> None:
+        if committed not in self._commits:
+            return  # it was answered when the write hung
+        self._commits.remove(committed)
+        if error:
+            committed.errback(NotStored(f"the change holds, but a restart would undo it: {error}"))
+        else:
+            committed.callback(None)
 
 
 def _write(path: Path, content: bytes) -> str:
