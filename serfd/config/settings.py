@@ -261,6 +261,10 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     keyring_file: str = ""
     """JSON file with a list of base64 keys, of which the first encrypts. Excludes encrypt_key."""
 
+    keys_from_file_only: bool = False
+    """Take keys only from keyring_file, and read it again at a reload. The node shows its keys to
+    nobody and refuses key changes from the cluster, so that a machine can be shut out."""
+
     encrypt_verify_incoming: bool = True
     """With a key: reject messages that are not encrypted. Set it to false while you switch a
     running cluster to encryption."""
@@ -439,6 +443,11 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             decode_key(self.encrypt_key, what="encrypt_key")
             if self.keyring_file:
                 raise ValueError("encrypt_key and keyring_file exclude each other: give one")
+        if self.keys_from_file_only and not self.keyring_file:
+            raise ValueError(
+                'keys_from_file_only needs keyring_file, a file like ["KEY"], instead of '
+                "encrypt_key"
+            )
         for tag in self.tags:
             if not tag:
                 raise ValueError("tags: a tag needs a name, found an empty one")

@@ -1,17 +1,20 @@
 """Key queries of this node and of others: this node's keyring, and everybody's (spec/serf 12.1)."""
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from serfd.effects import Command, Effect, Finish, SaveKeyring
 from serfd.errors import CommandError
 from serfd.events import Status
 from serfd.serf.keys import (
+    FILE_ONLY,
     LIST,
     KeyChange,
     KeyResult,
+    answer_without_keys,
     apply_key_query,
     decode_base64,
+    fingerprints,
     refusal,
     truncated,
 )
@@ -44,6 +47,7 @@ class KeyringQueries:
         receiver: QueryReceiver,
         *,
         saves_keyring: bool,
+        is_file_only: bool,
         response_size_limit: int,
         exchange_now: Callable[[], None],
         effects: list[Effect],
@@ -51,7 +55,8 @@ class KeyringQueries:
     ) -> None:
         """`saves_keyring`: the keys have a file, so a change is answered once it is written.
 
-        `exchange_now` starts a state exchange with some member.
+        `is_file_only`: the setting `keys_from_file_only`. `exchange_now` starts a state exchange
+        with some member.
         """
         self._own_name = own_name
         self._keyring = keyring
@@ -59,6 +64,7 @@ class KeyringQueries:
         self._sender = sender
         self._receiver = receiver
         self._saves_keyring = saves_keyring
+        self._is_file_only = is_file_only
         self._response_size_limit = response_size_limit
         self._exchange_soon = exchange_now
         self._effects = effects
@@ -76,6 +82,9 @@ class KeyringQueries:
         """Ask all members to install, use, remove or list keys; `key` is base64."""
         command: Command[KeyResult] = Command(query)
         try:
+            if self._is_file_only and query != LIST:
+                # The query would show the key to every machine that has the present one.
+                raise CommandError(FILE_ONLY)
             raw = b"" if query == LIST else decode_base64(key)
             if len(self._changes) >= CHANGES_MAX:
                 raise CommandError(f"{CHANGES_MAX} key changes wait already; try later")
@@ -97,6 +106,11 @@ class KeyringQueries:
             self._ask_next()
         return command
 
+    def replace(self, keys: Sequence[bytes]) -> None:
+        """Replace this node's keys, and tell no member. Raises CommandError."""
+        self._keyring.replace(keys)
+        self._log.info("The keys are now: %s", fingerprints(self._keyring.keys))
+
     def clock_learned(self, query_ltime: int, *, asked: bool, join: bool) -> None:
         """A peer's state contains the Lamport time of the cluster's next query.
 
@@ -115,11 +129,13 @@ class KeyringQueries:
         packet could bring back a key that was removed, if it is sealed with a key still in use.
         """
         query = heard.message.name
+        if self._is_file_only:
+            if query != LIST:
+                self._log_refusal(heard, FILE_ONLY)
+            self._respond(heard, answer_without_keys(query, self._keyring))
+            return
         if query != LIST and self._is_old(heard.message):
-            source = shown(heard.message.source_node)
-            self._log.warn_limited(
-                "old key change", "Not obeying %s of %s: %s", query, source, TOO_OLD
-            )
+            self._log_refusal(heard, TOO_OLD)
             self._respond(heard, refusal(TOO_OLD))
             return
         response = apply_key_query(query, heard.message.payload, self._keyring)
@@ -149,6 +165,16 @@ class KeyringQueries:
         """
         if key not in self._keyring.keys:
             return
+        if self._is_file_only:
+            # n1 has moved on to a new primary and reaches only n2, which is being shut out and
+            # knows just the old key. If n1 went back to that key, n2 could read it again.
+            self._log.warn_limited(
+                "primary key",
+                "A member knows key %d of keyring_file but not the first, which this node keeps "
+                "using. If no member has the first key, edit the file and reload serfd",
+                self._keyring.keys.index(key) + 1,
+            )
+            return
         self._log.warning(
             "The cluster does not know the primary key any more: key %d of the keyring takes its "
             "place",
@@ -162,6 +188,10 @@ class KeyringQueries:
         if not self._keyring.keys or self._sender.is_own(change):
             return False
         return self._obeyed_from is None or change.ltime < max(self._obeyed_from, self.restarted_at)
+
+    def _log_refusal(self, heard: HeardQuery, why: str) -> None:
+        query, source = heard.message.name, shown(heard.message.source_node)
+        self._log.warn_limited("key change", "Not obeying %s of %s: %s", query, source, why)
 
     def _save(self, waiting: tuple[HeardQuery, KeyResponse] | None) -> None:
         """Save the keyring; `waiting` is a query to answer afterwards, with the response."""

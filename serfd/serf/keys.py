@@ -4,12 +4,12 @@ Serf's internal queries install, use, remove and list keys (spec/serf 12.1).
 """
 
 import base64
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from serfd.errors import CommandError, WireError
 from serfd.events import QueryAnswer, QueryDone
-from serfd.wire.sealing import Keyring
+from serfd.wire.sealing import Keyring, key_digest
 from serfd.wire.serf_messages import (
     KEY_REQUEST,
     KEY_RESPONSE,
@@ -35,6 +35,9 @@ KEYS_MAX = 64
 """Keys in a keyring; peers cannot install more. A cluster that changes its key has two or three."""
 TRUNCATED_MAX = 40
 """Keys in a list that was truncated, as in Serf."""
+FINGERPRINTS_MAX = 8
+"""Keys whose fingerprints a node with `keys_from_file_only` reports."""
+FILE_ONLY = "this node takes keys only from its keyring_file: edit that file, and reload serfd"
 
 
 class KeyResult(NamedTuple):
@@ -78,6 +81,23 @@ def apply_key_query(query: str, payload: bytes, keyring: Keyring) -> KeyResponse
     except CommandError as error:
         return refusal(str(error))
     return KeyResponse(result=True, message="", keys=[], primary_key="")
+
+
+def answer_without_keys(query: str, keyring: Keyring) -> KeyResponse:
+    """Return the answer of a node with `keys_from_file_only`: it changes and reveals no key."""
+    if query != LIST:
+        return refusal(FILE_ONLY)
+    message = f"keys from file only: {fingerprints(keyring.keys)}"
+    return KeyResponse(result=True, message=message, keys=[], primary_key="")
+
+
+def fingerprints(keys: Sequence[bytes]) -> str:
+    """Name keys by the start of their SHA-256, like `374708ff (primary), 630dcd29`."""
+    names = [key_digest(key)[:8] for key in keys[:FINGERPRINTS_MAX]]
+    names[0] += " (primary)"
+    if len(keys) > len(names):
+        names.append(f"and {len(keys) - len(names)} more")
+    return ", ".join(names)
 
 
 def refusal(why: str) -> KeyResponse:

@@ -312,6 +312,18 @@ class Node:
         self._time.now = now
         return self.layer.keyring_queries.change(query, key)
 
+    def replace_keys(self, now: float, keys: Sequence[bytes]) -> Command[None]:
+        """Replace the keys of this node alone; the first one encrypts."""
+        self._time.now = now
+        command: Command[None] = Command("replace keys")
+        result = None
+        try:
+            self.layer.keyring_queries.replace(keys)
+        except CommandError as error:
+            result = error
+        self._effects.append(Finish(command, result))
+        return command
+
     def keyring_saved(self, now: float, error: str | None) -> None:
         """The oldest unfinished `SaveKeyring` was carried out; `error`: why it failed, or None."""
         self._time.now = now

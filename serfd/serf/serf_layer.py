@@ -201,6 +201,7 @@ class SerfLayer:
             self.query_sender,
             self.query_receiver,
             saves_keyring=bool(config.keyring_file or config.state_dir),
+            is_file_only=config.keys_from_file_only,
             response_size_limit=config.query_response_size_limit,
             exchange_now=self.memberlist.exchange_now,
             effects=effects,

@@ -19,6 +19,7 @@ from serfd.errors import ConfigError
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import write_atomically
 from serfd.user_files import read_text, syntax_hint, why_unreadable
+from serfd.wire.sealing import key_digest
 
 ROTATED_KEYS = "rotated-keys.json"
 """The file in `state_dir`."""
@@ -37,7 +38,7 @@ class Reactor(Protocol):
         """Call after `delay` seconds."""
 
 
-def load_keyring(file: str) -> list[bytes]:
+def read_keyring(file: str) -> list[bytes]:
     """Read the keys from the file. Raises ConfigError, which does not show them."""
     try:
         content = read_text(file)
@@ -46,12 +47,18 @@ def load_keyring(file: str) -> list[bytes]:
         texts = json.loads(content)
         if not isinstance(texts, list) or not texts:
             raise ValueError("expected a JSON list of base64 keys, at least one")
-        keys = [decode_key(str(text), what="one of its keys") for text in texts]
+        keys = [decode_key(str(text), what=f"key {n}") for n, text in enumerate(texts, 1)]
     except json.JSONDecodeError as error:
         why = f"{error}{syntax_hint(error.doc, error.pos)}"
         raise ConfigError(f'keyring_file {file}: {why}; the format is ["KEY", ...]') from None
     except (OSError, ValueError, RecursionError) as error:
         raise ConfigError(f"keyring_file {file}: {why_unreadable(error)}") from None
+    return keys
+
+
+def load_keyring(file: str) -> list[bytes]:
+    """Read the keys at the start, and log that. Raises ConfigError."""
+    keys = read_keyring(file)
     _log.info("Restored keyring with %d keys from %s", len(keys), file)
     return keys
 
@@ -61,6 +68,9 @@ class KeyringFile:
 
     Otherwise a node whose disk was full would not know the cluster's keys after a restart.
     """
+
+    _WHAT = "the keyring file"
+    _REMEDY = "let serfd write in that file's directory"
 
     def __init__(self, path: str, reactor: Reactor) -> None:
         self._path = path
@@ -80,17 +90,20 @@ class KeyringFile:
             self.problem.set(unwritable(f"cannot write the keys to {self._path}: {error.strerror}"))
             if not is_failing:
                 _log.error(
-                    "Failed to write keyring_file %s, trying again every %g s; a restart before "
+                    "Failed to write the keys to %s, trying again every %g s; a restart before "
                     "that would bring back the old keys: %s",
                     self._path,
                     RETRY_AFTER,
                     error.strerror,
                 )
-            return f"cannot write the keyring file: {error.strerror}"
+            return (
+                f"cannot write {self._WHAT}: {error.strerror}; the change holds until a restart. "
+                f"To keep it, free disk space or {self._REMEDY}"
+            )
         self._retry = None
         self.problem.set(None)
         if is_failing:
-            _log.info("keyring_file %s is written again", self._path)
+            _log.info("%s is written again", self._path)
         return None
 
     def _write(self, keys: list[str]) -> None:
@@ -106,15 +119,13 @@ class _Rotated(msgspec.Struct):
 class RotatedKeys(KeyringFile):
     """The keys that have taken the place of `encrypt_key`."""
 
+    _WHAT = f"{ROTATED_KEYS} in state_dir"
+    _REMEDY = "make state_dir writable for serfd, or set encrypt_key to the new key"
+
     def __init__(self, state_dir: str, configured: bytes, reactor: Reactor) -> None:
         """Read the file, if there is one. Raises ConfigError."""
-        # A node with a key loads this package anyway; hashlib would load a second OpenSSL, 3 MB.
-        from cryptography.hazmat.primitives.hashes import SHA256, Hash
-
         super().__init__(os.path.join(state_dir, ROTATED_KEYS), reactor)
-        digest = Hash(SHA256())
-        digest.update(configured)
-        self._digest = digest.finalize().hex()
+        self._digest = key_digest(configured)
         self.keys = [configured]
         """The keys to start with."""
         self._is_outdated = False

@@ -86,6 +86,12 @@ class Keyring:
             raise CommandError("Removing the primary key is not allowed")
         self._ciphers.pop(key, None)
 
+    def replace(self, keys: Sequence[bytes]) -> None:
+        """Replace all keys, the primary first. Raises CommandError, and then nothing changes."""
+        if not (keys and self._ciphers):
+            raise CommandError("encryption can be switched on or off only by a restart")
+        self._ciphers = Keyring(keys)._ciphers
+
     def seal(
         self,
         plaintext: bytes,
@@ -125,6 +131,16 @@ class Keyring:
                 continue
             return plaintext if sealed[0] == _UNPADDED else _unpadded(plaintext)
         raise WireError("no installed keys could decrypt the message")
+
+
+def key_digest(key: bytes) -> str:
+    """Return a key's SHA-256 in hexadecimal, which identifies the key without revealing it."""
+    # A node with a key loads this package anyway; hashlib would load a second OpenSSL, 3 MB.
+    from cryptography.hazmat.primitives.hashes import SHA256, Hash
+
+    digest = Hash(SHA256())
+    digest.update(key)
+    return digest.finalize().hex()
 
 
 def _unpadded(plaintext: bytes) -> bytes:

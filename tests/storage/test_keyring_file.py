@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from serfd.errors import ConfigError
-from serfd.storage.keyring_file import RETRY_AFTER, KeyringFile, load_keyring
+from serfd.storage.keyring_file import RETRY_AFTER, KeyringFile, RotatedKeys, load_keyring
 from serfd.user_files import SIZE_MAX
 
 A, B = bytes(16), bytes(range(32))
@@ -51,8 +51,15 @@ def test_an_error_of_writing_is_reported_and_the_old_file_stays(tmp_path: Path) 
     file = tmp_path / "keyring.json"
     save(str(file), (A,))
     (tmp_path / "keyring.json.new").mkdir()
-    assert save(str(file), (B,)) == "cannot write the keyring file: Is a directory"
+    assert save(str(file), (B,)).startswith("cannot write the keyring file: Is a directory; ")
     assert load_keyring(str(file)) == [A]
+
+
+def test_an_unwritable_state_dir_is_named_with_the_remedy(tmp_path: Path) -> None:
+    (tmp_path / "rotated-keys.json.new").mkdir()
+    error = RotatedKeys(str(tmp_path), A, Clock()).save((A, B))
+    assert "cannot write rotated-keys.json in state_dir: Is a directory" in error
+    assert "make state_dir writable" in error
 
 
 def test_after_an_error_the_newest_keys_are_written_as_soon_as_possible(
@@ -70,9 +77,9 @@ def test_after_an_error_the_newest_keys_are_written_as_soon_as_possible(
     clock.advance(RETRY_AFTER)
     assert clock.getDelayedCalls() == []
     assert caplog.messages == [
-        f"Failed to write keyring_file {path}, trying again every 30 s; a restart before that "
+        f"Failed to write the keys to {path}, trying again every 30 s; a restart before that "
         "would bring back the old keys: Is a directory",
-        f"keyring_file {path} is written again",
+        f"{path} is written again",
     ]
     assert load_keyring(str(path)) == [A, B]
 
@@ -83,7 +90,7 @@ def test_after_an_error_the_newest_keys_are_written_as_soon_as_possible(
         ("", "keyring_file .*: it is empty"),
         ("{}", "expected a JSON list of base64 keys"),
         ("[]", "at least one"),
-        ('["!!"]', "is not base64"),
+        ('["AAAAAAAAAAAAAAAAAAAAAA==", "!!"]', "key 2 is not base64"),
         ('["AAAA"]', "holds 3 bytes, expected 16, 24 or 32"),
         ("[1]", "is not base64|holds"),
         ("[" * 100_000, "keyring_file .*: (maximum recursion depth|Stack overflow)"),
