@@ -70,20 +70,20 @@ class Block:
     def _around(self, text: bytes) -> tuple[bytes, bytes]:
         """Return the content before and after the block; if there is none, all is before it."""
         lines = text.splitlines(keepends=True)
-        marks = [
+        markers = [
             (number, line.strip())
             for number, line in enumerate(lines)
             if line.strip() in (self._begin, self._end)
         ]
-        if not marks:
+        if not markers:
             return text, b""
-        if [mark for _, mark in marks] != [self._begin, self._end]:
-            where = ", ".join(f"{mark.decode()!r} in line {number + 1}" for number, mark in marks)
+        if [marker for _, marker in markers] != [self._begin, self._end]:
+            where = ", ".join(f"{text.decode()!r} in line {number + 1}" for number, text in markers)
             raise RenderError(
                 f"expected {self._begin.decode()!r} once and {self._end.decode()!r} once after it, "
                 f"found {where}; please correct the file"
             )
-        (first, _), (last, _) = marks
+        (first, _), (last, _) = markers
         return b"".join(lines[:first]), b"".join(lines[last + 1 :])
 
     def _lines(self, members: Iterable[Member], taken: set[str]) -> list[str]:

@@ -161,7 +161,7 @@ class Plugin:
         """A script that runs longer is killed with all its child processes; 0: no limit."""
 
         queue: Annotated[int, Meta(ge=1, le=100_000)] = 1024
-        """At most this many runs of one handler wait for their turn; then the oldest is dropped."""
+        """At most this many runs of one handler wait to start; then the oldest is dropped."""
 
         handlers_dir: str = ""
         """A directory with directories named after events, whose scripts are all run."""

@@ -24,7 +24,7 @@ ORDER_TIME_MAX = 10.0
 """Seconds until the members of an answer are chosen and sorted again."""
 
 
-class Room(NamedTuple):
+class SizeLimits(NamedTuple):
     """The limits for an answer's size, which depend on how it is sent."""
 
     plain: int
@@ -33,11 +33,11 @@ class Room(NamedTuple):
     """Bytes for any other client."""
 
 
-LOOPBACK = Room(512, 8192)
+LOOPBACK = SizeLimits(512, 8192)
 """HAProxy, for example, needs a whole service in one datagram."""
-NETWORK = Room(512, 1232)
+NETWORK = SizeLimits(512, 1232)
 """Longer datagrams could be fragmented, and fragments get lost. DNS flag day 2020."""
-TCP = Room(MESSAGE_SIZE_MAX, MESSAGE_SIZE_MAX)
+TCP = SizeLimits(MESSAGE_SIZE_MAX, MESSAGE_SIZE_MAX)
 
 
 class Responder:
@@ -71,12 +71,12 @@ class Responder:
         self.kept_size = 0
         """The approximate size of cached records and answers, in bytes."""
 
-    def respond(self, query: bytes, room: Room) -> bytes:
+    def respond(self, query: bytes, limits: SizeLimits) -> bytes:
         """Return the answer to a query; nothing if it must not be answered."""
         if (now := self._agent.reactor.seconds()) >= self._expires_at:
             self._renewed_at, self._expires_at, self._zone.examined = now, now + ORDER_TIME_MAX, 0
             self._forget()
-        id_, key = query[:2], (query[2:], room.most)
+        id_, key = query[:2], (query[2:], limits.most)
         answer = self._answers.get(key)
         if answer is None:
             request = read(query)
@@ -85,16 +85,16 @@ class Responder:
             if isinstance(request, Refusal):
                 self._agent.metrics.count(request.code.name.lower())
                 return refuse(query, *request)
-            answer = self._answer(request, room)
+            answer = self._answer(request, limits)
             self._make_room(len(query) + answer.size)
             self._answers[key] = answer
         self._agent.metrics.count(answer.outcome)
         return answer.encode(id_, 0.0 if self._is_sorted else self._rng.random())
 
-    def _answer(self, request: Request, room: Room) -> Answer:
-        size = room.plain
+    def _answer(self, request: Request, limits: SizeLimits) -> Answer:
+        size = limits.plain
         if request.edns is not None:
-            size = max(size, min(request.edns.size, room.most))
+            size = max(size, min(request.edns.size, limits.most))
             if request.edns.version:
                 return Answer(request, Code.BADVERS, size=size)
         found = self._find(request.name, request.kind) if request.class_ == IN else REFUSED

@@ -113,7 +113,7 @@ class Connection(Protocol):
         self._is_full = False
         """Whether answers wait because the client does not read them."""
         self._next_turn: Callable[[], None] | None = None
-        """Cancels the next turn, if more queries are waiting."""
+        """Cancels the next batch, if more queries are waiting."""
 
     def connectionMade(self) -> None:
         """Limit the client's time, and the answers that wait for it."""

@@ -34,8 +34,7 @@ from serfd.hooks import (
 from . import assets
 from .access import RIGHTS, Access, Caller, Right, Rules
 from .check_output import CheckOutput
-from .consul import FAMILIES, Consul, ConsulSettings
-from .consul_registration import ConsulRegistration
+from .consul import FAMILIES, ConsulSettings, consul_routes
 from .directory import Directory
 from .encoding import member_json, payload_json
 from .events import DIFFERENCES_MAX, EventLog, Streams
@@ -164,8 +163,7 @@ class Plugin:
         reads.routes.append(CheckOutput(agent).route())
         reads.routes += Registration(agent).routes()
         if settings.consul is not None:
-            reads.routes += Consul(agent, self._directory, settings.consul).routes()
-            reads.routes += ConsulRegistration(agent).routes()
+            reads.routes += consul_routes(agent, self._directory, settings.consul)
         files = assets.load() if settings.ui else {}
         service = Service(
             agent, access, Router(reads.routes), files, FAMILIES if settings.consul else ()

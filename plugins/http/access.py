@@ -4,6 +4,7 @@ import os
 import re
 from collections.abc import Collection, Mapping
 from enum import IntEnum
+from hashlib import sha256
 from typing import NamedTuple
 from zlib import crc32
 
@@ -18,6 +19,9 @@ _HOST = re.compile(r"\[[^]]*\]|[^:]*")
 _IP = re.compile(r"[0-9]+(\.[0-9]+){3}|\[[0-9a-f:.]+\]")
 READING = ("GET", "HEAD", "OPTIONS")
 """Methods that change nothing."""
+
+_HEADERS_ALLOWED = "authorization, content-type, last-event-id, x-serfd-builtin"
+"""The headers that a page of `origins` may send."""
 
 
 class Right(IntEnum):
@@ -97,8 +101,6 @@ class Access:
 
     def owner_of(self, token: str) -> Caller | None:
         """Return the owner of a token, or None."""
-        from hashlib import sha256  # takes 3 MB of memory, which many nodes never need
-
         # The time that this takes may reveal something about the digest, but not about the token.
         return self._rules.tokens.get(sha256(token.encode("latin-1", "replace")).hexdigest())
 
@@ -140,7 +142,7 @@ class Access:
 
     def _set_cookie(self, value: str, seconds: int) -> str:
         options = f"Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict"
-        secure = "; Secure" * self._rules.is_encrypted
+        secure = "; Secure" if self._rules.is_encrypted else ""
         return f"{self._cookie}={value}; {options}{secure}"
 
     # Foreign web pages.
@@ -188,7 +190,7 @@ class Access:
         if request.method == "OPTIONS":
             allowed |= {
                 "Access-Control-Allow-Methods": "GET, POST, PUT, PATCH, DELETE",
-                "Access-Control-Allow-Headers": "authorization, content-type, last-event-id",
+                "Access-Control-Allow-Headers": _HEADERS_ALLOWED,
                 "Access-Control-Max-Age": "600",
             }
         return allowed

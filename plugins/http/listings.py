@@ -23,7 +23,7 @@ KEPT_SIZE_MAX = 64 << 20
 OUTDATED_MAX = 1000
 """A list that nobody waits for is dropped when this many of its members have changed."""
 SLICE = 200
-"""Members and instances that are encoded in one turn."""
+"""Members and instances that are encoded in one iteration of the reactor."""
 
 Response: TypeAlias = HttpAnswer | Deferred[HttpAnswer]
 
@@ -160,7 +160,7 @@ class Listings:
             self._due[listing] = None
 
     def _take_turn(self) -> None:
-        """Work on one list, and leave the others to later turns."""
+        """Work on one list, and leave the others to later iterations of the reactor."""
         self._follow()
         listing = next(iter(self._due))
         del self._due[listing]

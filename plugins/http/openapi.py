@@ -83,7 +83,9 @@ def _operation(route: Route, schemas: Mapping[str, Any]) -> Mapping[str, Any]:
         content = {media: schema for media in route.media}
         described["responses"]["503"] = {"description": "Not ready.", "content": content}
     if route.right is not Right.NONE:
-        described["security"] = [{"token": []}] + [{}] * (route.right is Right.READ)
+        described["security"] = [{"token": []}]
+        if route.right is Right.READ:
+            described["security"].append({})  # a client on this machine may need no token
     if route.body is not None:
         described["requestBody"] = {
             "required": _has_required_fields(route.body),

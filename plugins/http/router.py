@@ -89,6 +89,11 @@ class Found(NamedTuple):
     routes: Mapping[str, Route]
     values: Sequence[str] = ()
 
+    @property
+    def path(self) -> str:
+        """The path that they share, with its `{name}`."""
+        return next(iter(self.routes.values())).path
+
 
 class Router:
     """Finds the route for a request."""

@@ -9,7 +9,8 @@ from serfd.hooks import Agent, CommandError, HttpAnswer, HttpRequest, problem
 
 from .access import READING, Access, Caller, Right
 from .assets import not_modified_or
-from .router import BODY_TYPES, Call, Refused, Router, decoded, options_of
+from .precedence import plugin_comes_first, plugin_name
+from .router import BODY_TYPES, Call, Found, Refused, Route, Router, decoded, options_of
 
 OPEN = ("/health", "/ready")
 """Paths of health checks, which need not name this server in the header `Host`."""
@@ -56,24 +57,33 @@ class Service:
             return not_modified_or(request, file)
         found = self._router.find(request.path)
         if found is None:
-            return self._ask_plugin(request)
-        route = found.routes.get("GET" if request.method == "HEAD" else request.method)
+            return self._without_route(request)
+        route = _route(request, found)
+        if route is not None and "token" in route.options and "token=" in request.query:
+            request = _with_token(request)
+        if plugin_comes_first(self._agent, request, found.path):
+            return self._by_plugin_or_route(request, found)
+        return self._by_route(request, found)
+
+    def _by_route(self, request: HttpRequest, found: Found) -> HttpAnswer | Awaitable[HttpAnswer]:
+        route = _route(request, found)
         if route is None:
             allowed = {"Allow": ", ".join(sorted({*found.routes, "OPTIONS"}))}
             if request.method == "OPTIONS":
                 return HttpAnswer(204, "", b"", allowed)
             return problem(405, f"only {allowed['Allow']} can be used here", headers=allowed)
-        if "token" in route.options and "token=" in request.query:
-            for token in filter(None, options_of(request, route.options).get("token", ())):
-                request = request._replace(headers={**request.headers, "x-consul-token": token})
         caller = self._check(request, route.right)
         asked = request._replace(user=caller.user)
         return route.answer(Call(asked, caller, found.values, options_of(request, route.options)))
 
-    def _ask_plugin(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
-        """Pass a request for `/v1/NAME/...` to the plugin of that name."""
-        top, version, name, *_ = (*request.path.split("/"), "", "")
-        if (top, version) != ("", "v1") or not name:
+    async def _by_plugin_or_route(self, request: HttpRequest, found: Found) -> HttpAnswer:
+        if (own := await self._ask_plugin(request)) is not None:
+            return own
+        answer = self._by_route(request, found)
+        return answer if isinstance(answer, HttpAnswer) else await answer
+
+    def _without_route(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
+        if not (name := plugin_name(request)):
             return _NOTHING
         if name in self._of_consul and all(each.name != name for each in self._agent.plugins()):
             raise Refused(
@@ -82,9 +92,14 @@ class Service:
         if request.method == "OPTIONS":
             # A browser asks this before it lets a page of `origins` send its request.
             return HttpAnswer(204, "", b"")
-        caller = self._check(request, Right.READ if request.method in READING else Right.WRITE)
-        asked = self._agent.ask_plugin(decoded(name), request._replace(user=caller.user))
+        asked = self._ask_plugin(request)
         return asked.addCallback(lambda answer: _NOTHING if answer is None else answer)
+
+    def _ask_plugin(self, request: HttpRequest) -> "Deferred[HttpAnswer | None]":
+        """Pass a request for `/v1/NAME/...` to the plugin of that name. Raises Refused."""
+        caller = self._check(request, Right.READ if request.method in READING else Right.WRITE)
+        name = decoded(plugin_name(request))
+        return self._agent.ask_plugin(name, request._replace(user=caller.user))
 
     def _check(self, request: HttpRequest, needed: Right) -> Caller:
         """Return the client. Raises Refused if it lacks the right, or the body has another type."""
@@ -110,6 +125,20 @@ class Service:
         ):
             raise Refused(415, "the header Content-Type must be application/json")
         return caller
+
+
+def _route(request: HttpRequest, found: Found) -> Route | None:
+    return found.routes.get("GET" if request.method == "HEAD" else request.method)
+
+
+def _with_token(request: HttpRequest) -> HttpRequest:
+    """Copy the option `token` into its header; other options may be a plugin's, and unknown."""
+    for option in request.query.split("&"):
+        name, _, token = option.partition("=")
+        if name == "token" and token:
+            headers = {**request.headers, "x-consul-token": decoded(token.replace("+", " "))}
+            request = request._replace(headers=headers)
+    return request
 
 
 def _refusal(error: BaseException | None) -> HttpAnswer:

@@ -185,7 +185,7 @@ class Phase(Enum):
     """It waits for the next request, or for the rest of it."""
     ANSWERING = 2
     ANSWERED = 3
-    """It waits for its next turn, or for the client to read the answer."""
+    """It waits for the reactor's next iteration, or for the client to read the answer."""
     CLOSED = 4
     """It has ended, or is about to."""
 

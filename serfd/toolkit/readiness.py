@@ -16,4 +16,6 @@ def why_not_ready(agent: ClusterAgent, *, members_min: int = 1) -> str:
     if not agent.trust:
         return agent.trust.reason
     alive = agent.status_counts()[Status.ALIVE]
-    return f"{alive} members are alive, expected at least {members_min}" * (alive < members_min)
+    if alive < members_min:
+        return f"{alive} members are alive, expected at least {members_min}"
+    return ""

@@ -96,6 +96,20 @@ def test_members_come_and_go_live_in_every_tab(dashboard: Dashboard, agents: Age
         expect(tab.get_by_role("button", name="1 failed")).to_be_visible()
 
 
+def test_the_dashboard_passes_by_plugins_named_like_its_paths(dashboard: Dashboard) -> None:
+    headers: dict[str, Mapping[str, str]] = {}
+
+    def listen(page: Page) -> None:
+        page.on("request", lambda it: headers.update({it.url.partition("?")[0]: it.headers}))
+
+    page = dashboard.open("events", setup=listen)
+    expect(page.locator(".events li").first).to_be_visible()
+    for path in ("v1/services", "v1/history"):
+        while dashboard.url + path not in headers:
+            page.wait_for_event("request")
+        assert "x-serfd-builtin" in headers[dashboard.url + path]
+
+
 def test_names_and_tags_are_shown_as_text(dashboard: Dashboard, agents: Agents) -> None:
     other = agents.start(
         "serfd", HOSTILE, LOCAL, "-tag=<b>x</b>=</script><script>alert(2)</script>"

@@ -10,8 +10,9 @@ import pytest
 
 import serfd
 from plugins import http
-from plugins.http import assets, consul_filter, events, listings, routes
+from plugins.http import assets, events, listings, routes
 from plugins.http.check_output import CheckOutput
+from plugins.http.consul import filters
 from plugins.http.reads import Reads
 from plugins.http.registration import Registration
 from plugins.http.writes import Writes
@@ -308,6 +309,29 @@ def test_other_plugins_answer_for_their_own_name(cluster):
     assert cluster.stats("health").errors == 1
 
 
+class Greedy:
+    """Answers every request, unless the client says otherwise."""
+
+    @hookimpl
+    def http_request(self, request: HttpRequest) -> HttpAnswer | None:
+        return None if "x-decline" in request.headers else HttpAnswer(200, "text/plain", b"mine")
+
+
+@pytest.mark.parametrize(
+    "path", ["history", "services/web", "checks", "instances/a", "members/n2/checks"]
+)
+def test_a_plugin_comes_before_the_paths_that_serfd_has_gained_later(path, cluster):
+    builtin = ask(cluster, "GET", f"/v1/{path}")
+    cluster.load(Greedy, path.partition("/")[0])
+    assert ask(cluster, "GET", f"/v1/{path}?its=option").body == b"mine"
+    assert ask(cluster, "POST", f"/v1/{path}", token="write").body == b"mine"
+    assert ask(cluster, "POST", f"/v1/{path}", token="read").status == 403
+    for header in ("x_decline", "x_serfd_builtin"):
+        reply = ask(cluster, "GET", f"/v1/{path}", **{header: "1"})
+        assert (reply.status, reply.json.keys()) == (builtin.status, builtin.json.keys())
+    assert get(cluster, "/v1/members/n2")["name"] == "n2"
+
+
 def test_a_request_whose_client_has_gone_ends_and_delays_no_stop(cluster):
     cluster.load(Health)
     client = Client(cluster)
@@ -391,8 +415,8 @@ def test_the_limits_in_the_docs_are_the_real_ones():
     values = re.findall(r"^\| .* \| ([\d,]+)", page.partition("\n## Limits\n")[2], re.MULTILINE)
     assert [int(each.replace(",", "")) for each in values] == [
         http.LIMITS.connections, events.STREAMS_MAX, listings.WAITS_MAX, REQUEST_TIME_MAX,
-        HEAD_MAX >> 10, http.LIMITS.body >> 10, consul_filter.TOKENS_MAX,
-        consul_filter.PATTERNS_MAX, events.HISTORY_MAX, events.HISTORY_SIZE_MAX >> 20,
+        HEAD_MAX >> 10, http.LIMITS.body >> 10, filters.TOKENS_MAX,
+        filters.PATTERNS_MAX, events.HISTORY_MAX, events.HISTORY_SIZE_MAX >> 20,
         listings.KEPT_MAX, listings.KEPT_SIZE_MAX >> 20,
     ]  # fmt: skip
     for route in ROUTES:

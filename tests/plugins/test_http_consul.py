@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from plugins.http.consul_filter import Filter
+from plugins.http.consul.filters import Filter
 from serfd.testing import SerfCluster
 from tests.plugins.http_clients import TOKENS, Client, Reply, ask, get
 
@@ -106,6 +106,7 @@ def test_checks_can_be_listed_by_their_status(cluster):
     [
         ("?passing", ["n2", "n3"]),
         ("?passing=1&stale&dc=eu1", ["n2", "n3"]),
+        ("?passing=yes&index=x", ["n2", "n3"]),
         ("?passing=false", ["n2", "n3", "n4"]),
         ("?tag=zone=b", ["n3"]),
         ("?tag=zone=a&tag=zone=b", []),

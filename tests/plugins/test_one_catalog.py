@@ -154,7 +154,10 @@ def test_the_answers_are_those_of_a_real_consul(serf_cluster):
     )
     # Consul does not check whether a node exists when it is asked for SRV.
     different = {f"x.node {dns_queries.SRV}": [dns_queries.NXDOMAIN]}
-    assert found == json.loads(consul_answers.GOLDEN.read_text()) | different
+    # Consul refuses these values, which serfd has accepted since 0.2.0.
+    golden = json.loads(consul_answers.GOLDEN.read_text())
+    different |= {"passing=x": golden["passing"], "index=x": golden["index=&wait="]}
+    assert found == golden | different
     for method, path in (("GET", "kv/a/b"), ("PUT", "session/create"), ("GET", "health/connect/a")):
         assert ask(cluster, method, f"/v1/{path}").status == 501
     assert ask(cluster, "GET", "/v1/catalog/nodes?token=wrong").status == 401

@@ -13,7 +13,9 @@ async function request(method, path, body) {
   try {
     answer = await fetch(path, {
       method,
-      headers: body === undefined ? {} : { "Content-Type": "application/json" },
+      // A plugin named `history` or `services` would answer otherwise, or its answer be cached.
+      headers: { "X-Serfd-Builtin": "1", ...(body !== undefined && { "Content-Type": "application/json" }) },
+      cache: "no-cache",
       body: body === undefined ? undefined : JSON.stringify(body),
     });
   } catch {

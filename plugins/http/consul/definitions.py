@@ -7,7 +7,7 @@ import msgspec
 
 from serfd.hooks import parse_duration
 
-from .router import Refused
+from ..router import Refused
 
 DEREGISTER_MIN = 60.0
 """Seconds: Consul raises a shorter `DeregisterCriticalServiceAfter` to this."""

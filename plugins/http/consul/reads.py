@@ -1,4 +1,4 @@
-"""Consul's paths for reading nodes and services, so that Consul's clients work with serfd.
+"""Consul's paths for reading nodes and services.
 
 tests/golden/consul.json has the answers of a real Consul that these are compared with.
 """
@@ -11,14 +11,14 @@ import msgspec
 
 from serfd.hooks import Agent, Catalog, HttpAnswer, Instance, Member, Service, Struct
 
-from . import consul_values as values
-from .access import Right
-from .consul_filter import Filter, Test
-from .consul_values import Json
-from .directory import Directory
-from .encoding import CURRENT, JSON, answer_json, json_of
-from .listings import WAIT_TIME_MAX, Listing, Response, json_list
-from .router import Call, Handler, Refused, Route, seconds_of
+from ..access import Right
+from ..directory import Directory
+from ..encoding import CURRENT, JSON, answer_json, json_of
+from ..listings import WAIT_TIME_MAX, Listing, Response, json_list
+from ..router import Call, Handler, Refused, Route, seconds_of
+from . import values
+from .filters import Filter, Test
+from .values import Json
 
 WAIT = 300
 """Seconds that a request waits by default, as in Consul."""
@@ -33,7 +33,7 @@ FAMILIES = frozenset(
 
 _EXAMPLE = Service(id="", name="")
 _HEADERS = {**CURRENT, "X-Consul-KnownLeader": "true", "X-Consul-LastContact": "0"}
-_BOOLEANS = {"": True, "1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+_FALSE = ("0", "f", "false")
 
 _COMMON = {
     **dict.fromkeys(
@@ -233,9 +233,7 @@ class Consul:
         """Return a function that yields an entry for each wanted instance on a member."""
         matches, name = _filter(call, entry(self._agent.me, _EXAMPLE)), "".join(call.values)
         tags = _folded(call.options.get("tag", ())) - {""}
-        only_passing = _BOOLEANS.get(call.option("passing", "false").lower())
-        if only_passing is None:
-            raise Refused(400, f"passing is {call.option('passing')!r}, expected true or false")
+        only_passing = call.option("passing", "false").lower() not in _FALSE
 
         def entries(member: Member) -> Iterable[Json]:
             for service in self._agent.catalog.services_of(member, name):
@@ -266,8 +264,6 @@ class Consul:
             if call.option("dc").lower() not in ("", self._dc.lower()):
                 raise Refused(500, "No path to datacenter", hint=f"this is {self._dc!r}")
         if index:
-            if not (index.isascii() and index.isdigit()):
-                raise Refused(400, f"index is {index!r}, expected a number")
             seconds = seconds_of(call.option("wait") or "0s", WAIT_TIME_MAX) or WAIT
 
         def respond(listing: Listing) -> HttpAnswer:

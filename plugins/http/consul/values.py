@@ -1,5 +1,6 @@
 """Members, services and checks in the form of Consul's HTTP API 1.x."""
 
+from hashlib import sha256
 from typing import Any, TypeAlias
 
 from serfd.hooks import SERVICES_TAG, Member, Service, Status
@@ -24,8 +25,6 @@ def node_meta(member: Member) -> Json:
 
 def node_id(member: Member) -> str:
     """Return a UUID for a member's name. Traefik tells the health of two hosts apart by it."""
-    from hashlib import sha256  # takes 3 MB of memory, which many nodes never need
-
     it = sha256(member.name.encode(errors="surrogatepass")).hexdigest()
     return f"{it[:8]}-{it[8:12]}-{it[12:16]}-{it[16:20]}-{it[20:32]}"
 

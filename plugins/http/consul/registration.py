@@ -6,11 +6,11 @@ from typing import Any
 
 from serfd.hooks import Agent, CheckStatus, HttpAnswer
 
-from .access import Right
-from .consul_definitions import Fields, check_table, service_table
-from .encoding import answer_json
-from .registration import id_of, refusals
-from .router import Call, Refused, Route
+from ..access import Right
+from ..encoding import answer_json
+from ..registration import id_of, refusals
+from ..router import Call, Refused, Route
+from .definitions import Fields, check_table, service_table
 
 _SHARED = {"token": "the token, instead of a header"} | dict.fromkeys(
     ("dc", "ns", "partition", "pretty", "stale", "consistent", "wait"),

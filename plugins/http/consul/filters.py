@@ -35,7 +35,8 @@ class Filter:
     def _expression(self) -> Test:
         choices = [[self._term()]]
         while word := self._take("and", "or"):
-            choices += [[]] * (word == "or")
+            if word == "or":
+                choices.append([])
             choices[-1].append(self._term())
         return lambda entry: any(all(test(entry) for test in tests) for tests in choices)
 
@@ -52,7 +53,8 @@ class Filter:
             is_negated, operator, value = bool(self._take("not")), self._expect("empty"), []
         else:
             is_negated = bool(self._take("not"))
-            operator = self._expect("in", "contains", "matches", *("==", "!=") * (not is_negated))
+            comparisons = () if is_negated else ("==", "!=")
+            operator = self._expect("in", "contains", "matches", *comparisons)
             is_negated, value = is_negated or operator == "!=", self._operand()
         if operator == "in":
             path, value = value, path
