@@ -4,6 +4,9 @@ Each change is committed before anything that follows from it happens. In SQLite
 commit is one write of some hundred bytes, and a committed change survives any end of the
 process. Only a power failure can lose the last moments: preventing that would mean waiting for the
 disk at each change, some milliseconds in which the node answers no packets.
+
+The table `letters` has the events. Their members' services are in a table of their own, because
+0.3.0 must be able to open the file after a rollback, and refuses another version, column or field.
 """
 
 import errno
@@ -14,11 +17,12 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
+import msgspec
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from serfd.agent.mailbox import Changes, Journal, Lost, Pending
-from serfd.errors import ConfigError
-from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.errors import ConfigError, UnavailableError
+from serfd.events import Member, MemberEvent, MemberEventKind, Service, Status, UserEvent
 from serfd.problems import ProblemSlot, unwritable
 
 FILE = "mailbox.sqlite"
@@ -26,12 +30,26 @@ FILE = "mailbox.sqlite"
 RETRY = 10.0
 """Seconds until a write that failed is tried again."""
 _VERSION = 1
+_SERVICES_VERSION = 1
+"""The first field of each row in the table `services`."""
+_ADD_SERVICES = (
+    "CREATE TABLE IF NOT EXISTS services (key INTEGER PRIMARY KEY, body BLOB NOT NULL)",
+    # Triggers also run under 0.3.0, so an event that it stores never gets another one's services.
+    "CREATE TRIGGER IF NOT EXISTS letter_stored AFTER INSERT ON letters "
+    "BEGIN DELETE FROM services WHERE key = NEW.key; END",
+    "CREATE TRIGGER IF NOT EXISTS letter_removed AFTER DELETE ON letters "
+    "BEGIN DELETE FROM services WHERE key = OLD.key; END",
+)
+"""Run when services are first stored: opening a file must not need room on the disk."""
+_UNREADABLE = (ValueError, TypeError, KeyError, msgpack.UnpackException, msgspec.ValidationError)
+
+_Statement = tuple[str, tuple[object, ...]]
 
 log = logging.getLogger("serfd.hooks.journal")
 
 
 class SqliteJournal(Journal):
-    """One table with a row for each pending event.
+    """A row for each pending event.
 
     While the disk is full, changes are kept in memory and tried again later.
     """
@@ -39,8 +57,8 @@ class SqliteJournal(Journal):
     def __init__(self, path: Path, clock: IReactorTime) -> None:
         """Open or create the file; a corrupt file is renamed and replaced.
 
-        `clock` schedules retries. Raises ConfigError if the file cannot be used; a full or
-        faulty disk is only logged.
+        `clock` schedules retries. Raises ConfigError if the file cannot be used, and
+        UnavailableError if it is locked; a full or faulty disk is only logged.
         """
         self._path = path
         self._clock = clock
@@ -60,7 +78,8 @@ class SqliteJournal(Journal):
             self._database = self._open()
         except (OSError, sqlite3.Error) as error:
             if not _is_disk_fault(error):
-                raise ConfigError(f"the durable mailbox {path} cannot be opened: {error}") from None
+                kind = ConfigError if isinstance(error, OSError) else UnavailableError
+                raise kind(f"the durable mailbox {path} cannot be opened: {error}") from None
             self._failed(error)
 
     def load(self) -> Mapping[int, Pending]:
@@ -70,6 +89,7 @@ class SqliteJournal(Journal):
             return pending
         try:
             rows = self._database.execute("SELECT key, body FROM letters ORDER BY key").fetchall()
+            services = _services_in(self._database)
         except sqlite3.Error as error:
             # When it is opened again, new events are put behind those that are in it.
             self._database.close()
@@ -79,8 +99,13 @@ class SqliteJournal(Journal):
         for key, body in rows:
             try:
                 pending[key] = decode(body)
-            except (ValueError, TypeError, KeyError, msgpack.exceptions.UnpackException) as error:
+            except _UNREADABLE as error:
                 log.error("%s: row %d cannot be read, and is kept: %r", self._path, key, error)
+        for key in services.keys() & pending.keys():
+            try:
+                pending[key] = _with_services(pending[key], services[key])
+            except _UNREADABLE as error:
+                log.error("%s: the services of row %d cannot be read: %r", self._path, key, error)
         self._rows = set(pending)
         self._last_loaded = max(pending, default=0)
         self._offset = self._last_row - self._last_loaded
@@ -169,18 +194,16 @@ class SqliteJournal(Journal):
         if self._database is None:
             self._database = self._open()
             self._offset = self._last_row
-        execute = self._database.execute
+        statements: list[_Statement] = []
+        for key, pending in self._behind.items():
+            statements += _statements(
+                key if key <= self._last_loaded else key + self._offset, pending
+            )
+        if len(statements) > 1:
+            statements = [("BEGIN", ()), *statements, ("COMMIT", ())]
         try:
-            if len(self._behind) > 1:
-                execute("BEGIN")
-            for key, pending in self._behind.items():
-                row = key if key <= self._last_loaded else key + self._offset
-                if pending is None:
-                    execute("DELETE FROM letters WHERE key = ?", (row,))
-                else:
-                    execute("INSERT OR REPLACE INTO letters VALUES (?, ?)", (row, encode(pending)))
-            if len(self._behind) > 1:
-                execute("COMMIT")
+            for statement, values in statements:
+                self._database.execute(statement, values)
         except sqlite3.Error:
             if self._database.in_transaction:
                 self._database.rollback()
@@ -208,8 +231,46 @@ def _is_disk_fault(error: OSError | sqlite3.Error) -> bool:
     return getattr(error, "sqlite_errorname", "").startswith(("SQLITE_FULL", "SQLITE_IOERR"))
 
 
+def _statements(row: int, pending: Pending | None) -> list[_Statement]:
+    """Return the statements that store an event in a row, or with None remove the row."""
+    if pending is None:
+        return [("DELETE FROM letters WHERE key = ?", (row,))]
+    letter = "INSERT OR REPLACE INTO letters VALUES (?, ?)", (row, encode(pending))
+    members = (*pending.members, *pending.before) if isinstance(pending, MemberEvent) else ()
+    if not any(member.services for member in members):
+        return [letter]
+    services = msgspec.to_builtins([member.services for member in members], enc_hook=dict)
+    body = msgpack.packb([_SERVICES_VERSION, services], unicode_errors="surrogateescape")
+    return [
+        *((statement, ()) for statement in _ADD_SERVICES),
+        letter,
+        ("INSERT INTO services VALUES (?, ?)", (row, body)),
+    ]
+
+
+def _services_in(database: sqlite3.Connection) -> dict[int, bytes]:
+    """Return the rows of the table `services`, if the file has it. Raises sqlite3.Error."""
+    if database.execute("SELECT 1 FROM sqlite_master WHERE name = 'services'").fetchone() is None:
+        return {}
+    return dict(database.execute("SELECT key, body FROM services"))
+
+
+def _with_services(event: Pending, body: bytes) -> MemberEvent:
+    """Give an event's members the services that were stored for them. Raises `_UNREADABLE`."""
+    version, stored = msgpack.unpackb(body, unicode_errors="surrogateescape")
+    if version != _SERVICES_VERSION or not isinstance(event, MemberEvent):
+        raise ValueError(f"version {version}, expected {_SERVICES_VERSION} and a change of members")
+    services = msgspec.convert(stored, list[tuple[Service, ...]])
+    whole = tuple(
+        msgspec.structs.replace(member, services=own)
+        for member, own in zip((*event.members, *event.before), services, strict=True)
+    )
+    count = len(event.members)
+    return MemberEvent(event.kind, whole[:count], whole[count:])
+
+
 def encode(pending: Pending) -> bytes:
-    """Return an event as it is stored."""
+    """Return an event as it is stored, without the services of its members."""
     fields: list[Any]
     match pending:
         case MemberEvent(kind, members, before):

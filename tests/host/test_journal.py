@@ -13,8 +13,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from serfd.agent.mailbox import MAILBOX_SIZE, Lost, Mailbox, Pending
-from serfd.errors import ConfigError
-from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.errors import ConfigError, UnavailableError
+from serfd.events import Member, MemberEvent, MemberEventKind, Service, Status, UserEvent
 from serfd.host.journal import RETRY, SqliteJournal, decode, encode
 
 EVENTS: list[Pending] = [
@@ -66,6 +66,57 @@ def test_waiting_events_are_there_in_order_when_the_file_is_opened_again(tmp_pat
     assert path.stat().st_mode & 0o777 == 0o600
 
 
+def with_services(*names: str) -> Member:
+    services = tuple(
+        Service(id=name, name=name, port=80, tags=("a",), meta={"k": "é"}, health="warning")
+        for name in names
+    )
+    return Member("n1", bytes(4), 1, {}, Status.ALIVE, bytes(6), 2.5, services)
+
+
+REGISTERED = MemberEvent(
+    MemberEventKind.UPDATE, (with_services("db", "web"),), (with_services("db"),)
+)
+BARE = MemberEvent(MemberEventKind.UPDATE, (with_services(),), (with_services(),))
+
+
+def store(path: Path, changes) -> None:
+    journal = SqliteJournal(path, Clock())
+    journal.load()
+    journal.change(changes)
+    journal.close()
+
+
+def test_members_come_back_with_their_services(tmp_path: Path) -> None:
+    path = tmp_path / "m.sqlite"
+    store(path, {1: user_event(1), 2: REGISTERED, 3: REGISTERED})
+    store(path, {3: BARE})
+    assert kept_in(path) == [user_event(1), REGISTERED, BARE]
+
+
+def test_a_release_that_knows_no_services_can_use_the_file_in_between(tmp_path: Path) -> None:
+    path = tmp_path / "m.sqlite"
+    store(path, dict.fromkeys([1, 2, 3], REGISTERED))
+    with closing(sqlite3.connect(path)) as database, database:  # the statements of 0.3.0
+        assert database.execute("PRAGMA user_version").fetchone() == (1,)
+        rows = database.execute("SELECT key, body FROM letters ORDER BY key").fetchall()
+        assert rows == [(key, encode(BARE)) for key in (1, 2, 3)]
+        database.execute("DELETE FROM letters WHERE key = ?", (1,))
+        database.execute("INSERT OR REPLACE INTO letters VALUES (?, ?)", (3, encode(BARE)))
+        assert database.execute("SELECT key FROM services").fetchall() == [(2,)]
+    assert kept_in(path) == [REGISTERED, BARE]
+
+
+@pytest.mark.parametrize("body", [b"\x93", msgpack.packb([2, [[], []]]), msgpack.packb([1, [[7]]])])
+def test_an_event_whose_services_cannot_be_read_is_still_delivered(tmp_path, caplog, body):
+    path = tmp_path / "m.sqlite"
+    store(path, {1: REGISTERED})
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute("UPDATE services SET body = ?", [body])
+    assert kept_in(path) == [BARE]
+    assert "the services of row 1 cannot be read" in caplog.text
+
+
 def test_a_loss_is_written_too(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
     mailbox = Mailbox(SqliteJournal(path, Clock()))
@@ -83,7 +134,7 @@ def test_a_file_that_is_in_use_or_cannot_be_created_is_an_error_that_names_it(
     path = tmp_path / "m.sqlite"
     first = SqliteJournal(path, Clock())
     first.change({1: user_event(1)})
-    with pytest.raises(ConfigError, match=r"m\.sqlite cannot be opened: database is locked"):
+    with pytest.raises(UnavailableError, match=r"m\.sqlite cannot be opened: database is locked"):
         SqliteJournal(path, Clock())
     with pytest.raises(ConfigError, match="No such file or directory"):
         SqliteJournal(tmp_path / "nowhere" / "m.sqlite", Clock())
