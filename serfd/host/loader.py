@@ -168,9 +168,12 @@ class _Loader:
     async def _build(self, checked: "LoadedPlugin | Prepared | Child") -> LoadedPlugin:
         if isinstance(checked, LoadedPlugin):
             return checked
+        agent = PluginAgent(self._agent, checked.found.name, self._state_root)
         if isinstance(checked, Prepared):
-            return build(checked, PluginAgent(self._agent, checked.found.name, self._state_root))
-        return await checked.build(blocking=self._blocking)
+            return build(checked, agent)
+        from serfd.host.child.stand_in import build_in  # many daemons have no child
+
+        return await build_in(checked, agent, blocking=self._blocking)
 
 
 def _tables(config: Config) -> dict[str, dict[str, Any]]:

@@ -65,7 +65,9 @@ class ChildProcess:
             ours.callback(os.close, self._stack)
             theirs.callback(os.close, lifeline)
             passed = [*(theirs.enter_context(pair[1]).fileno() for pair in pairs), lifeline]
-            flags = ["-I"] * sys.flags.isolated + ["-Xutf8"] * sys.flags.utf8_mode
+            flags = ["-I"] if sys.flags.isolated else []
+            if sys.flags.utf8_mode:
+                flags.append("-Xutf8")
             self._process = subprocess.Popen(
                 [sys.executable, *flags, "-uc", _START, "plugin", name, ",".join(map(str, passed))],
                 env=inherited_environment() | {"SERFD_PATH": os.pathsep.join(sys.path)},
@@ -100,8 +102,8 @@ class ChildProcess:
     def wait(self) -> None:
         """Serve the child for a moment, while the reactor does not run."""
         ready = select.poll()
-        ready.register(self._up, select.POLLIN | select.POLLOUT * bool(self._up.unsent))
-        ready.register(self._down, select.POLLOUT * bool(self._down.unsent))
+        ready.register(self._up, select.POLLIN | (select.POLLOUT if self._up.unsent else 0))
+        ready.register(self._down, select.POLLOUT if self._down.unsent else 0)
         ready.poll(100)
         self._down.doWrite()
         self._up.doWrite()

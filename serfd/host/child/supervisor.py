@@ -12,13 +12,11 @@ from twisted.internet.interfaces import IDelayedCall
 
 from serfd.agent.agent import Agent
 from serfd.errors import UnavailableError
-from serfd.host.building import Hook, LoadedPlugin
 from serfd.host.checking import HostKeys
 from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
 from serfd.host.child.replica import MemberFeed, Update
 from serfd.host.finding import Found, PluginFile
-from serfd.host.plugin_agent import PluginAgent, PluginMetrics
-from serfd.host.specs import hookimpl
+from serfd.host.plugin_agent import PluginMetrics
 
 LOAD_TIME = 30.0
 """Seconds that a child may take to import and to build its plugin, unless its hooks have more."""
@@ -40,7 +38,7 @@ class Child:
         state_root: Path | None,
         spawn: Spawn | None,
     ) -> None:
-        self._found = found
+        self.found = found
         self.table = table
         self.host_keys = host_keys
         self._node = node
@@ -62,7 +60,7 @@ class Child:
 
     async def prepare(self, *, blocking: bool) -> None:
         """Start a process, which imports and checks the plugin. Raises ConfigError."""
-        found = self._found
+        found = self.found
         self._services = _Services(self._node)
         try:
             self.process = self._spawn(found.name, self._services, self._process_ended)
@@ -75,30 +73,9 @@ class Child:
         arguments = found.name, file, self.table, self.host_keys
         self.setting_names = await self.ask("prepare", *arguments, blocking=blocking)
 
-    async def build(self, *, blocking: bool) -> LoadedPlugin:
-        """Let the process make the instance; return what stands for it. Raises ConfigError."""
-        found = self._found
-        agent = PluginAgent(self._node, found.name, self._state_root)
-        built = self.ask("build", self._state_root, blocking=blocking)
-        options, warnings, agent.service_rules = await built
-        marks = _Marks(options)
-        return LoadedPlugin(
-            name=found.name,
-            source=found.source,
-            digest=found.digest,
-            table=self.table,
-            settings=None,
-            setting_names=self.setting_names,
-            durable=self.host_keys.durable,
-            hook_timeout=self.host_keys.hook_timeout,
-            agent=agent,
-            definition=_Marks,
-            plugin=marks,
-            hooks={hook: Hook(mark, (), options[hook]) for hook, mark in vars(marks).items()},
-            module=None,
-            warnings=warnings,
-            child=self,
-        )
+    def build(self, *, blocking: bool) -> "Deferred[Any]":
+        """Let the process make the instance; fires with the result of `PluginServer.build`."""
+        return self.ask("build", self._state_root, blocking=blocking)
 
     def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
         """Call a method of `PluginServer`. If `blocking`, the result has fired on return."""
@@ -162,7 +139,7 @@ class Child:
             self._next_look.cancel()
         self._services.stop()
         name, why, bridge = (
-            self._found.name,
+            self.found.name,
             f"its process {how}{self.doing()}",
             self.process.bridge,
         )
@@ -170,15 +147,6 @@ class Child:
             log.error("plugin %s: %s", name, why, extra={"details": stack})
         self.ended(why)
         bridge.close(f"plugin {name!r}: {why}", cancel=not self.may_end)
-
-
-class _Marks:
-    """Has a plugin's hooks as empty functions, from which pluggy learns their order."""
-
-    def __init__(self, options: Mapping[str, Mapping[str, Any]]) -> None:
-        for hook, given in options.items():
-            mark = hookimpl(tryfirst=given["tryfirst"], trylast=given["trylast"])
-            setattr(self, hook, mark(lambda: None))
 
 
 class _Services:

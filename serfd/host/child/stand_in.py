@@ -1,0 +1,41 @@
+"""The `LoadedPlugin` that stands, in the daemon, for a plugin in its own process."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from serfd.host.building import Hook, LoadedPlugin
+from serfd.host.child.supervisor import Child
+from serfd.host.plugin_agent import PluginAgent
+from serfd.host.specs import hookimpl
+
+
+async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> LoadedPlugin:
+    """Let the process make the instance; return what stands for it. Raises ConfigError."""
+    options, warnings, agent.service_rules = await child.build(blocking=blocking)
+    marks = _Marks(options)
+    return LoadedPlugin(
+        name=child.found.name,
+        source=child.found.source,
+        digest=child.found.digest,
+        table=child.table,
+        settings=None,
+        setting_names=child.setting_names,
+        durable=child.host_keys.durable,
+        hook_timeout=child.host_keys.hook_timeout,
+        agent=agent,
+        definition=_Marks,
+        plugin=marks,
+        hooks={hook: Hook(mark, (), options[hook]) for hook, mark in vars(marks).items()},
+        module=None,
+        warnings=warnings,
+        child=child,
+    )
+
+
+class _Marks:
+    """Has a plugin's hooks as empty functions, from which pluggy learns their order."""
+
+    def __init__(self, options: Mapping[str, Mapping[str, Any]]) -> None:
+        for hook, given in options.items():
+            mark = hookimpl(tryfirst=given["tryfirst"], trylast=given["trylast"])
+            setattr(self, hook, mark(lambda: None))
