@@ -67,6 +67,12 @@ class Delivery:
         """Let the event wait again, before all others."""
         self._mailbox._put_back(self._key, self.pending)
 
+    def move_to(self, mailbox: "Mailbox") -> "Delivery":
+        """End this delivery, and return one of the same event that belongs to another mailbox."""
+        moved = mailbox._add_taken(self.pending)
+        self.done()
+        return moved
+
 
 class Mailbox:
     """Pending events by ascending keys, the oldest first."""
@@ -123,6 +129,12 @@ class Mailbox:
     def close(self) -> None:
         """Close the journal; what waits stays in it."""
         self._journal.close()
+
+    def _add_taken(self, pending: Pending) -> Delivery:
+        key = self._next_key
+        self._next_key += 1
+        self._journal.change({key: pending})
+        return Delivery(self, key, pending)
 
     def _done(self, key: int) -> None:
         if key not in self._pending:

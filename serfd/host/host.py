@@ -155,7 +155,9 @@ class PluginHost:
     def busy(self) -> list[str]:
         """Name the plugins with a hook under way or due. If the list is empty, nothing is due."""
         busy = [name for name, runner in self._runners.items() if runner.is_busy]
-        return busy or ["a query"] * bool(self._asking.taken or self._hearing.total())
+        if not busy and (self._asking.taken or self._hearing.total()):
+            return ["a query"]
+        return busy
 
     # Events and queries.
 
@@ -255,8 +257,8 @@ class PluginHost:
                 journal(plugin) if journal is not None else None,
                 size_changed=partial(self._agent.metrics.gauge, f"plugin.waiting.{plugin.name}"),
             )
-            for pending in old.empty_mailbox() if old is not None else ():
-                mailbox.put(pending)
+            if old is not None:
+                old.hand_over(mailbox)
         plugin.agent.ask_plugin = self._http_requested
         return PluginRunner(plugin, mailbox, self._agent.metrics, self.runtime, self._hook_timeout)
 
@@ -281,23 +283,28 @@ class PluginHost:
             tuple(it for each in loaded for it in each.agent.service_rules)
         )
         leaving = [old for name, old in before.items() if after.get(name) is not old]
-        await self._close(leaving)
+        await self._close(leaving, self._hook_timeout)
         in_use = {id(runner.plugin.module) for runner in after.values()}
         for old in leaving:
             if old.plugin.name not in after:
                 self._agent.take_over(old.plugin.name)  # it has no successor
             if id(old.plugin.module) not in in_use:
                 old.plugin.forget()
-        # None of them is LOADED any more if stop() was called meanwhile.
-        fresh = [new for new in self._runners.values() if new.state is PluginState.LOADED]
+        fresh = self._to_start()
         added = [new.plugin for new in fresh if new.plugin.name not in before]
         try:
             await set_first_tags(added, self._agent, blocking=False)
         except SerfdError as error:
             log.error("%s", error)
-        fresh = [new for new in fresh if new.state is PluginState.LOADED]
-        await _all([*changes, *(new.start() for new in _ordered(fresh, "start"))])
+        await _all([*changes, *(new.start() for new in _ordered(self._to_start(), "start"))])
         self._opener.close_unused()
+
+    def _to_start(self) -> list[PluginRunner]:
+        """Return the plugins that a reload has built; none if `stop` was called meanwhile."""
+        return [] if self._stopped else self._not_started()
+
+    def _not_started(self) -> list[PluginRunner]:
+        return [each for each in self._runners.values() if each.state is PluginState.LOADED]
 
     def _new_runner(self, plugin: LoadedPlugin, old: PluginRunner | None) -> PluginRunner:
         """Make a runner; without a journal if that cannot be opened."""
@@ -320,15 +327,20 @@ class PluginHost:
         self._stopped = True
         if self._unsubscribe is not None:
             self._unsubscribe()
-        await self._close(list(self._runners.values()))
-        # A reload that was under way has stopped its old plugins by now, or is about to.
+        deadline = self._clock.seconds() + self._hook_timeout
+        # During a reload, a plugin that has not started holds the mailbox of the one that it
+        # replaces, which may still put an event back. So it is closed after the reload.
+        last = self._not_started()
+        started = [each for each in self._runners.values() if each not in last]
+        await self._close(started, self._hook_timeout)
         await self._changing.run(lambda: None)
+        await self._close(last, max(0.0, deadline - self._clock.seconds()))
         self._opener.close_unused()
 
-    async def _close(self, leaving: Sequence[PluginRunner]) -> None:
-        """Drain and stop these plugins within `hook_timeout`, half of it at most for draining."""
-        deadline = self._clock.seconds() + self._hook_timeout
-        await _all(runner.drain(self._hook_timeout / 2) for runner in leaving)
+    async def _close(self, leaving: Sequence[PluginRunner], limit: float) -> None:
+        """Drain and stop these plugins within `limit` seconds, half of it at most for draining."""
+        deadline = self._clock.seconds() + limit
+        await _all(runner.drain(limit / 2) for runner in leaving)
         left = max(0.0, deadline - self._clock.seconds())
         await _all(runner.stop(left) for runner in _ordered(leaving[::-1], "stop"))
 
@@ -380,4 +392,4 @@ async def set_first_tags(plugins: Sequence[LoadedPlugin], agent: Agent, *, block
     # the tags have been gossiped, which must not delay the start.
     _ = agent.update_tags(tags).addErrback(refused.append)
     if refused:
-        raise ConfigError(f"{FIRST_TAGS}: {refused[0].getErrorMessage()}")
+        raise ConfigError(f"{FIRST_TAGS}: {refused[0].getErrorMessage()}") from refused[0].value

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 
 from serfd.agent.agent import PluginStats
-from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox, Pending
+from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox
 from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, UserEvent
 from serfd.host.building import LoadedPlugin
@@ -31,6 +31,7 @@ from serfd.host.hook_calls import (
     hook_of,
 )
 from serfd.host.set_aside import set_aside
+from serfd.limits import Backoff
 from serfd.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -50,8 +51,8 @@ CRASHES_MAX = 3
 
 log = logging.getLogger("serfd.hooks.runner")
 
-REST_MIN, REST_MAX = Seconds(1.0), Seconds(60.0)
-"""The first rest and the longest; each further failure doubles it."""
+REST = Backoff(first=1.0, longest=60.0)
+"""Seconds for which a plugin that keeps failing rests before its next call."""
 
 
 class PluginState(Enum):
@@ -126,8 +127,7 @@ class FailureStreak:
     @property
     def rest(self) -> float:
         """The seconds until the next call."""
-        over = self.length - self._failures_max
-        return min(REST_MIN * 2.0 ** min(over, 10), REST_MAX) if over >= 0 else 0.0
+        return REST.pause(self.length - self._failures_max + 1)
 
 
 class SettingsChange(NamedTuple):
@@ -309,20 +309,23 @@ class PluginRunner:
         self._schedule()
         return change.taken
 
-    def hand_over(self) -> Mailbox:
+    def hand_over(self, target: Mailbox | None = None) -> Mailbox:
         """Return the mailbox for the runner that replaces this one; deliver nothing more.
 
-        An event that the plugin is handling stays with it. If it is cancelled, a durable plugin
-        puts it back into the mailbox.
+        With `target`, which has another journal, the events move there. An event that the plugin is
+        handling stays with it, and returns to the successor's mailbox if its hook is cancelled.
         """
         self._cancel_turn()
-        mailbox, self._mailbox = self._mailbox, Mailbox()
-        return mailbox
-
-    def empty_mailbox(self) -> list[Pending]:
-        """Take all waiting events out for good."""
-        self._cancel_turn()
-        return self._mailbox.empty()
+        own, self._mailbox = self._mailbox, Mailbox()
+        if target is None:
+            return own
+        if isinstance(self._handling, Delivery):
+            self._handling = self._handling.move_to(target)
+        self._ahead = deque(each.move_to(target) for each in self._ahead)
+        for pending in own.empty():
+            target.put(pending)
+        own.close()
+        return target
 
     def prepare_leave(self, limit: float) -> Deferred[None]:
         """Call `leaving` beside other hooks, if the plugin runs; fires within `limit` seconds."""
@@ -393,14 +396,14 @@ class PluginRunner:
             self._caller.serve(runs=True)
             self._schedule()
         else:
-            _ = self._caller.release(REST_MIN, for_good=False)
+            _ = self._caller.release(REST.first, for_good=False)
             self._start_later(self._starts, "start failed, next attempt")
 
     def _crashed(self) -> None:
         if self._state is PluginState.DRAINING:
             self._give_up()
         elif self._state in RUNNING:
-            if self.clock.seconds() - self._started_at > REST_MAX + self._hook_timeout:
+            if self.clock.seconds() - self._started_at > REST.longest + self._hook_timeout:
                 self._crashes.length = 0
             self._cancel_turn()
             self._start_later(self._crashes, "starting a new process")
@@ -554,14 +557,15 @@ class PluginRunner:
             drained.callback(None)
 
     def _give_up(self) -> None:
-        """Stop draining: end the calls under way, and drop the events that wait.
+        """Stop draining: end the calls under way, and drop and count the events that wait.
 
-        Those of a durable plugin are kept.
+        An event whose hook is cancelled waits again. So it reaches the plugin that replaces this
+        one, or stays in a durable mailbox, or is counted with the others.
         """
         drained, self._drained = self._drained, None
         self._cancel_turn()
         self._take_back()
-        if self.plugin.durable and isinstance(self._handling, Delivery):
+        if isinstance(self._handling, Delivery):
             self._handling.put_back()
         waiting = len(self._mailbox)
         if waiting and self.plugin.durable:
@@ -569,6 +573,7 @@ class PluginRunner:
         elif waiting:
             self._mailbox.empty()
             self._dropped += waiting
+            self._metrics.count(f"plugin.lost.{self.plugin.name}", waiting)
             log.warning(
                 "plugin %s: stopping, %d waiting events are dropped", self.plugin.name, waiting
             )

@@ -147,8 +147,9 @@ def test_stop_takes_at_most_hook_timeout(agent, clock, host, plugins, caplog):
     assert agent.seen == []
     clock.advance(0.1)
     assert agent.seen == ["good stop", "stop"]
-    assert "plugin bad: stopping, 2 waiting events are dropped" in caplog.text
-    assert stats(host, "bad").lost == 2
+    # The one whose hook was cancelled, and the two behind it.
+    assert "plugin bad: stopping, 3 waiting events are dropped" in caplog.text
+    assert stats(host, "bad").lost == 3
     assert stopped == []
     clock.advance(15)
     assert stopped == [None]
