@@ -1,5 +1,8 @@
 """Exceptions, grouped by who is at fault, and the daemon's exit statuses."""
 
+import errno
+import os
+
 EXIT_DONE = 0
 """The daemon left the cluster, or its service manager stopped it."""
 EXIT_NOT_LEFT = 1
@@ -11,6 +14,15 @@ EXIT_CONFIG = 78
 sysexits(3)."""
 
 _MESSAGE_MAX = 1000
+_PASSING = frozenset({
+    errno.EAGAIN, errno.EBUSY, errno.EDEADLK, errno.EINTR, errno.ENOLCK, errno.ETXTBSY,  # in use
+    errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC,  # used up
+    errno.EIO, errno.ENODEV, errno.ENOMEDIUM, errno.EREMOTEIO, errno.EROFS, errno.ESTALE,  # disks
+    errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ECONNABORTED, errno.ECONNREFUSED,  # networks
+    errno.ECONNRESET, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENETDOWN, errno.ENETUNREACH,
+    errno.ENOTCONN, errno.ETIMEDOUT,
+})  # fmt: skip
+"""Errors of the system that can end without any change of the configuration."""
 
 
 class SerfdError(Exception):
@@ -40,6 +52,23 @@ class NotStored(CommandError):
 class ConfigError(SerfdError):
     """A setting is invalid. The message names the file, the key and what was expected."""
 
+    @property
+    def may_pass(self) -> bool:
+        """Whether the setting may be valid after all, so that another attempt can succeed.
+
+        The errors that led to this one decide: "cannot read keys.json" is the operator's mistake if
+        the file does not exist, but not if a network disk has timed out. So code that reads a file
+        need not tell the two apart. It only raises this error `from` the cause, or `from None`.
+        """
+        error: BaseException | None = self
+        seen: set[int] = set()
+        while error is not None and id(error) not in seen:
+            if _is_passing(error):
+                return True
+            seen.add(id(error))
+            error = error.__cause__ or (error.__context__ if error.__suppress_context__ else None)
+        return False
+
     def __str__(self) -> str:
         """Return the message; if it quotes a huge value, without the middle."""
         text, half = super().__str__(), _MESSAGE_MAX // 2
@@ -51,3 +80,13 @@ class UnavailableError(ConfigError):
 
     For example an address, a host name, a network interface or a disk.
     """
+
+
+def _is_passing(error: BaseException) -> bool:
+    if isinstance(error, FileNotFoundError):
+        # A link may lead to a secret or a disk that is mounted later.
+        return isinstance(error.filename, str | os.PathLike) and os.path.islink(error.filename)
+    # Subclasses of libraries, such as SSLError, have numbers of their own in `errno`.
+    if isinstance(error, OSError) and type(error).__module__ == "builtins":
+        return error.errno in _PASSING or isinstance(error, TimeoutError)
+    return isinstance(error, UnavailableError | MemoryError)

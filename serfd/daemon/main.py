@@ -16,7 +16,6 @@ from serfd.errors import (
     EXIT_NOT_LEFT,
     ConfigError,
     SerfdError,
-    UnavailableError,
 )
 from serfd.options import Option, OptionError
 
@@ -149,8 +148,8 @@ def main(argv: Sequence[str] | None = None, *, title: str = "") -> int:
     except SerfdError as error:
         # The message of a failed join has a line for each address.
         print(f"serfd: {' '.join(str(error).split())}", file=sys.stderr)
-        may_pass = isinstance(error, UnavailableError) or not isinstance(error, ConfigError)
-        return EXIT_CANNOT if may_pass else EXIT_CONFIG
+        is_invalid = isinstance(error, ConfigError) and not error.may_pass
+        return EXIT_CONFIG if is_invalid else EXIT_CANNOT
 
 
 def _run(argv: Sequence[str], title: str) -> int:

@@ -270,6 +270,9 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         raise ConfigError(f"plugin {name!r}: {error}") from None
     except (TypeError, ValueError, NameError, NotImplementedError) as error:
         raise ConfigError(f"plugin {name!r}: {where} is invalid: {error}") from None
+    except (Exception, SystemExit) as error:  # the plugin's own check, which may read a file
+        why = f"{type(error).__name__}: {error}"
+        raise ConfigError(f"plugin {name!r}: checking [plugins.{name}] failed: {why}") from error
 
 
 def _check_defaults(kind: type[Struct]) -> None:

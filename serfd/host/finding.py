@@ -2,6 +2,7 @@
 
 import inspect
 import re
+import stat
 import sys
 import traceback
 from collections.abc import Callable, Sequence
@@ -121,8 +122,7 @@ class Places:
     def __init__(self, plugin_dirs: Sequence[str], bundled: Path) -> None:
         """`bundled` has the plugins that come with serfd. Raises ConfigError."""
         for text in plugin_dirs:
-            if not Path(text).is_dir():
-                raise ConfigError(f"plugin_dirs: {text!r} is not a directory")
+            _check_directory(text)
         self._folders = [Path(text) for text in plugin_dirs]
         self._bundled = bundled
 
@@ -161,6 +161,17 @@ class Places:
         names |= {path.parent.name for folder in folders for path in folder.glob(f"*/{_INIT}")}
         names |= {entry_point.name for entry_point in _entry_points()}
         return sorted(name for name in names if not is_litter(name))
+
+
+def _check_directory(path: str) -> None:
+    """Raise ConfigError unless an entry of `plugin_dirs` is a directory."""
+    problem = f"plugin_dirs: {path!r} is not a directory"
+    try:
+        mode = Path(path).stat().st_mode
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{problem}: {why_unreadable(error)}") from None
+    if not stat.S_ISDIR(mode):
+        raise ConfigError(problem)
 
 
 def _entry_points() -> "EntryPoints":

@@ -94,7 +94,9 @@ def test_an_entry_point_that_cannot_be_imported_or_is_neither_class_nor_module_i
 
 def test_a_plugin_dir_must_exist(plugins):
     plugins.own.rmdir()
-    assert plugins.error("a") == f"plugin_dirs: '{plugins.own}' is not a directory"
+    assert plugins.error("a").startswith(
+        f"plugin_dirs: '{plugins.own}' is not a directory: No such"
+    )
 
 
 FOLDER_PLUGIN = """

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from serfd.agent.problem_list import Withdrawal
-from serfd.errors import UnavailableError
+from serfd.errors import ConfigError, UnavailableError
 from serfd.host.child.values import Codec
 
 HELD_MAX = 100_000
@@ -99,7 +99,7 @@ class Bridge:
             try:
                 return self._answer(kind, ticket, *self._carry_out(kind, ticket, *fields))
             except Exception as error:  # noqa: BLE001 - the caller's to handle
-                return self._answer(kind, ticket, _RAISED, error)
+                return self._answer(kind, ticket, _RAISED, _without_cause(error))
         return None
 
     def close(self, why: str, *, cancel: bool) -> None:
@@ -223,6 +223,13 @@ class Bridge:
             proxy = self._proxies[number] = (Proxy if self._exchange else Remote)(self, number)
         proxy._times += 1
         return proxy
+
+
+def _without_cause(error: Exception) -> Exception:
+    """Return an error whose type says whether it may pass, because its cause is not sent."""
+    if type(error) is ConfigError and error.may_pass:
+        return UnavailableError(*error.args)
+    return error
 
 
 class Remote:
