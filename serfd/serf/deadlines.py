@@ -6,7 +6,6 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from serfd.context import Context
-from serfd.timers import Timers
 
 
 class Due(Enum):
@@ -64,5 +63,4 @@ class HeardOver(Struct, frozen=True):
 
 Timer: TypeAlias = Due | PruneDue | QueryOver | AskAgain | HeardOver
 
-SerfTimers: TypeAlias = Timers[Timer]
 SerfContext: TypeAlias = Context[Timer]

@@ -1,19 +1,16 @@
 """What a node reports about itself: `stats`, and samples of its queues (spec/serf 16, 17)."""
 
 from collections import Counter
-from collections.abc import Sequence
-from typing import Protocol
 
 from serfd.events import Trust
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.outbox import Topic
-from serfd.metrics import Metrics
+from serfd.serf.deadlines import SerfContext
 from serfd.serf.members import Members
 from serfd.serf.membership import Membership
 from serfd.serf.other_keys import OtherKeys
 from serfd.serf.query_receiver import QueryReceiver
 from serfd.serf.round_trips import RoundTrips
-from serfd.serf.serf_log import SerfLog
 from serfd.serf.user_events import EventReceiver
 from serfd.wire.sealing import Keyring
 
@@ -21,18 +18,12 @@ QUEUE_DEPTH_WARNING = 128
 """With this many messages in a queue, a warning is logged."""
 
 
-class Holder(Protocol):
-    """A part that holds things whose number is limited."""
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """Return how many of each thing there are, and how many there may be."""
-
-
 class Figures:
-    """Reads the other parts; changes nothing."""
+    """Reads the other components; changes nothing."""
 
     def __init__(
         self,
+        context: SerfContext,
         members: Members,
         memberlist: Memberlist,
         *,
@@ -42,11 +33,8 @@ class Figures:
         round_trips: RoundTrips | None,
         other_keys: OtherKeys,
         keyring: Keyring,
-        metrics: Metrics,
-        holders: Sequence[Holder],
-        log: SerfLog,
     ) -> None:
-        """`holders`: the parts whose `sizes` count what strangers can make grow."""
+        self._context = context
         self._members = members
         self._memberlist = memberlist
         self._membership = membership
@@ -55,15 +43,8 @@ class Figures:
         self._round_trips = round_trips
         self._other_keys = other_keys
         self._keyring = keyring
-        self._metrics = metrics
-        self._holders = holders
-        self._log = log
         self._drops_logged: Counter[str] = Counter()
         """By queue, the number of dropped messages that has been logged."""
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing this node holds, and how many it may hold."""
-        return {what: size for holder in self._holders for what, size in holder.sizes().items()}
 
     def stats(self, trust: Trust, *, is_isolated: bool) -> dict[str, str]:
         """Return figures under Serf's names, and some more (spec/serf 17)."""
@@ -105,15 +86,15 @@ class Figures:
             ("Query", "serf.queue.Query", outbox.topics[Topic.QUERY]),
             ("Membership", "memberlist.queue.broadcasts", outbox.rumours),
         ):
-            self._metrics.sample(name, len(queue))
+            self._context.metrics.sample(name, len(queue))
             # While no other member is there, the messages simply wait.
             if len(queue) >= QUEUE_DEPTH_WARNING and self._memberlist.table.anyone_else:
-                self._log.warning("%s queue depth: %d", kind, len(queue))
+                self._context.log.warning("%s queue depth: %d", kind, len(queue))
             lost = queue.dropped - self._drops_logged[kind]
             if lost:
                 self._drops_logged[kind] += lost
-                self._metrics.count("serf.queue.dropped", lost)
-                self._log.warning(
+                self._context.metrics.count("serf.queue.dropped", lost)
+                self._context.log.warning(
                     "%s queue dropped %d messages: too many waited, or they were too long for a "
                     "packet",
                     kind,

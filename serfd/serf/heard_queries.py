@@ -37,10 +37,6 @@ class HeardQueries:
         """Return the number of open queries."""
         return len(self._queries)
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"heard queries": (len(self._queries), self._queries_max)}
-
     def get(self, key: QueryKey) -> HeardQuery | None:
         """Return the open query of that key."""
         return self._queries.get(key)

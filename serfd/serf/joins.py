@@ -5,13 +5,13 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from serfd.effects import Address, Command, Effect, Finish
+from serfd.effects import Address, Command, Finish
 from serfd.errors import CommandError
 from serfd.gossip.join import JoinRun
 from serfd.gossip.memberlist import Memberlist
+from serfd.serf.deadlines import SerfContext
 from serfd.serf.leaving import Leaving, Stage
 from serfd.serf.membership import Membership
-from serfd.timers import Time
 
 ECHO_TIME = 5.0
 """Seconds after a start in which gossip may still repeat what this node handled before."""
@@ -42,24 +42,23 @@ class Joins:
 
     def __init__(
         self,
+        context: SerfContext,
         memberlist: Memberlist,
         membership: Membership,
         leaving: Leaving,
         *,
-        effects: list[Effect],
-        time: Time,
+        skips_history: bool,
     ) -> None:
+        self._context = context
         self._memberlist = memberlist
         self._membership = membership
         self._leaving = leaving
-        self._effects = effects
-        self._time = time
-        self._started_at = time.now
+        self._started_at = context.time.now
         self._past_until = math.inf
         self._answered_at = -math.inf
         self._running: Counter[bool] = Counter()
         """The joins in progress, by their `replay`."""
-        self.skips_history = False
+        self.skips_history = skips_history
         """Whether this node is to join without replay, and does not know what it has handled."""
 
     @property
@@ -70,7 +69,7 @@ class Joins:
     @property
     def ignores_gossip(self) -> bool:
         """Whether gossiped events and queries may be from before a restart."""
-        return self.is_before_first and self._time.now < self._started_at + ECHO_TIME
+        return self.is_before_first and self._context.time.now < self._started_at + ECHO_TIME
 
     @property
     def has_just_joined(self) -> bool:
@@ -80,14 +79,14 @@ class Joins:
     @property
     def past_before(self) -> float:
         """The time from which the events that this node delivers may be new to one that joins."""
-        return self._time.now - PAST_WINDOW
+        return self._context.time.now - PAST_WINDOW
 
     def ignores_past_events(self, *, join: bool) -> bool:
         """Whether the events in a peer's state are ignored; `join`: it belongs to a join.
 
         A member that has known this node may send its state before this node could join.
         """
-        now = self._time.now
+        now = self._context.time.now
         if join and self._memberlist.table.anyone_else:
             self._past_until, self._answered_at = min(self._past_until, now + PAST_WINDOW), now
         if self.is_before_first and not self._running[True]:
@@ -99,7 +98,7 @@ class Joins:
         command: Command[Joined] = Command(f"join {', '.join(map(str, addresses))}")
         if self._leaving.stage is not Stage.ALIVE:
             error = CommandError("Serf can't Join after Leave or Shutdown")
-            self._effects.append(Finish(command, error))
+            self._context.effects.append(Finish(command, error))
             return command
         self._running[replay] += 1
         if not replay:
@@ -112,4 +111,4 @@ class Joins:
         self._running[asked.replay] -= 1
         if join.contacted and self._leaving.stage is Stage.ALIVE:
             self._membership.send_join_intent()
-        self._effects.append(Finish(asked.command, Joined(join.contacted, join.failures)))
+        self._context.effects.append(Finish(asked.command, Joined(join.contacted, join.failures)))

@@ -3,9 +3,10 @@
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from serfd.effects import Command, Effect, Finish, SaveKeyring
+from serfd.effects import Command, Finish, SaveKeyring
 from serfd.errors import CommandError
 from serfd.events import Status
+from serfd.serf.deadlines import SerfContext
 from serfd.serf.keys import (
     FILE_ONLY,
     LIST,
@@ -22,7 +23,6 @@ from serfd.serf.members import Members
 from serfd.serf.query_receiver import QueryReceiver
 from serfd.serf.query_sender import QuerySender
 from serfd.serf.query_values import HeardQuery, QueryParams
-from serfd.serf.serf_log import SerfLog
 from serfd.text import shown
 from serfd.wire.sealing import Keyring
 from serfd.wire.serf_messages import KeyRequest, KeyResponse, QueryMessage, encode
@@ -40,6 +40,7 @@ class KeyringQueries:
 
     def __init__(
         self,
+        context: SerfContext,
         own_name: str,
         keyring: Keyring,
         members: Members,
@@ -50,14 +51,13 @@ class KeyringQueries:
         is_file_only: bool,
         response_size_limit: int,
         exchange_now: Callable[[], None],
-        effects: list[Effect],
-        log: SerfLog,
     ) -> None:
         """`saves_keyring`: the keys have a file, so a change is answered once it is written.
 
         `is_file_only`: the setting `keys_from_file_only`. `exchange_now` starts a state exchange
         with some member.
         """
+        self._context = context
         self._own_name = own_name
         self._keyring = keyring
         self._members = members
@@ -67,8 +67,6 @@ class KeyringQueries:
         self._is_file_only = is_file_only
         self._response_size_limit = response_size_limit
         self._exchange_soon = exchange_now
-        self._effects = effects
-        self._log = log
         self._changes: deque[tuple[Command[KeyResult], KeyChange]] = deque()
         """Key commands; the query of the first one is open."""
         self._unsaved: deque[tuple[HeardQuery, KeyResponse] | None] = deque()
@@ -89,14 +87,14 @@ class KeyringQueries:
             if len(self._changes) >= CHANGES_MAX:
                 raise CommandError(f"{CHANGES_MAX} key changes wait already; try later")
         except CommandError as error:
-            self._effects.append(Finish(command, error))
+            self._context.effects.append(Finish(command, error))
             return command
 
         def report(result: KeyResult) -> None:
             if query != LIST and not result.error:
                 failed = [each.peer.name for each in self._members if each.status is Status.FAILED]
                 result = result._replace(messages=dict.fromkeys(failed, MISSED) | result.messages)
-            self._effects.append(Finish(command, result))
+            self._context.effects.append(Finish(command, result))
             self._changes.popleft()
             self._ask_next()
 
@@ -109,7 +107,7 @@ class KeyringQueries:
     def replace(self, keys: Sequence[bytes]) -> None:
         """Replace this node's keys, and tell no member. Raises CommandError."""
         self._keyring.replace(keys)
-        self._log.info("The keys are now: %s", fingerprints(self._keyring.keys))
+        self._context.log.info("The keys are now: %s", fingerprints(self._keyring.keys))
 
     def clock_learned(self, query_ltime: int, *, asked: bool, join: bool) -> None:
         """A peer's state contains the Lamport time of the cluster's next query.
@@ -151,7 +149,7 @@ class KeyringQueries:
         waiting = self._unsaved.popleft()
         if waiting is None:
             if error is not None:
-                self._log.error("%s", error)
+                self._context.log.error("%s", error)
             return
         heard, response = waiting
         if error is not None:
@@ -168,14 +166,14 @@ class KeyringQueries:
         if self._is_file_only:
             # n1 has moved on to a new primary and reaches only n2, which is being shut out and
             # knows just the old key. If n1 went back to that key, n2 could read it again.
-            self._log.warn_limited(
+            self._context.log.warn_limited(
                 "primary key",
                 "A member knows key %d of keyring_file but not the first, which this node keeps "
                 "using. If no member has the first key, edit the file and reload serfd",
                 self._keyring.keys.index(key) + 1,
             )
             return
-        self._log.warning(
+        self._context.log.warning(
             "The cluster does not know the primary key any more: key %d of the keyring takes its "
             "place",
             self._keyring.keys.index(key) + 1,
@@ -191,12 +189,12 @@ class KeyringQueries:
 
     def _log_refusal(self, heard: HeardQuery, why: str) -> None:
         query, source = heard.message.name, shown(heard.message.source_node)
-        self._log.warn_limited("key change", "Not obeying %s of %s: %s", query, source, why)
+        self._context.log.warn_limited("key change", "Not obeying %s of %s: %s", query, source, why)
 
     def _save(self, waiting: tuple[HeardQuery, KeyResponse] | None) -> None:
         """Save the keyring; `waiting` is a query to answer afterwards, with the response."""
         self._unsaved.append(waiting)
-        self._effects.append(SaveKeyring(self._keyring.keys))
+        self._context.effects.append(SaveKeyring(self._keyring.keys))
 
     def _respond(self, heard: HeardQuery, response: KeyResponse) -> None:
         empty = heard.response(self._own_name, b"")
@@ -204,7 +202,7 @@ class KeyringQueries:
         try:
             self._receiver.answer(heard, answer.payload)
         except CommandError as error:
-            self._log.error_limited("answer", "failed to respond to key query: %s", error)
+            self._context.log.error_limited("answer", "failed to respond to key query: %s", error)
 
     def _ask_next(self) -> None:
         """Send the query of the first command; commands whose query cannot be sent have failed."""
@@ -214,7 +212,7 @@ class KeyringQueries:
             try:
                 self._sender.ask(change.query, request, QueryParams(), change)
             except CommandError as error:
-                self._effects.append(Finish(command, error))
+                self._context.effects.append(Finish(command, error))
                 self._changes.popleft()
             else:
                 return

@@ -152,7 +152,8 @@ class KeyChange:
         assert isinstance(response, KeyResponse)
         if response.message:
             self._messages[answer.sender] = response.message
-        self._errors += not response.result
+        if not response.result:
+            self._errors += 1
         for key in response.keys:
             self._keys[key] = self._keys.get(key, 0) + 1
 

@@ -7,14 +7,12 @@ receives the second without the first considers this node failed.
 import math
 from enum import Enum, auto
 
-from serfd.effects import Command, Effect, Finish
+from serfd.effects import Command, Finish
 from serfd.errors import CommandError
 from serfd.gossip.memberlist import Memberlist
-from serfd.serf.deadlines import Due, SerfTimers
+from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.members import Members
 from serfd.serf.membership import Membership
-from serfd.serf.serf_log import SerfLog
-from serfd.timers import Time
 
 LEAVE_PROPAGATE_DELAY = 0.4
 """Seconds that a node which has left still answers, while others pass on that it left: two rounds
@@ -41,26 +39,20 @@ class Leaving:
 
     def __init__(
         self,
+        context: SerfContext,
         own_name: str,
         members: Members,
         membership: Membership,
         memberlist: Memberlist,
         *,
         gossip_interval: float,
-        effects: list[Effect],
-        timers: SerfTimers,
-        time: Time,
-        log: SerfLog,
     ) -> None:
+        self._context = context
         self._own_name = own_name
         self._members = members
         self._membership = membership
         self._memberlist = memberlist
         self._gossip_interval = gossip_interval
-        self._effects = effects
-        self._timers = timers
-        self._time = time
-        self._log = log
         self.stage = Stage.ALIVE
         self._command: Command[None] | None = None
 
@@ -81,7 +73,9 @@ class Leaving:
             # could overtake it. In a larger cluster, the intent needs more rounds. In a small one,
             # this node itself sends it to each member before `step_over` lets the farewell follow.
             rounds = max(1.0, math.log10(len(self._members)))
-            self._timers.set(Due.FAREWELL, self._time.now + rounds * self._gossip_interval)
+            self._context.timers.set(
+                Due.FAREWELL, self._context.time.now + rounds * self._gossip_interval
+            )
         self._membership.send_leave_intent(
             self._own_name, prune=False, ticket=LeaveStep.INTENT, is_sent=others
         )
@@ -90,12 +84,12 @@ class Leaving:
         """A message of the leave was sent often enough, or, if not `in_time`, too slowly."""
         if step is LeaveStep.INTENT:
             if not in_time and self._memberlist.table.anyone_else:
-                self._log.warning("timeout while waiting for graceful leave")
-            if Due.FAREWELL not in self._timers:
+                self._context.log.warning("timeout while waiting for graceful leave")
+            if Due.FAREWELL not in self._context.timers:
                 self.broadcast_dead()
         else:
             delay = LEAVE_PROPAGATE_DELAY if self._memberlist.table.anyone_else else 0.0
-            self._timers.set(Due.LEFT, self._time.now + delay)
+            self._context.timers.set(Due.LEFT, self._context.time.now + delay)
 
     def broadcast_dead(self) -> None:
         """Declare this node dead in the gossip layer, once."""
@@ -106,4 +100,4 @@ class Leaving:
         """Other members had time to pass on that this node left."""
         self.stage = Stage.LEFT
         assert self._command is not None
-        self._effects.append(Finish(self._command, None))
+        self._context.effects.append(Finish(self._command, None))

@@ -6,6 +6,7 @@ from functools import lru_cache
 from types import MappingProxyType
 from typing import NamedTuple
 
+from serfd.bounded import BoundedMap
 from serfd.events import Member, MemberEventKind, Service, Status
 from serfd.gossip.member_table import MEMBERS_MAX
 from serfd.gossip.peer import Peer, State
@@ -111,7 +112,8 @@ class Members:
         """The members with status left."""
         self._leaving: dict[str, float] = {}
         """When the intents of the members with status leaving arrived."""
-        self._intents: dict[str, Intent] = {}
+        self.early_intents: BoundedMap[str, Intent] = BoundedMap(INTENTS_MAX)
+        """Intents about members that are not known yet."""
         self._names_size = 0
         self.version = 0
         """Grows with every change of what `Record.snapshot` returns, for any member."""
@@ -149,7 +151,7 @@ class Members:
         if record is None:
             record = self._records[peer.name] = Record(peer, self._date() if is_news else None)
             self._names_size += _cost(peer.name)
-            intent = self._intents.get(peer.name)
+            intent = self.early_intents.get(peer.name)
             if intent is not None:
                 record.status_ltime = intent.ltime
                 if intent.leaves:
@@ -244,14 +246,10 @@ class Members:
         old += [r for r in self.left.values() if now - r.left_at > left_after]
         for record in old:
             self.erase(record)
-        for name, intent in list(self._intents.items()):
+        for name, intent in list(self.early_intents.items()):
             if now - intent.at > INTENT_TIMEOUT:
-                del self._intents[name]
+                del self.early_intents[name]
         return old
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"remembered intents": (len(self._intents), INTENTS_MAX)}
 
     def surplus(self) -> Record | None:
         """Return a member to erase because there are too many: the one gone for longest.
@@ -278,12 +276,12 @@ class Members:
         """Keep an intent for the time when its member becomes known."""
         if name_fault(name) is not None:
             return _OLD
-        held = self._intents.get(name)
+        held = self.early_intents.get(name)
         if held is not None and intent.ltime <= held.ltime:
             return _OLD
-        if held is None and len(self._intents) >= INTENTS_MAX:
+        if held is None and self.early_intents.is_full:
             return _OLD
-        self._intents[name] = intent
+        self.early_intents[name] = intent
         return IntentDecision(spread=True)
 
     def _enter(self, record: Record, status: Status) -> None:

@@ -4,17 +4,14 @@ from collections.abc import Hashable
 from typing import Protocol
 
 from serfd.config.settings import Config
-from serfd.effects import Effect, Emit
+from serfd.effects import Emit
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, ip_text
 from serfd.gossip.outbox import Outbox, Topic
 from serfd.gossip.peer import Peer
-from serfd.metrics import Metrics
 from serfd.serf.coalesce import MemberCoalescer
-from serfd.serf.deadlines import Due, PruneDue, SerfTimers
+from serfd.serf.deadlines import Due, PruneDue, SerfContext
 from serfd.serf.lamport import LamportClock
-from serfd.serf.members import Members, Record
-from serfd.serf.serf_log import SerfLog
-from serfd.timers import Time
+from serfd.serf.members import INTENTS_MAX, Members, Record
 from serfd.wire.serf_messages import JoinIntent, LeaveIntent, encode
 
 REAP_INTERVAL = 15.0
@@ -47,6 +44,7 @@ class Membership:
 
     def __init__(
         self,
+        context: SerfContext,
         config: Config,
         members: Members,
         outbox: Outbox,
@@ -54,26 +52,18 @@ class Membership:
         own_name: str,
         listener: MembershipListener,
         prune_wait: float,
-        effects: list[Effect],
-        timers: SerfTimers,
-        time: Time,
-        metrics: Metrics,
-        log: SerfLog,
     ) -> None:
         """`prune_wait`: seconds that a member which seems alive has to refute being pruned."""
+        self._context = context
         self._config = config
         self._members = members
         self._outbox = outbox
         self._own_name = own_name
         self._listener = listener
         self._prune_wait = prune_wait
-        self._effects = effects
-        self._timers = timers
-        self._time = time
-        self._metrics = metrics
-        self._log = log
         self._coalescer = MemberCoalescer(config.coalesce_period, config.quiescent_period)
         self.clock = LamportClock()
+        context.sizes.add("remembered intents", members.early_intents, INTENTS_MAX)
 
     @property
     def is_coalescing(self) -> bool:
@@ -89,14 +79,16 @@ class Membership:
         while (surplus := self._members.surplus()) is not None:
             self._erase(surplus, "EventMemberReap")
         self._listener.member_is_back(record)
-        self._log.member("join", "EventMemberJoin: %s %s", peer.name, ip_text(record.peer.addr))
+        self._context.log.member(
+            "join", "EventMemberJoin: %s %s", peer.name, ip_text(record.peer.addr)
+        )
         self._emit(MemberEventKind.JOIN, record)
 
     def updated(self, record: Record, before: Member) -> None:
         """A member's tags or address changed; `before` is how it was."""
         self._members.updated(record.peer.name)
-        self._metrics.count("serf.member.update")
-        self._log.member("update", "EventMemberUpdate: %s", record.peer.name)
+        self._context.metrics.count("serf.member.update")
+        self._context.log.member("update", "EventMemberUpdate: %s", record.peer.name)
         self._emit(MemberEventKind.UPDATE, record, before)
 
     def services_arrived(self, record: Record, before: Member) -> None:
@@ -105,7 +97,7 @@ class Membership:
 
     def gone(self, peer: Peer) -> None:
         """A member failed or left."""
-        change = self._members.gone(peer, self._time.now)
+        change = self._members.gone(peer, self._context.time.now)
         if change is None:
             return
         record, kind = change
@@ -113,8 +105,8 @@ class Membership:
             what, metric = "EventMemberLeave", "serf.member.left"
         else:
             what, metric = "EventMemberFailed", "serf.member.failed"
-        self._metrics.count(metric)
-        self._log.member(what, "%s: %s %s", what, peer.name, ip_text(record.peer.addr))
+        self._context.metrics.count(metric)
+        self._context.log.member(what, "%s: %s %s", what, peer.name, ip_text(record.peer.addr))
         self._emit(kind, record)
         self._listener.member_is_gone(record, kind)
 
@@ -124,10 +116,13 @@ class Membership:
         """A member announced its leave, or is forced to leave. Return whether this is new."""
         self.clock.witness(intent.ltime)
         decision = self._members.leave_intent(
-            intent.node, intent.ltime, self._time.now, own_leave=self._listener.is_leaving_or_left
+            intent.node,
+            intent.ltime,
+            self._context.time.now,
+            own_leave=self._listener.is_leaving_or_left,
         )
         if decision.refute:
-            self._log.debug("Refuting an older leave intent")
+            self._context.log.debug("Refuting an older leave intent")
             self.send_join_intent()
         record = self._members.get(intent.node)
         if decision.spread and (record is None or decision.event is not None):
@@ -135,7 +130,9 @@ class Membership:
         if record is not None:
             if decision.event is not None:
                 ip = ip_text(record.peer.addr)
-                self._log.member("forced", "EventMemberLeave (forced): %s %s", intent.node, ip)
+                self._context.log.member(
+                    "forced", "EventMemberLeave (forced): %s %s", intent.node, ip
+                )
                 self._emit(decision.event, record)
             if decision.spread and intent.prune:
                 self._prune(record, intent.ltime)
@@ -144,7 +141,7 @@ class Membership:
     def join_intent(self, intent: JoinIntent) -> bool:
         """A member announced that it joined. Return whether this is new."""
         self.clock.witness(intent.ltime)
-        return self._members.join_intent(intent.node, intent.ltime, self._time.now).spread
+        return self._members.join_intent(intent.node, intent.ltime, self._context.time.now).spread
 
     def send_join_intent(self) -> None:
         """Announce that this node has joined."""
@@ -172,7 +169,7 @@ class Membership:
     def reap(self) -> list[Record]:
         """Forget members that failed or left long ago, and return them."""
         reaped = self._members.reap(
-            self._time.now,
+            self._context.time.now,
             failed_after=self._config.reconnect_timeout,
             left_after=self._config.tombstone_timeout,
         )
@@ -182,13 +179,13 @@ class Membership:
 
     def emit_coalesced(self) -> None:
         """Emit the membership changes that were coalesced."""
-        self._effects += [Emit(event) for event in self._coalescer.flush()]
+        self._context.effects.extend(map(Emit, self._coalescer.flush()))
 
     def _prune(self, record: Record, ltime: int) -> None:
         """Forget a member; one that still seems alive may refute first (spec/serf 6.4)."""
         if record.status is Status.LEAVING:
-            due = self._time.now + self._prune_wait
-            self._timers.set(PruneDue(record.peer.name, ltime), due)
+            due = self._context.time.now + self._prune_wait
+            self._context.timers.set(PruneDue(record.peer.name, ltime), due)
         else:
             self._erase(record, "EventMemberReap (forced)")
 
@@ -198,27 +195,27 @@ class Membership:
 
     def _forgotten(self, record: Record, what: str) -> None:
         self._listener.member_forgotten(record)
-        self._log.member(what, "%s: %s", what, record.peer.name)
+        self._context.log.member(what, "%s: %s", what, record.peer.name)
         self._emit(MemberEventKind.REAP, record)
 
     def _count_join(self, peer: Peer) -> None:
-        self._metrics.count("serf.member.join")
+        self._context.metrics.count("serf.member.join")
         failed = self._members.failed.get(peer.name)
-        if failed is not None and self._time.now - failed.left_at < FLAP_TIME:
-            self._metrics.count("serf.member.flap")
+        if failed is not None and self._context.time.now - failed.left_at < FLAP_TIME:
+            self._context.metrics.count("serf.member.flap")
 
     def _emit(self, kind: MemberEventKind, record: Record, old: Member | None = None) -> None:
         """Emit a change; what happens to many members in one moment becomes one event."""
         before = () if old is None else (old,)
         event = MemberEvent(kind, (record.snapshot(),), before)
-        if self._coalescer.take(event, self._time.now):
+        if self._coalescer.take(event, self._context.time.now):
             due = self._coalescer.window.due
             assert due is not None
-            self._timers.set(Due.MEMBER_EVENTS, due)
+            self._context.timers.set(Due.MEMBER_EVENTS, due)
             return
-        last = self._effects[-1] if self._effects else None
+        last = self._context.effects[-1] if self._context.effects else None
         held = last.event if isinstance(last, Emit) else None
         if isinstance(held, MemberEvent) and held.kind is kind:
             event = held.with_more(event)
-            self._effects.pop()
-        self._effects.append(Emit(event))
+            self._context.effects.pop()
+        self._context.effects.append(Emit(event))

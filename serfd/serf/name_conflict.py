@@ -3,17 +3,16 @@
 from collections.abc import Callable
 from enum import Enum, auto
 
-from serfd.effects import Address, Effect, Stop
+from serfd.effects import Address, Stop
 from serfd.errors import CommandError, WireError
 from serfd.events import Member, QueryAnswer, QueryDone, Status
 from serfd.gossip.peer import Peer, socket_address
+from serfd.serf.deadlines import SerfContext
 from serfd.serf.members import Members, Record, tags_of
 from serfd.serf.query_receiver import QueryReceiver
 from serfd.serf.query_sender import QuerySender
 from serfd.serf.query_values import HeardQuery, QueryParams
-from serfd.serf.serf_log import SerfLog
 from serfd.text import shown
-from serfd.timers import Time
 from serfd.wire.serf_messages import (
     CONFLICT_RESPONSE,
     ConflictMember,
@@ -60,12 +59,17 @@ class ConflictVote:
     has_enough = False
 
     def __init__(
-        self, local: Peer, members: Members, *, report: Callable[[Verdict], None], log: SerfLog
+        self,
+        context: SerfContext,
+        local: Peer,
+        members: Members,
+        *,
+        report: Callable[[Verdict], None],
     ) -> None:
+        self._context = context
         self._local = local
         self._members = members
         self._report = report
-        self._log = log
         self._hosts: dict[str, list[bool]] = {}
         """By host: whether each of its members that answered considers this node the holder."""
 
@@ -75,7 +79,7 @@ class ConflictVote:
         try:
             response = decode(answer.payload, [CONFLICT_RESPONSE])
         except WireError as error:
-            self._log.error_limited(
+            self._context.log.error_limited(
                 "vote", "Failed to decode conflict query response of %s: %s", sender, error
             )
             return
@@ -92,7 +96,7 @@ class ConflictVote:
 
     def over(self, done: QueryDone) -> None:
         """Report the result of the vote."""
-        log = self._log
+        log = self._context.log
         matching = sum(2 * sum(votes) >= len(votes) for votes in self._hosts.values())
         votes = (matching, len(self._hosts))
         if not self._hosts:
@@ -114,30 +118,26 @@ class NameConflicts:
 
     def __init__(
         self,
+        context: SerfContext,
         local: Peer,
         members: Members,
         sender: QuerySender,
         receiver: QueryReceiver,
         *,
         is_voting_enabled: bool,
-        effects: list[Effect],
-        time: Time,
-        log: SerfLog,
     ) -> None:
+        self._context = context
         self._local = local
         self._members = members
         self._sender = sender
         self._receiver = receiver
         self._is_voting_enabled = is_voting_enabled
-        self._effects = effects
-        self._time = time
-        self._log = log
         self._logged_at: dict[str, float] = {}
         self._is_voting = False
 
     def seen(self, held: Peer, rumour: Alive) -> None:
         """Two addresses claim one name: log it, at most once in `LOG_INTERVAL`."""
-        now, logged_at = self._time.now, self._logged_at
+        now, logged_at = self._context.time.now, self._logged_at
         if now - logged_at.get(held.name, float("-inf")) < LOG_INTERVAL:
             return
         if len(logged_at) >= LOGGED_MAX:
@@ -145,13 +145,13 @@ class NameConflicts:
         logged_at[held.name] = now
         claimant = Member(rumour.node, rumour.addr, rumour.port, {}, Status.NONE, rumour.vsn)
         if held is self._local:
-            self._log.error_limited(
+            self._context.log.error_limited(
                 "own name",
                 "Node name conflicts with another node at %s. Names must be unique!",
                 claimant.address,
             )
         else:
-            self._log.warn_limited(
+            self._context.log.warn_limited(
                 "name",
                 "Name conflict for %s: both %s and %s are claiming it",
                 shown(held.name),
@@ -164,13 +164,15 @@ class NameConflicts:
         if not self._is_voting_enabled or self._is_voting:
             return
         name = self._local.name.encode("utf-8", "surrogateescape")
-        vote = ConflictVote(self._local, self._members, report=self._vote_over, log=self._log)
+        vote = ConflictVote(self._context, self._local, self._members, report=self._vote_over)
         try:
             params = QueryParams(wait_all=True, own_address_only=True)
             self._sender.ask(QUERY, name, params, vote)
             self._is_voting = True
         except CommandError as error:
-            self._log.error_limited("vote", "cannot hold a vote over this node's name: %s", error)
+            self._context.log.error_limited(
+                "vote", "cannot hold a vote over this node's name: %s", error
+            )
 
     def answer(self, heard: HeardQuery) -> None:
         """Answer another node's query about a name, unless it is this node's own."""
@@ -180,12 +182,14 @@ class NameConflicts:
         try:
             self._receiver.answer(heard, encode(whois(self._members.get(name))))
         except CommandError as error:
-            self._log.error_limited("answer", "failed to respond to conflict query: %s", error)
+            self._context.log.error_limited(
+                "answer", "failed to respond to conflict query: %s", error
+            )
 
     def _vote_over(self, verdict: Verdict) -> None:
         self._is_voting = False
         if verdict is Verdict.QUIT:
-            self._effects.append(Stop("another node bears this node's name"))
+            self._context.effects.append(Stop("another node bears this node's name"))
 
 
 def _address(member: ConflictMember | None) -> Address | None:

@@ -438,7 +438,7 @@ class Node:
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """How many of each thing this node holds, and how many it may hold."""
-        return self.layer.figures.sizes()
+        return self._memberlist.sizes()
 
     def stats(self) -> dict[str, str]:
         """Return figures under Serf's names, and some more (spec/serf 17)."""

@@ -6,9 +6,8 @@ sides cannot merge until they have a key in common again.
 
 from serfd.effects import Address
 from serfd.limits import Bucket
+from serfd.serf.deadlines import SerfContext
 from serfd.serf.members import Members
-from serfd.serf.serf_log import SerfLog
-from serfd.timers import Time
 
 LOOKS_PER_SECOND = 5.0
 """How often it is looked up whether an address is a member's; strangers may open any number of
@@ -20,11 +19,10 @@ RECENT = 90.0
 class OtherKeys:
     """Counts and logs the streams with members that no key of this node decrypted."""
 
-    def __init__(self, own_name: str, members: Members, *, time: Time, log: SerfLog) -> None:
+    def __init__(self, context: SerfContext, own_name: str, members: Members) -> None:
+        self._context = context
         self._own_name = own_name
         self._members = members
-        self._time = time
-        self._log = log
         self._looks = Bucket(LOOKS_PER_SECOND, LOOKS_PER_SECOND)
         self.streams = 0
         """How many such streams there were since the start."""
@@ -34,19 +32,19 @@ class OtherKeys:
     def recent(self) -> str:
         """The member of the last such stream, unless that was long ago."""
         at, name = self._last
-        return name if self._time.now - at < RECENT else ""
+        return name if self._context.time.now - at < RECENT else ""
 
     def stream_undecryptable(self, at: Address) -> None:
         """No key decrypted a stream. `at`: the peer; if it connected, its port may be any."""
-        if not self._looks.take(self._time.now):
+        if not self._looks.take(self._context.time.now):
             return
         others = (record.peer for record in self._members if record.peer.name != self._own_name)
         there = [peer for peer in others if peer.address.host == at.host]
         if there:
             self.streams += 1
             name = next((peer.name for peer in there if peer.address == at), there[0].name)
-            self._last = self._time.now, name
-            self._log.warn_limited(
+            self._last = self._context.time.now, name
+            self._context.log.warn_limited(
                 "other keys",
                 "%s at %s and this node have no key in common: see docs/encryption.md",
                 name,

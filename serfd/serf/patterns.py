@@ -1,12 +1,12 @@
 """Go's regular expressions, in linear time and bounded memory (spec/serf 11, spec/rpc 4)."""
 
 import re
-from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from functools import cache, lru_cache
 from typing import Any
 
+from serfd.bounded import BoundedMap
 from serfd.limits import Bucket, Rates
 
 PATTERN_MAX = 1024
@@ -58,7 +58,7 @@ class CompileBudget:
     def __init__(self) -> None:
         self._askers = Rates(ASKER_RATE, ASKER_BURST)
         self._all = Bucket(ALL_RATE, ALL_BURST)
-        self._paid: OrderedDict[bytes, None] = OrderedDict()
+        self._paid: BoundedMap[bytes, None] = BoundedMap(KEPT_MAX)
 
     def pay(self, pattern: bytes, asker: Hashable, now: float) -> bool:
         """Return whether a pattern of `asker` may be compiled at `now` (monotonic seconds)."""
@@ -74,8 +74,6 @@ class CompileBudget:
     def allow(self, pattern: bytes) -> None:
         """A pattern may be compiled at no cost, because this node's owner uses it."""
         self._paid[pattern] = None
-        if len(self._paid) > KEPT_MAX:
-            self._paid.popitem(last=False)
 
 
 def matcher(pattern: str, *, whole: bool) -> Callable[[str], bool]:

@@ -7,13 +7,13 @@ from typing import TypeVar
 from serfd.effects import Address
 from serfd.errors import WireError
 from serfd.events import UserEvent
+from serfd.serf.deadlines import SerfContext
 from serfd.serf.handled import is_encoding
 from serfd.serf.joins import Joins
 from serfd.serf.keyring_queries import KeyringQueries
 from serfd.serf.members import Members
 from serfd.serf.membership import Membership
 from serfd.serf.query_receiver import QueryReceiver
-from serfd.serf.serf_log import SerfLog
 from serfd.serf.user_events import EventReceiver
 from serfd.wire.push_pull_state import (
     STEP_EVENTS,
@@ -31,6 +31,7 @@ class PushPullMerger:
 
     def __init__(
         self,
+        context: SerfContext,
         members: Members,
         membership: Membership,
         events: EventReceiver,
@@ -40,12 +41,12 @@ class PushPullMerger:
         *,
         drop: Callable[[str, Address, WireError], None],
         settled: Callable[[str], None],
-        log: SerfLog,
     ) -> None:
         """`drop(what, source, error)` counts and logs an invalid part of a state.
 
         `settled(name)`: a member that is not listed has left, so it is not looked for.
         """
+        self._context = context
         self._members = members
         self._membership = membership
         self._events = events
@@ -54,7 +55,6 @@ class PushPullMerger:
         self._joins = joins
         self._drop = drop
         self._settled = settled
-        self._log = log
 
     def local_state(self) -> bytes:
         """Return this node's state, encoded."""
@@ -80,7 +80,7 @@ class PushPullMerger:
         try:
             remote = yield from decode_state_in_steps(state)
         except WireError as error:
-            self._log.error_limited(
+            self._context.log.error_limited(
                 "state", "Failed to decode remote state of %s: %s", source, error
             )
             return

@@ -3,20 +3,18 @@
 They include this node's own queries, which it may answer like any member.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable
-from random import Random
 
-from serfd.effects import Address, Effect, Emit
+from serfd.bounded import BoundedMap
+from serfd.effects import Address, Emit
 from serfd.errors import CommandError, WireError
 from serfd.events import Query
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.peer import socket_address
 from serfd.limits import Bucket, Rates
-from serfd.metrics import Metrics
-from serfd.serf.deadlines import HeardOver, SerfTimers
+from serfd.serf.deadlines import HeardOver, SerfContext
 from serfd.serf.handled import Handled, mark
-from serfd.serf.heard_queries import HeardQueries
+from serfd.serf.heard_queries import HEARD_MAX, HeardQueries, QueryKey
 from serfd.serf.lamport import LamportClock
 from serfd.serf.members import Members
 from serfd.serf.own_tags import OwnTags
@@ -30,9 +28,7 @@ from serfd.serf.query_values import (
     is_meant,
 )
 from serfd.serf.recent_ring import RecentRing
-from serfd.serf.serf_log import SerfLog
 from serfd.text import shown
-from serfd.timers import Time
 from serfd.wire.serf_messages import (
     NO_BROADCAST,
     WANTS_ACK,
@@ -65,6 +61,7 @@ class QueryReceiver:
 
     def __init__(
         self,
+        context: SerfContext,
         own_name: str,
         own_tags: OwnTags,
         members: Members,
@@ -72,46 +69,31 @@ class QueryReceiver:
         *,
         answer_internal: Callable[[HeardQuery], None],
         response_size_limit: int,
-        effects: list[Effect],
-        timers: SerfTimers,
-        time: Time,
-        rng: Random,
-        metrics: Metrics,
-        log: SerfLog,
     ) -> None:
         """`answer_internal` is called with each of Serf's own queries.
 
         `response_size_limit`: bytes of an encoded answer.
         """
+        self._context = context
         self._own_name = own_name
         self._own_tags = own_tags
         self._members = members
         self._memberlist = memberlist
         self._answer_internal = answer_internal
         self._response_size_limit = response_size_limit
-        self._effects = effects
-        self._timers = timers
-        self._time = time
-        self._rng = rng
-        self._metrics = metrics
-        self._log = log
         self.clock = LamportClock()
         self.compile_budget = CompileBudget()
         self._seen: RecentRing[int] = RecentRing()
         self.handled = Handled()
         self._has_joined = False
         self._heard = HeardQueries()
-        self._repeatable: OrderedDict[tuple[int, int], HeardQuery] = OrderedDict()
+        context.sizes.add("heard queries", self._heard, HEARD_MAX)
+        self._repeatable: BoundedMap[QueryKey, HeardQuery] = context.sizes.mapping(
+            "repeatable queries", REPEATABLE_MAX
+        )
         self._relays = Rates(RELAYS_RATE, RELAYS_BURST)
         self._strangers = Bucket(STRANGERS_RATE, STRANGERS_BURST)
         self._internal = Rates(INTERNAL_RATE, INTERNAL_BURST)
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {
-            **self._heard.sizes(),
-            "repeatable queries": (len(self._repeatable), REPEATABLE_MAX),
-        }
 
     def clock_learned(self, ltime: int, handled: bytes, *, asked: bool) -> None:
         """A member has handled these queries, all before `ltime`.
@@ -135,7 +117,7 @@ class QueryReceiver:
             if message.flags & NO_BROADCAST:
                 self._repeat(message)
             return False
-        self._metrics.count_one_of("serf.queries", message.name)
+        self._context.metrics.count_one_of("serf.queries", message.name)
         is_internal = message.name.startswith(INTERNAL)
         if not is_internal:
             if (its_mark := mark(message.ltime, b"%d" % message.id)) in self.handled:
@@ -147,10 +129,8 @@ class QueryReceiver:
         if not self._is_meant(message, asker):
             return True
         timeout = min(message.timeout_ns / 1e9, QUERY_TIMEOUT_MAX)
-        query = HeardQuery(message, self._time.now + timeout)
+        query = HeardQuery(message, self._context.time.now + timeout)
         self._repeatable[message.ltime, message.id] = query
-        if len(self._repeatable) > REPEATABLE_MAX:
-            self._repeatable.popitem(last=False)
         if message.flags & WANTS_ACK:
             self._send(query, encode(query.acknowledgement(self._own_name)))
         if timeout <= 0:
@@ -160,13 +140,13 @@ class QueryReceiver:
             self._answer_internal(query)
             return True
         self._keep(query, asker)
-        self._effects.append(Emit(query.event))
+        self._context.effects.append(Emit(query.event))
         return True
 
     def forget(self, ltime: int, number: int) -> None:
         """A query can no longer be answered, because this node, which asked it, has ended it."""
         if self._heard.remove((ltime, number)):
-            self._timers.cancel(HeardOver(ltime, number))
+            self._context.timers.cancel(HeardOver(ltime, number))
 
     def heard_over(self, ltime: int, number: int) -> None:
         """The deadline of a query has passed."""
@@ -191,7 +171,7 @@ class QueryReceiver:
             raise CommandError("response already sent")
         asked = heard.message
         is_internal = asked.name.startswith(INTERNAL)
-        if is_internal and not self._internal.of(asked.addr).take(self._time.now):
+        if is_internal and not self._internal.of(asked.addr).take(self._context.time.now):
             raise CommandError("too many answers to one address")
         heard.answered = True
         self._heard.answered((heard.message.ltime, heard.message.id))
@@ -211,7 +191,7 @@ class QueryReceiver:
             or message.inner[:1] != _RESPONSE
             or len(message.inner) > self._response_size_limit
         ):
-            self._log.warn_limited(
+            self._context.log.warn_limited(
                 "relay", "refused to relay a message of %s to %s", source, shown(message.name)
             )
             return
@@ -225,11 +205,13 @@ class QueryReceiver:
                 message.filters,
                 self._own_name,
                 self._own_tags.tags,
-                may_compile=lambda pattern: self.compile_budget.pay(pattern, asker, self._time.now),
+                may_compile=lambda pattern: self.compile_budget.pay(
+                    pattern, asker, self._context.time.now
+                ),
             )
         except WireError as error:
             name, source = shown(message.name), shown(message.source_node)
-            self._log.warn_limited("filters", "query %s of %s: %s", name, source, error)
+            self._context.log.warn_limited("filters", "query %s of %s: %s", name, source, error)
             return False
 
     def _repeat(self, message: QueryMessage) -> None:
@@ -245,10 +227,10 @@ class QueryReceiver:
         """Keep a query until its deadline, so that this node's owner can answer it."""
         ltime, number = query.message.ltime, query.message.id
         displaced = self._heard.add((ltime, number), query, asker)
-        self._timers.set(HeardOver(ltime, number), query.deadline)
+        self._context.timers.set(HeardOver(ltime, number), query.deadline)
         if displaced is not None:
-            self._timers.cancel(HeardOver(*displaced))
-            self._log.warn_limited(
+            self._context.timers.cancel(HeardOver(*displaced))
+            self._context.log.warn_limited(
                 "queries",
                 "Too many open queries of %s: an older query can no longer be answered",
                 shown(query.message.source_node),
@@ -261,13 +243,13 @@ class QueryReceiver:
         """
         message = heard.message
         if len(message.addr) not in (4, 16):
-            self._log.debug("query %s has no address to answer to", shown(message.name))
+            self._context.log.debug("query %s has no address to answer to", shown(message.name))
             return
         to = socket_address(message.addr, message.port)
         asker = self._members.get(message.source_node)
         if asker is None or asker.peer.address != to:
-            if not self._strangers.take(self._time.now):
-                self._log.warn_limited(
+            if not self._strangers.take(self._context.time.now):
+                self._context.log.warn_limited(
                     "stranger",
                     "Not answering query %s of %s: %s is not its address as a member",
                     shown(message.name),
@@ -284,17 +266,17 @@ class QueryReceiver:
         if not message.relay_factor or len(self._members) < message.relay_factor + 1:
             return
         relays = min(message.relay_factor, RELAYS_MAX)
-        if not self._relays.of(to).take(self._time.now, relays):
-            self._log.warn_limited(
+        if not self._relays.of(to).take(self._context.time.now, relays):
+            self._context.log.warn_limited(
                 "relays", "Too many answers to relay to %s", shown(message.source_node)
             )
             return
         relayed = encode(Relay(message.addr, message.port, message.source_node, encoded))
         if len(relayed) > self._response_size_limit:
-            self._log.warn_limited(
+            self._context.log.warn_limited(
                 "long answer", "the answer to %s is too long to be relayed", shown(message.name)
             )
             return
-        for peer in self._memberlist.table.choose_alive(relays, self._rng):
+        for peer in self._memberlist.table.choose_alive(relays, self._context.rng):
             if peer.protocol_max >= RELAY_PROTOCOL_MIN:
                 self._memberlist.send_user(relayed, peer.address)

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Sequence
-from random import Random
 from typing import Protocol
 
 from serfd.config.settings import Config
@@ -11,8 +10,7 @@ from serfd.errors import CommandError, WireError
 from serfd.events import QueryAnswer, QueryDone, Status
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.outbox import Topic
-from serfd.metrics import Metrics
-from serfd.serf.deadlines import AskAgain, QueryOver, SerfTimers
+from serfd.serf.deadlines import AskAgain, QueryOver, SerfContext
 from serfd.serf.members import Members, tags_of
 from serfd.serf.query_receiver import QueryReceiver
 from serfd.serf.query_values import (
@@ -27,9 +25,7 @@ from serfd.serf.query_values import (
     encode_filters,
     is_meant,
 )
-from serfd.serf.serf_log import SerfLog
 from serfd.text import shown
-from serfd.timers import Time
 from serfd.wire.serf_messages import (
     IS_ACK,
     NO_BROADCAST,
@@ -84,37 +80,25 @@ class QuerySender:
 
     def __init__(
         self,
+        context: SerfContext,
         config: Config,
         own_name: str,
         members: Members,
         memberlist: Memberlist,
         receiver: QueryReceiver,
-        *,
-        timers: SerfTimers,
-        time: Time,
-        rng: Random,
-        metrics: Metrics,
-        log: SerfLog,
     ) -> None:
         """`receiver` gets this node's own queries too: a node may answer itself."""
+        self._context = context
         self._config = config
         self._own_name = own_name
         self._members = members
         self._memberlist = memberlist
         self._receiver = receiver
-        self._timers = timers
-        self._time = time
-        self._rng = rng
-        self._metrics = metrics
-        self._log = log
         # By Lamport time, which differs between the queries of one node:
         self._asked: dict[int, OpenQuery] = {}
         self._askers: dict[int, Asker] = {}
         self._messages: dict[int, QueryMessage] = {}
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"open queries": (len(self._asked), QUERIES_OPEN_MAX + INTERNAL_OPEN_MAX)}
+        context.sizes.add("open queries", self._asked, QUERIES_OPEN_MAX + INTERNAL_OPEN_MAX)
 
     @property
     def default_timeout(self) -> float:
@@ -139,7 +123,7 @@ class QuerySender:
         local = memberlist.local
         message = QueryMessage(
             ltime=self._receiver.clock.time,
-            id=self._rng.getrandbits(31),
+            id=self._context.rng.getrandbits(31),
             addr=local.addr,
             port=local.port,
             source_node=self._own_name,
@@ -163,8 +147,10 @@ class QuerySender:
         )
         self._askers[message.ltime] = asker
         self._messages[message.ltime] = message
-        self._timers.set(QueryOver(message.ltime), self._time.now + max(0.0, timeout))
-        self._timers.set(AskAgain(message.ltime), self._again_at(timeout))
+        self._context.timers.set(
+            QueryOver(message.ltime), self._context.time.now + max(0.0, timeout)
+        )
+        self._context.timers.set(AskAgain(message.ltime), self._again_at(timeout))
         self._receiver.heard(message)
         if memberlist.table.anyone_else:
             memberlist.outbox.add(Topic.QUERY, encoded)
@@ -178,25 +164,25 @@ class QuerySender:
         """A response or an acknowledgement arrived."""
         asked = self._asked.get(message.ltime)
         if asked is None or asked.id != message.id:
-            self._log.debug("reply for non-running query (LTime: %d)", message.ltime)
+            self._context.log.debug("reply for non-running query (LTime: %d)", message.ltime)
             return
         member = self._members.get(message.sender)
         if member is None:
-            self._log.warn_limited(
+            self._context.log.warn_limited(
                 "answer", "query answered by %s, which is not a member", shown(message.sender)
             )
             return
         if asked.own_address_only and member.peer.address.host != source.host:
-            self._log.warn_limited(
+            self._context.log.warn_limited(
                 "address", "Ignoring an answer of %s from %s", shown(message.sender), source
             )
             return
         answer = asked.take(message)
         kind = "acks" if message.flags & IS_ACK else "responses"
         if answer is None:
-            self._metrics.count(f"serf.query_duplicate_{kind}")
+            self._context.metrics.count(f"serf.query_duplicate_{kind}")
             return
-        self._metrics.count(f"serf.query_{kind}")
+        self._context.metrics.count(f"serf.query_{kind}")
         asker = self._askers[message.ltime]
         asker.answered(answer)
         if asker.has_enough or asked.is_answered:
@@ -211,7 +197,7 @@ class QuerySender:
         asked, message = self._asked[ltime], self._messages[ltime]
         missing = asked.missing
         if len(missing) > ASKED_AGAIN_MEMBERS:
-            missing = self._rng.sample(missing, ASKED_AGAIN_MEMBERS)
+            missing = self._context.rng.sample(missing, ASKED_AGAIN_MEMBERS)
         again = encode(message._replace(flags=message.flags | NO_BROADCAST))
         for name in missing:
             record = self._members.get(name)
@@ -219,7 +205,7 @@ class QuerySender:
                 self._memberlist.send_user(again, record.peer.address)
         asked.asked_again += 1
         if asked.asked_again < ASKED_AGAIN_MAX:
-            self._timers.set(AskAgain(ltime), self._again_at(message.timeout_ns / 1e9))
+            self._context.timers.set(AskAgain(ltime), self._again_at(message.timeout_ns / 1e9))
 
     def over(self, ltime: int) -> None:
         """End a query of this node: all members have answered, or its deadline has passed."""
@@ -242,11 +228,11 @@ class QuerySender:
                 self.over(ltime)
 
     def _again_at(self, timeout: float) -> float:
-        return self._time.now + min(ASK_AGAIN_AFTER, max(0.0, timeout) / 4)
+        return self._context.time.now + min(ASK_AGAIN_AFTER, max(0.0, timeout) / 4)
 
     def _close(self, ltime: int) -> OpenQuery:
-        self._timers.cancel(QueryOver(ltime))
-        self._timers.cancel(AskAgain(ltime))
+        self._context.timers.cancel(QueryOver(ltime))
+        self._context.timers.cancel(AskAgain(ltime))
         del self._messages[ltime]
         del self._askers[ltime]
         return self._asked.pop(ltime)

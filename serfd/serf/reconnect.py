@@ -1,15 +1,13 @@
 """Reconnecting to members that failed, even after they are no longer listed (spec/serf 6.5)."""
 
 from collections.abc import Mapping
-from random import Random
 
+from serfd.bounded import BoundedMap
 from serfd.effects import Address
 from serfd.gossip.memberlist import Memberlist
-from serfd.serf.deadlines import Due, SerfTimers
+from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.members import Members, Record
-from serfd.serf.serf_log import SerfLog
 from serfd.serf.snapshot import LOST_MAX
-from serfd.timers import Time
 
 LOST_INTERVAL = 300.0
 """Seconds between two attempts to reach lost members while others are alive, on average."""
@@ -29,32 +27,25 @@ class Reconnector:
 
     def __init__(
         self,
+        context: SerfContext,
         members: Members,
         memberlist: Memberlist,
         *,
         interval: float,
-        timers: SerfTimers,
-        time: Time,
-        rng: Random,
-        log: SerfLog,
         lost_max: int = LOST_MAX,
     ) -> None:
         """`interval`: seconds between two attempts.
 
         `lost_max`: of more lost members, those looked for longest are given up.
         """
+        self._context = context
         self._members = members
         self._memberlist = memberlist
         self._interval = interval
-        self._lost_max = lost_max
-        self._timers = timers
-        self._time = time
-        self._rng = rng
-        self._log = log
-        self._lost: dict[str, Address] = {}
+        self._lost: BoundedMap[str, Address] = context.sizes.mapping("lost members", lost_max)
         self._round: list[str] = []
         """While no other member is alive: the names still to be tried in this round."""
-        timers.set(Due.RECONNECT, time.now + interval)
+        context.timers.set(Due.RECONNECT, context.time.now + interval)
 
     @property
     def sought(self) -> int:
@@ -65,20 +56,13 @@ class Reconnector:
         """Whether a member is looked for although it is not listed."""
         return name in self._lost
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"lost members": (len(self._lost), self._lost_max)}
-
     def forgotten(self, record: Record) -> None:
         """A failed member was reaped: look for it as a lost one."""
         self.seek(record.peer.name, record.peer.address)
 
     def seek(self, name: str, address: Address) -> None:
         """Look for a member that is not listed, until it is seen or leaves."""
-        self._lost.pop(name, None)
-        self._lost[name] = address
-        if len(self._lost) > self._lost_max:
-            del self._lost[next(iter(self._lost))]
+        self._lost.renew(name, address)
 
     def settled(self, name: str) -> None:
         """A member is alive, left or was forced to leave: it is no longer looked for."""
@@ -89,26 +73,26 @@ class Reconnector:
 
         Now and then try a lost member instead.
         """
-        self._timers.set(Due.RECONNECT, self._time.now + self._interval)
+        self._context.timers.set(Due.RECONNECT, self._context.time.now + self._interval)
         failed = self._members.failed
         places = [(record.peer.name, record.peer.address) for record in failed.values()]
         if not self._memberlist.table.anyone_else:
             self._try_next_of({**self._lost, **dict(places)})
             return
-        if self._lost and self._rng.random() < self._interval / LOST_INTERVAL:
+        if self._lost and self._context.rng.random() < self._interval / LOST_INTERVAL:
             places = list(self._lost.items())
         elif places:
             others = len(self._members) - len(failed) - len(self._members.left)
-            if self._rng.random() > len(failed) / max(1, others):
-                self._log.debug("forgoing reconnect for random throttling")
+            if self._context.rng.random() > len(failed) / max(1, others):
+                self._context.log.debug("forgoing reconnect for random throttling")
                 return
         if not places:
             return
-        name, address = self._rng.choice(places)
+        name, address = self._context.rng.choice(places)
         if name in self._lost and self._is_taken(address):
             self.settled(name)
             return
-        self._log.info("attempting reconnect to %s %s", name, address)
+        self._context.log.info("attempting reconnect to %s %s", name, address)
         self._memberlist.join((address,), ticket=None)
 
     def try_lost(self) -> None:
@@ -120,12 +104,14 @@ class Reconnector:
         left = [name for name in self._round if name in places]
         if not left:
             left = list(places)
-            self._rng.shuffle(left)
+            self._context.rng.shuffle(left)
         chosen, self._round = left[:ALONE_ATTEMPTS], left[ALONE_ATTEMPTS:]
         if not chosen:
             return
         more = f" and {len(chosen) - 1} others" if len(chosen) > 1 else ""
-        self._log.info("attempting reconnect to %s %s%s", chosen[0], places[chosen[0]], more)
+        self._context.log.info(
+            "attempting reconnect to %s %s%s", chosen[0], places[chosen[0]], more
+        )
         self._memberlist.join([places[name] for name in chosen], ticket=None)
 
     def _is_taken(self, address: Address) -> bool:

@@ -5,9 +5,7 @@ from typing import NamedTuple
 
 from serfd.effects import Address
 from serfd.gossip.memberlist import Memberlist
-from serfd.serf.deadlines import Due, SerfTimers
-from serfd.serf.serf_log import SerfLog
-from serfd.timers import Time
+from serfd.serf.deadlines import Due, SerfContext
 
 SPARE_ATTEMPTS = 8
 """Members that are still tried after one has answered, if nobody knows of them."""
@@ -27,19 +25,11 @@ class Rejoin:
     """
 
     def __init__(
-        self,
-        memberlist: Memberlist,
-        is_lost: Callable[[str], bool],
-        *,
-        timers: SerfTimers,
-        time: Time,
-        log: SerfLog,
+        self, context: SerfContext, memberlist: Memberlist, is_lost: Callable[[str], bool]
     ) -> None:
+        self._context = context
         self._memberlist = memberlist
         self._is_lost = is_lost
-        self._timers = timers
-        self._time = time
-        self._log = log
         self._places: list[tuple[str, Address]] = []
         self._spare: int | None = None
         """The attempts that remain; None until a member has answered."""
@@ -48,7 +38,7 @@ class Rejoin:
         """Join these members, the last one first."""
         self._places = places
         if places:
-            self._timers.set(Due.REJOIN, self._time.now)
+            self._context.timers.set(Due.REJOIN, self._context.time.now)
 
     def stop(self) -> None:
         """Join no further member."""
@@ -63,16 +53,16 @@ class Rejoin:
             if self._spare < 0 or not self._places:
                 return False
         if not self._places:
-            self._log.warning("Failed to re-join any previously known node")
+            self._context.log.warning("Failed to re-join any previously known node")
             return False
         name, address = self._places.pop()
-        self._log.info("Attempting re-join to previously known node: %s: %s", name, address)
+        self._context.log.info("Attempting re-join to previously known node: %s: %s", name, address)
         self._memberlist.join((address,), ticket=Rejoining(name, address))
         return True
 
     def succeeded(self, ticket: Rejoining) -> None:
         """A member answered."""
-        self._log.info("Re-joined to previously known node: %s: %s", *ticket)
+        self._context.log.info("Re-joined to previously known node: %s: %s", *ticket)
         if self._spare is None:
             self._spare = SPARE_ATTEMPTS
         self.try_next()

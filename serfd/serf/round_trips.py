@@ -1,14 +1,11 @@
 """Round-trip times: coordinates travel with pings, and probes measure distances (spec/serf 14)."""
 
-from random import Random
-
 from serfd.errors import WireError
 from serfd.gossip.peer import Peer
-from serfd.metrics import Metrics
 from serfd.serf.coordinates import Coordinate, CoordinateClient, distance
 from serfd.serf.coordinates import decode as decode_coordinate
 from serfd.serf.coordinates import encode as encode_coordinate
-from serfd.serf.serf_log import SerfLog
+from serfd.serf.deadlines import SerfContext
 from serfd.text import shown
 
 TRACE = 5
@@ -18,10 +15,9 @@ TRACE = 5
 class RoundTrips:
     """This node's network coordinate, and those of the members it has probed."""
 
-    def __init__(self, own_name: str, *, rng: Random, metrics: Metrics, log: SerfLog) -> None:
-        self._client = CoordinateClient(own_name, rng)
-        self._metrics = metrics
-        self._log = log
+    def __init__(self, context: SerfContext, own_name: str) -> None:
+        self._context = context
+        self._client = CoordinateClient(own_name, context.rng)
 
     @property
     def resets(self) -> int:
@@ -41,20 +37,22 @@ class RoundTrips:
         try:
             other = decode_coordinate(payload)
         except WireError as error:
-            self._log.error_limited("coordinate", "coordinate of %s: %s", shown(peer.name), error)
+            self._context.log.error_limited(
+                "coordinate", "coordinate of %s: %s", shown(peer.name), error
+            )
             return
         if other is None:
             return
         before = self._client.own
         why = self._client.update(peer.name, other, rtt)
         if why is not None:
-            self._metrics.count("serf.coordinate.rejected")
-            self._log.log(TRACE, "Rejected coordinate from %s: %s", peer.name, why)
+            self._context.metrics.count("serf.coordinate.rejected")
+            self._context.log.log(TRACE, "Rejected coordinate from %s: %s", peer.name, why)
             return
         moved = 1e3 * distance(before, self._client.own)
-        self._metrics.sample("serf.coordinate.adjustment-ms", moved)
+        self._context.metrics.sample("serf.coordinate.adjustment-ms", moved)
         if rtt == 0:
-            self._metrics.count("serf.coordinate.zero-rtt")
+            self._context.metrics.count("serf.coordinate.zero-rtt")
 
     def forget(self, name: str) -> None:
         """Forget a member."""

@@ -107,7 +107,9 @@ def _atom(text: str, *, folds: bool) -> tuple[str, float]:
     letter = text[1:2]
     if letter.lower() in _PERL:
         negated = letter.isupper()
-        return f"[{'^' * negated}{_PERL[letter.lower()]}]", _WIDE if negated or folds else _SIMPLE
+        return _bracketed(
+            _PERL[letter.lower()], negated=negated
+        ), _WIDE if negated or folds else _SIMPLE
     if letter in ("p", "P"):
         name = text[2:].strip("{}")
         negated = (letter == "P") != name.startswith("^")
@@ -140,7 +142,7 @@ def _set(text: str, *, folds: bool) -> tuple[str, float]:
         # In brackets of its own each item is folded alone, and not their union, which may be vast.
         items.append(f"[{item}]")
         weight += more
-    return f"[{'^' * negated}{''.join(items)}]", weight
+    return _bracketed("".join(items), negated=negated), weight
 
 
 def _code(text: str) -> int:
@@ -161,3 +163,7 @@ def _code(text: str) -> int:
 
 def _literal(code: int) -> str:
     return rf"\x{{{code:x}}}"
+
+
+def _bracketed(items: str, *, negated: bool) -> str:
+    return f"[^{items}]" if negated else f"[{items}]"

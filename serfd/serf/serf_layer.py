@@ -1,4 +1,4 @@
-"""The Serf layer of one node: its parts, and how the gossip layer reaches them (spec/serf).
+"""The Serf layer of one node: its components, and how the gossip layer reaches them (spec/serf).
 
 The gossip layer knows which members are alive. The Serf layer adds statuses, user events, queries
 and keys. `Node` feeds both.
@@ -59,7 +59,7 @@ BROADCAST_TIMEOUT_MIN = 1.0
 
 
 class SerfLayer:
-    """Builds the parts, and passes the questions and reports of the gossip layer on to them.
+    """Builds the components, and passes on to them what the gossip layer asks and reports.
 
     It is the `Delegate` of `Memberlist` and the `MembershipListener` of `Membership`.
     """
@@ -78,28 +78,19 @@ class SerfLayer:
         log_suffix: str,
     ) -> None:
         """The arguments are those of `Node`. Raises CommandError if the tags are too long."""
-        effects, timers, time = context.effects, context.timers, context.time
-        rng, metrics = context.rng, context.metrics
-        self._effects = effects
-        self._metrics = metrics
-        self._log = log = context.log
+        self._context = context
         self._commands: dict[Hashable, str] = {}
         """Commands that wait for their broadcast, each with the error if that takes too long."""
         self.tags = OwnTags(tags, protocol=config.protocol)
-        self.members = Members(name, date=time.date)
+        self.members = Members(name, date=context.time.date)
         broadcast_timeout = max(config.broadcast_timeout, BROADCAST_TIMEOUT_MIN)
         self.round_trips = None
         if not config.disable_coordinates:
-            self.round_trips = RoundTrips(name, rng=rng, metrics=metrics, log=log)
+            self.round_trips = RoundTrips(context, name)
         self.snapshot = None
         if remembered is not None:
             self.snapshot = SnapshotWriter(
-                remembered,
-                own_name=name,
-                rejoin_after_leave=config.rejoin_after_leave,
-                effects=effects,
-                rng=rng,
-                log=log,
+                context, remembered, own_name=name, rejoin_after_leave=config.rejoin_after_leave
             )
         self.memberlist = build_memberlist(
             context.for_layer(logging.getLogger("serfd.memberlist" + log_suffix)),
@@ -114,87 +105,65 @@ class SerfLayer:
         )
         table, self._outbox = self.memberlist.table, self.memberlist.outbox
         self.membership = Membership(
+            context,
             config,
             self.members,
             self._outbox,
             own_name=name,
             listener=self,
             prune_wait=broadcast_timeout + LEAVE_PROPAGATE_DELAY,
-            effects=effects,
-            timers=timers,
-            time=time,
-            metrics=metrics,
-            log=log,
         )
         self.leaving = Leaving(
+            context,
             name,
             self.members,
             self.membership,
             self.memberlist,
             gossip_interval=config.gossip.gossip_interval,
-            effects=effects,
-            timers=timers,
-            time=time,
-            log=log,
-        )
-        self.joins = Joins(
-            self.memberlist, self.membership, self.leaving, effects=effects, time=time
         )
         is_meant_to_join = bool(config.start_join or config.retry_join or config.discover)
-        self.joins.skips_history = is_meant_to_join and not config.replay_on_join
+        self.joins = Joins(
+            context,
+            self.memberlist,
+            self.membership,
+            self.leaving,
+            skips_history=is_meant_to_join and not config.replay_on_join,
+        )
         self.event_receiver = EventReceiver(
+            context,
             self.memberlist,
             coalesce_period=config.user_coalesce_period,
             quiescent_period=config.user_quiescent_period,
-            effects=effects,
-            timers=timers,
-            time=time,
-            metrics=metrics,
         )
         self.event_sender = EventSender(
+            context,
             self.event_receiver,
             self._outbox,
             table,
             size_limit=config.user_event_size_limit,
-            effects=effects,
         )
         self.query_receiver = QueryReceiver(
+            context,
             name,
             self.tags,
             self.members,
             self.memberlist,
             answer_internal=self._answer_internal,
             response_size_limit=config.query_response_size_limit,
-            effects=effects,
-            timers=timers,
-            time=time,
-            rng=rng,
-            metrics=metrics,
-            log=log,
         )
         self.query_sender = QuerySender(
-            config,
-            name,
-            self.members,
-            self.memberlist,
-            self.query_receiver,
-            timers=timers,
-            time=time,
-            rng=rng,
-            metrics=metrics,
-            log=log,
+            context, config, name, self.members, self.memberlist, self.query_receiver
         )
         self._name_conflicts = NameConflicts(
+            context,
             self.memberlist.local,
             self.members,
             self.query_sender,
             self.query_receiver,
             is_voting_enabled=not config.disable_name_resolution,
-            effects=effects,
-            time=time,
-            log=log,
         )
         self.keyring_queries = KeyringQueries(
+            context,
             name,
             keyring,
             self.members,
@@ -204,42 +173,29 @@ class SerfLayer:
             is_file_only=config.keys_from_file_only,
             response_size_limit=config.query_response_size_limit,
             exchange_now=self.memberlist.exchange_now,
-            effects=effects,
-            log=log,
         )
-        self.other_keys = OtherKeys(name, self.members, time=time, log=log)
+        self.other_keys = OtherKeys(context, name, self.members)
         self.reconnector = Reconnector(
-            self.members,
-            self.memberlist,
-            interval=config.reconnect_interval,
-            timers=timers,
-            time=time,
-            rng=rng,
-            log=log,
+            context, self.members, self.memberlist, interval=config.reconnect_interval
         )
         self.trust_rule = TrustRule(
+            context,
             self.memberlist,
             self.reconnector,
             self.leaving,
             is_meant_to_join=is_meant_to_join,
-            timers=timers,
-            time=time,
-            log=log,
         )
         self.services = Services(
+            context,
             config.gossip,
             self.members,
             self.membership,
             self.memberlist,
             tags=self.tags,
             trust_rule=self.trust_rule,
-            timers=timers,
-            time=time,
-            rng=rng,
-            metrics=metrics,
-            log=log,
         )
         self.push_pull = PushPullMerger(
+            context,
             self.members,
             self.membership,
             self.event_receiver,
@@ -248,12 +204,10 @@ class SerfLayer:
             self.joins,
             drop=self.memberlist.drop,
             settled=self.member_settled,
-            log=log,
         )
-        self.rejoin = Rejoin(
-            self.memberlist, self.reconnector.is_lost, timers=timers, time=time, log=log
-        )
+        self.rejoin = Rejoin(context, self.memberlist, self.reconnector.is_lost)
         self.figures = Figures(
+            context,
             self.members,
             self.memberlist,
             membership=self.membership,
@@ -262,18 +216,6 @@ class SerfLayer:
             round_trips=self.round_trips,
             other_keys=self.other_keys,
             keyring=keyring,
-            metrics=metrics,
-            holders=(
-                self.memberlist,
-                self.members,
-                self.reconnector,
-                self.event_receiver,
-                self.event_sender,
-                self.query_receiver,
-                self.query_sender,
-                self.services,
-            ),
-            log=log,
         )
         if self.snapshot is not None:
             self._restore(self.snapshot)
@@ -303,7 +245,7 @@ class SerfLayer:
 
     def message_received(self, payload: bytes, source: Address) -> None:
         """A message of the Serf layer arrived."""
-        self._metrics.sample("serf.msgs.received", len(payload))
+        self._context.metrics.sample("serf.msgs.received", len(payload))
         if self._outbox.is_copy(payload, source):
             return
         try:
@@ -407,7 +349,7 @@ class SerfLayer:
         error = self._commands.pop(ticket)
         # Without another member, the outbox reports a timeout immediately; that is no error.
         lost = not in_time and self.memberlist.table.anyone_else
-        self._effects.append(Finish(ticket, CommandError(error) if lost else None))
+        self._context.effects.append(Finish(ticket, CommandError(error) if lost else None))
 
     # What the membership reports (`serfd.serf.membership.MembershipListener`).
 
@@ -464,7 +406,7 @@ class SerfLayer:
             self.reconnector.seek(name, address)
         if places:
             self.memberlist.contact.expect_state()
-        self.joins.skips_history &= not places
+            self.joins.skips_history = False
         self.rejoin.start(places)
 
     def _handle(self, message: SerfMessage, source: Address) -> Topic | None:
@@ -496,4 +438,4 @@ class SerfLayer:
         elif name == name_conflict.QUERY:
             self._name_conflicts.answer(heard)
         elif name != PING:
-            self._log.warn_limited("internal", "Unhandled internal query %s", shown(name))
+            self._context.log.warn_limited("internal", "Unhandled internal query %s", shown(name))

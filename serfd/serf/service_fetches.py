@@ -6,9 +6,9 @@ the member that told it the rumour, and definitions follow the paths that the ru
 
 from collections.abc import Iterable
 from functools import partial
-from random import Random
 from typing import Protocol
 
+from serfd.bounded import BoundedMap
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.errors import WireError
@@ -17,11 +17,10 @@ from serfd.gossip.exchange import Fetch
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.peer import Peer
 from serfd.limits import Bucket
-from serfd.serf.deadlines import Due, SerfTimers
+from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.members import tags_of
-from serfd.serf.serf_log import SerfLog
 from serfd.text import shown
-from serfd.timers import Time, Timers
+from serfd.timers import Timers
 from serfd.wire.service_messages import decode_answer
 
 FETCHES_MAX = 3
@@ -76,39 +75,28 @@ class ServiceFetches:
 
     def __init__(
         self,
+        context: SerfContext,
         config: GossipConfig,
         memberlist: Memberlist,
         listener: FetchListener,
-        *,
-        timers: SerfTimers,
-        time: Time,
-        rng: Random,
-        log: SerfLog,
     ) -> None:
+        self._context = context
         self._config = config
         self._memberlist = memberlist
         self._listener = listener
-        self._timers = timers
-        self._time = time
-        self._rng = rng
-        self._log = log
         self._wants: dict[bytes, _Want] = {}
         self._turns: Timers[bytes] = Timers()
         """When to ask for each digest; those being asked for are missing."""
         self._running = 0
         self._teller: Peer | None = None
         """The last one, because finding a member by its address is slow."""
-        self._avoided: dict[Address, float] = {}
+        self._avoided: BoundedMap[Address, float] = context.sizes.mapping(
+            "members avoided by fetches", AVOIDED_MAX
+        )
         """Until when."""
         self._fruitless = Bucket(FRUITLESS_RATE, FRUITLESS_RATE)
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {
-            "fetches": (self._running, FETCHES_MAX),
-            "wanted definitions": (len(self._wants), len(self._memberlist.table)),
-            "members avoided by fetches": (len(self._avoided), AVOIDED_MAX),
-        }
+        context.sizes.add("fetches", lambda: self._running, FETCHES_MAX)
+        context.sizes.add("wanted definitions", self._wants, lambda: len(memberlist.table))
 
     def want(self, digest: bytes, owner: Peer) -> None:
         """Fetch the definitions that a member announces."""
@@ -119,7 +107,7 @@ class ServiceFetches:
             want.owners[owner.name] = owner
             return
         want.owners, want.tries = {owner.name: owner} | want.owners, 0
-        self._turns.set(digest, self._time.now)
+        self._turns.set(digest, self._context.time.now)
         self._schedule()
 
     def cancel(self, digest: bytes, name: str) -> None:
@@ -137,7 +125,7 @@ class ServiceFetches:
     def due(self) -> None:
         """Start a fetch. Its first digest decides who is asked; the others ride along."""
         batch: dict[bytes, _Want] = {}
-        while len(batch) < BATCH and (digest := self._turns.pop_due(self._time.now)):
+        while len(batch) < BATCH and (digest := self._turns.pop_due(self._context.time.now)):
             batch[digest] = self._wants[digest]
         if batch:
             first, config = next(iter(batch.values())), self._config
@@ -149,10 +137,10 @@ class ServiceFetches:
         self._schedule()
 
     def _schedule(self) -> None:
-        due, now = self._turns.next_deadline(), self._time.now
+        due, now = self._turns.next_deadline(), self._context.time.now
         if due is not None and self._running < FETCHES_MAX:
             allowed = now + self._fruitless.missing(now) / FRUITLESS_RATE
-            self._timers.set(Due.FETCH, max(now, due, allowed))
+            self._context.timers.set(Due.FETCH, max(now, due, allowed))
 
     def _source(self, want: _Want) -> Peer:
         table, owner, tries = self._memberlist.table, want.owner, want.tries
@@ -167,7 +155,7 @@ class ServiceFetches:
             if self._may_answer(teller):
                 return teller
         return max(
-            table.choose_alive(DRAWS, self._rng),
+            table.choose_alive(DRAWS, self._context.rng),
             key=lambda peer: (self._may_answer(peer), SERVICES_TAG in tags_of(peer.meta)),
             default=owner,
         )
@@ -176,7 +164,7 @@ class ServiceFetches:
         return self._memberlist.table.present > DIRECT_MAX and want.tries < OWNER_AFTER
 
     def _may_answer(self, peer: Peer) -> bool:
-        return self._avoided.get(peer.address, self._time.now) <= self._time.now
+        return self._avoided.get(peer.address, self._context.time.now) <= self._context.time.now
 
     def _over(self, source: Address, batch: dict[bytes, _Want], fetch: Fetch) -> None:
         self._running -= 1
@@ -188,12 +176,12 @@ class ServiceFetches:
                 if self._listener.definitions_arrived(digest, found[digest], want.owner.name):
                     del self._wants[digest]
                 else:
-                    self._turns.set(digest, self._time.now + PAUSE_MAX)
+                    self._turns.set(digest, self._context.time.now + PAUSE_MAX)
             elif position:
-                self._turns.set(digest, self._time.now)
+                self._turns.set(digest, self._context.time.now)
             elif fetch.is_acked and want.acks < ACKS_FREE and self._spares_owner(want):
                 want.acks += 1
-                self._turns.set(digest, self._time.now)
+                self._turns.set(digest, self._context.time.now)
             else:
                 is_no_serfd = fetch.is_acked and source == want.owner.address
                 want.is_denied |= found is not None or is_no_serfd
@@ -201,7 +189,7 @@ class ServiceFetches:
             is_hopeless = want.is_denied and want.tries >= PATIENCE and digest in self._wants
             self._listener.try_over(want.owners, is_hopeless=is_hopeless)
         if len(self._wants) == wanted:
-            self._fruitless.charge(self._time.now, 1)
+            self._fruitless.charge(self._context.time.now, 1)
         self._schedule()
 
     def _read(self, source: Address, fetch: Fetch) -> dict[bytes, bytes] | None:
@@ -211,9 +199,7 @@ class ServiceFetches:
                 return decode_answer(fetch.answer)
             except WireError as error:
                 self._memberlist.drop("message", source, error)
-        self._avoided[source] = self._time.now + PAUSE_MAX
-        if len(self._avoided) > AVOIDED_MAX:
-            del self._avoided[next(iter(self._avoided))]
+        self._avoided[source] = self._context.time.now + PAUSE_MAX
         return None
 
     def _missed(self, digest: bytes, want: _Want) -> None:
@@ -222,7 +208,7 @@ class ServiceFetches:
         if want.tries % 2 == 0:  # The next of several owners has its turn.
             want.owners[owner.name] = want.owners.pop(owner.name)
         if want.tries == PATIENCE:
-            self._log.warn_limited(
+            self._context.log.warn_limited(
                 "fetch",
                 "Cannot fetch the services of %s from any member; is TCP to %s open?",
                 shown(owner.name),
@@ -230,4 +216,4 @@ class ServiceFetches:
             )
         steps = min(want.tries, 6) << min(max(want.tries - OWNER_AFTER, 0), 16)
         pause = min(PAUSE_MAX, steps * self._config.gossip_interval / 10)
-        self._turns.set(digest, self._time.now + pause)
+        self._turns.set(digest, self._context.time.now + pause)

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
+from serfd.bounded import Sizes
 from serfd.events import HEALTHS, Service
 from serfd.wire.service_messages import Announcement
 
@@ -40,18 +41,15 @@ class _Entry:
 class ServiceStore:
     """Keeps definitions while their digest is retained, and a few beyond that."""
 
-    def __init__(self) -> None:
+    def __init__(self, sizes: Sizes) -> None:
         self._entries: dict[bytes, _Entry] = {}
         self._users: Counter[bytes] = Counter()
         self._unused: dict[bytes, None] = {}
         self._cost = 0
+        sizes.add("definitions of services", self._entries, lambda: len(self._users) + UNUSED_MAX)
 
     def __contains__(self, digest: bytes) -> bool:
         return digest in self._entries
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"definitions of services": (len(self._entries), len(self._users) + UNUSED_MAX)}
 
     def has_room(self) -> bool:
         """Whether more may be added; forgets unused definitions if necessary."""

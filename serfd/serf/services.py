@@ -2,24 +2,20 @@
 
 from collections.abc import Iterable, Sequence
 from itertools import islice
-from random import Random
 
 from serfd.config.settings import GossipConfig
 from serfd.errors import CommandError
 from serfd.events import SERVICES_TAG, Service
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.merges import SLICE_GAP
-from serfd.metrics import Metrics
-from serfd.serf.deadlines import Due, SerfTimers
+from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.members import Members, Record, tags_of
 from serfd.serf.membership import Membership
 from serfd.serf.own_tags import OwnTags
-from serfd.serf.serf_log import SerfLog
 from serfd.serf.service_fetches import ServiceFetches
 from serfd.serf.service_store import MEMORY_MAX, ServiceStore
 from serfd.serf.trust import TrustRule
 from serfd.text import shown
-from serfd.timers import Time
 from serfd.wire import service_messages as wire
 from serfd.wire.service_messages import DEFINITIONS_MAX, INSTANCES_MAX, Announcement
 
@@ -32,6 +28,7 @@ class Services:
 
     def __init__(
         self,
+        context: SerfContext,
         config: GossipConfig,
         members: Members,
         membership: Membership,
@@ -39,39 +36,22 @@ class Services:
         *,
         tags: OwnTags,
         trust_rule: TrustRule,
-        timers: SerfTimers,
-        time: Time,
-        rng: Random,
-        metrics: Metrics,
-        log: SerfLog,
     ) -> None:
+        self._context = context
         self._members = members
         self._membership = membership
         self._memberlist = memberlist
         self._tags = tags
         self._trust_rule = trust_rule
-        self._timers = timers
-        self._time = time
-        self._metrics = metrics
-        self._log = log
-        self._store = ServiceStore()
-        self.fetches = ServiceFetches(
-            config, memberlist, self, timers=timers, time=time, rng=rng, log=log
-        )
+        self._store = ServiceStore(context.sizes)
+        self.fetches = ServiceFetches(context, config, memberlist, self)
         self._shown: dict[str, bytes] = {}
         """By member, the digest of the services in its record."""
         self.lacking: dict[str, Announcement] = {}
         """By member, what is being fetched."""
         self._to_review: dict[str, None] = {}
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {
-            **self._store.sizes(),
-            **self.fetches.sizes(),
-            "members with services": (len(self._shown), len(self._members)),
-            "members whose services are lacking": (len(self.lacking), len(self._members)),
-        }
+        context.sizes.add("members with services", self._shown, lambda: len(members))
+        context.sizes.add("members whose services are lacking", self.lacking, lambda: len(members))
 
     # This node's services.
 
@@ -112,7 +92,7 @@ class Services:
 
     def answer(self, request: bytes) -> bytes:
         """Answer a peer's fetch. Raises WireError."""
-        self._metrics.count("services.fetches.served")
+        self._context.metrics.count("services.fetches.served")
         return wire.encode_answer(self._store.encoded(wire.decode_request(request)))
 
     # Changes of members.
@@ -156,12 +136,12 @@ class Services:
         """Keep definitions; return False if there is no room."""
         if not self._store.has_room():
             line = "No room for the services of %s: the catalog has reached its limit of %d MiB"
-            self._log.error_limited("catalog", line, shown(owner), MEMORY_MAX >> 20)
+            self._context.log.error_limited("catalog", line, shown(owner), MEMORY_MAX >> 20)
             return False
         services, faults = wire.decode_definitions(data)
         if faults:  # The definitions match the digest, so no other member has better ones.
             line = "Ignoring what is invalid in the services of %s: %s"
-            self._log.warn_limited("definitions", line, shown(owner), faults[0])
+            self._context.log.warn_limited("definitions", line, shown(owner), faults[0])
         self._store.add(digest, data, services)
         return True
 
@@ -171,8 +151,8 @@ class Services:
             self._to_review[name] = None
             if is_hopeless:
                 self._trust_rule.services_settled(name)
-        if Due.SERVICES not in self._timers:
-            self._timers.set(Due.SERVICES, self._time.now)
+        if Due.SERVICES not in self._context.timers:
+            self._context.timers.set(Due.SERVICES, self._context.time.now)
 
     def review(self) -> None:
         """Give a slice of members the services that have arrived."""
@@ -188,7 +168,7 @@ class Services:
             if record.services != before.services:
                 self._membership.services_arrived(record, before)
         if self._to_review:
-            self._timers.set(Due.SERVICES, self._time.now + SLICE_GAP)
+            self._context.timers.set(Due.SERVICES, self._context.time.now + SLICE_GAP)
 
     def _show(self, name: str, announced: Announcement | None) -> None:
         old = self._shown.pop(name, None)

@@ -1,12 +1,11 @@
 """Remembering across a restart: which members this node knew, and its clocks (spec/serf 15)."""
 
 from collections.abc import Mapping, Sequence
-from random import Random
 
 from serfd.effects import Address, Effect, WriteSnapshot
+from serfd.serf.deadlines import SerfContext
 from serfd.serf.handled import Handled
 from serfd.serf.members import Record
-from serfd.serf.serf_log import SerfLog
 from serfd.serf.snapshot import Remembered, Snapshot, replay
 
 
@@ -14,20 +13,12 @@ class SnapshotWriter:
     """Turns membership changes and clocks into lines of the snapshot file."""
 
     def __init__(
-        self,
-        lines: Sequence[str],
-        *,
-        own_name: str,
-        rejoin_after_leave: bool,
-        effects: list[Effect],
-        rng: Random,
-        log: SerfLog,
+        self, context: SerfContext, lines: Sequence[str], *, own_name: str, rejoin_after_leave: bool
     ) -> None:
         """`lines`: the content of the snapshot file, as it was left before the restart."""
+        self._context = context
         self.past: Remembered = replay(lines, rejoin_after_leave=rejoin_after_leave)
         self._own_name = own_name
-        self._effects = effects
-        self._rng = rng
         self._snapshot = Snapshot(self.past, rejoin_after_leave=rejoin_after_leave)
         self._lines: list[str] = []
         """Lines that were not yet passed on to be written."""
@@ -36,9 +27,9 @@ class SnapshotWriter:
         self._handled: dict[str, Handled] = {}
         self._marked_to: dict[str, int] = {}
         if self.past.leave_ignored:
-            log.info("Ignoring previous leave in snapshot")
+            context.log.info("Ignoring previous leave in snapshot")
         for warning in self.past.warnings:
-            log.warning("%s", warning)
+            context.log.warning("%s", warning)
 
     def keep(self, *, events: Handled, queries: Handled) -> None:
         """Restore these marks, and write their changes from now on."""
@@ -56,8 +47,8 @@ class SnapshotWriter:
         `own`: this node's address, which is left out. The last ones should be tried first.
         """
         lost, alive = self._places(self.past.lost, own), self._places(self.past.nodes, own)
-        self._rng.shuffle(lost)
-        self._rng.shuffle(alive)
+        self._context.rng.shuffle(lost)
+        self._context.rng.shuffle(alive)
         return lost + alive
 
     def joined(self, record: Record) -> None:
@@ -75,7 +66,7 @@ class SnapshotWriter:
     def left(self) -> None:
         """This node leaves."""
         self._lines += self._snapshot.left()
-        self._effects.append(WriteSnapshot(self._take(), sync=True))
+        self._context.effects.append(WriteSnapshot(self._take(), sync=True))
 
     def note(self, *, member: int, event: int, query: int, incarnation: int) -> Effect | None:
         """Return what must be written before anything else is done, given the current clocks."""

@@ -2,11 +2,9 @@
 
 from serfd.events import Trust
 from serfd.gossip.memberlist import Memberlist
-from serfd.serf.deadlines import Due, SerfTimers
+from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.leaving import Leaving, Stage
 from serfd.serf.reconnect import Reconnector
-from serfd.serf.serf_log import SerfLog
-from serfd.timers import Time
 
 LOG_INTERVAL = 600.0
 """Seconds until the log repeats that a node is isolated."""
@@ -17,15 +15,14 @@ class TrustRule:
 
     def __init__(
         self,
+        context: SerfContext,
         memberlist: Memberlist,
         reconnector: Reconnector,
         leaving: Leaving,
         *,
         is_meant_to_join: bool,
-        timers: SerfTimers,
-        time: Time,
-        log: SerfLog,
     ) -> None:
+        self._context = context
         self._table = memberlist.table
         self._contact = memberlist.contact
         self._is_meant_to_join = is_meant_to_join
@@ -33,9 +30,6 @@ class TrustRule:
             self._contact.expect_state()
         self._reconnector = reconnector
         self._leaving = leaving
-        self._timers = timers
-        self._time = time
-        self._log = log
         self._since: float | None = None
         self._awaited: set[str] = set()
         """Members whose services must arrive before the list is trusted."""
@@ -86,9 +80,9 @@ class TrustRule:
             return False
         self._reported = trust
         if trust is Trust.ISOLATED and self._table.anyone_else:
-            self._log.warning("Nobody answers: the list of members is no longer trusted")
+            self._context.log.warning("Nobody answers: the list of members is no longer trusted")
         elif trust and self._was_trusted:
-            self._log.info("The list of members is trusted again")
+            self._context.log.info("The list of members is trusted again")
         self._was_trusted |= bool(trust)
         return True
 
@@ -114,15 +108,17 @@ class TrustRule:
             return
         if self.is_isolated:
             if self._since is None:
-                self._since = self._time.now
-            if Due.ISOLATED not in self._timers:
-                self._log.warning(
+                self._since = self._context.time.now
+            if Due.ISOLATED not in self._context.timers:
+                self._context.log.warning(
                     "Isolated: no other member is alive; %d are looked for",
                     self._reconnector.sought,
                 )
-                self._timers.set(Due.ISOLATED, self._time.now + LOG_INTERVAL)
+                self._context.timers.set(Due.ISOLATED, self._context.time.now + LOG_INTERVAL)
             return
         if self._since is not None:
-            self._log.info("No longer isolated, after %.0f s", self._time.now - self._since)
+            self._context.log.info(
+                "No longer isolated, after %.0f s", self._context.time.now - self._since
+            )
             self._since = None
-            self._timers.cancel(Due.ISOLATED)
+            self._context.timers.cancel(Due.ISOLATED)

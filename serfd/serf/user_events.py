@@ -3,20 +3,18 @@
 from collections import deque
 from typing import NamedTuple
 
-from serfd.effects import Command, Effect, Emit, Finish
+from serfd.effects import Command, Emit, Finish
 from serfd.errors import CommandError, WireError
 from serfd.events import UserEvent
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.outbox import Outbox
 from serfd.limits import Bucket
-from serfd.metrics import Metrics
 from serfd.serf.coalesce import UserCoalescer
-from serfd.serf.deadlines import Due, SerfTimers
+from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.handled import MARKS_MAX, Handled, mark
 from serfd.serf.lamport import LamportClock
 from serfd.serf.recent_ring import RecentRing
-from serfd.timers import Time
 from serfd.wire.gomsgpack import as_bytes
 from serfd.wire.serf_messages import UserEventMessage, encode
 
@@ -62,9 +60,9 @@ class EventOrder:
         """The first Lamport time for which events are held back; None if no event is missing."""
         return (self._last or 0) + 1 if self._held else None
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"Lamport times of missing events": (len(self._held), self._held_max)}
+    def held_times(self) -> int:
+        """Return the number of Lamport times whose events are held back."""
+        return len(self._held)
 
     @property
     def last(self) -> int:
@@ -114,22 +112,17 @@ class EventReceiver:
 
     def __init__(
         self,
+        context: SerfContext,
         memberlist: Memberlist,
         *,
         coalesce_period: float,
         quiescent_period: float,
-        effects: list[Effect],
-        timers: SerfTimers,
-        time: Time,
-        metrics: Metrics,
     ) -> None:
         """`memberlist` exchanges states, which contain events."""
+        self._context = context
         self._memberlist = memberlist
-        self._effects = effects
-        self._timers = timers
-        self._time = time
-        self._metrics = metrics
         self._order = EventOrder()
+        context.sizes.add("Lamport times of missing events", self._order.held_times, HELD_MAX)
         self._coalescer = UserCoalescer(coalesce_period, quiescent_period)
         self.clock = LamportClock()
         self.seen: RecentRing[tuple[str, bytes]] = RecentRing()
@@ -147,10 +140,6 @@ class EventReceiver:
         self._passes = Bucket(ASKS_RATE, PASSED_ON)
         self._passes_left = 0
         """How many more state exchanges pass on events that came late."""
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return self._order.sizes()
 
     @property
     def is_coalescing(self) -> bool:
@@ -182,7 +171,7 @@ class EventReceiver:
             return False
         is_new = _mark(event) not in self.handled
         if is_new:
-            self._metrics.count_one_of("serf.events", event.name)
+            self._context.metrics.count_one_of("serf.events", event.name)
         # An event that was handled before a restart still closes its gap in the order.
         self._deliver(self._order.take(event))
         self._watch_missing()
@@ -203,7 +192,7 @@ class EventReceiver:
             self._passes_left = PASSED_ON
         # Exchanges that end together would use up the passes for a single further one.
         is_due = self._passes_left and not self._memberlist.will_exchange_soon
-        if is_due and self._passes.take(self._time.now):
+        if is_due and self._passes.take(self._context.time.now):
             self._passes_left -= 1
             self._memberlist.exchange_soon()
 
@@ -215,8 +204,8 @@ class EventReceiver:
             return
         if not self._asked:
             self._asked_up_to = self._order.newest
-        self._timers.set(Due.MISSING_EVENT, self._time.now + ASKED_WAIT)
-        if self._asks.take(self._time.now):
+        self._context.timers.set(Due.MISSING_EVENT, self._context.time.now + ASKED_WAIT)
+        if self._asks.take(self._context.time.now):
             self._asked += 1
             self._memberlist.exchange_now()
         else:
@@ -224,9 +213,9 @@ class EventReceiver:
 
     def emit_coalesced(self) -> None:
         """Emit the events that were held back in order to coalesce them."""
-        self._effects += [Emit(event) for event in self._coalescer.flush()]
+        self._context.effects.extend(map(Emit, self._coalescer.flush()))
         while self._coalescing:
-            self.handled.add(self._coalescing.popleft(), at=self._time.now)
+            self.handled.add(self._coalescing.popleft(), at=self._context.time.now)
 
     def _is_new(self, event: UserEvent) -> bool:
         """Remember an event. Return whether it is new to this process."""
@@ -244,27 +233,27 @@ class EventReceiver:
             return
         self._missing = self._order.missing
         if self._missing is None:
-            self._timers.cancel(Due.MISSING_EVENT)
+            self._context.timers.cancel(Due.MISSING_EVENT)
             self._asked = 0
         elif self._asked and self._missing <= self._asked_up_to:
             pass  # Members were asked for it together with the one before.
         else:
             self._asked = 0
-            self._timers.set(Due.MISSING_EVENT, self._time.now + MISSING_WAIT)
+            self._context.timers.set(Due.MISSING_EVENT, self._context.time.now + MISSING_WAIT)
 
     def _deliver(self, events: list[UserEvent]) -> None:
         """Emit events, or hold them back in order to coalesce them."""
         for event in events:
             if (its_mark := _mark(event)) in self.handled:
                 continue
-            if self._coalescer.take(event, self._time.now):
+            if self._coalescer.take(event, self._context.time.now):
                 self._coalescing.append(its_mark)
                 due = self._coalescer.window.due
                 assert due is not None
-                self._timers.set(Due.USER_EVENTS, due)
+                self._context.timers.set(Due.USER_EVENTS, due)
             else:
-                self.handled.add(its_mark, at=self._time.now)
-                self._effects.append(Emit(event))
+                self.handled.add(its_mark, at=self._context.time.now)
+                self._context.effects.append(Emit(event))
 
 
 def _mark(event: UserEvent) -> bytes:
@@ -290,26 +279,23 @@ class EventSender:
 
     def __init__(
         self,
+        context: SerfContext,
         receiver: EventReceiver,
         outbox: Outbox,
         table: MemberTable,
         *,
         size_limit: int,
-        effects: list[Effect],
         waiting_max: int = WAITING_MAX,
     ) -> None:
         """`size_limit`: bytes of an event, before and after encoding."""
+        self._context = context
         self._receiver = receiver
         self._outbox = outbox
         self._table = table
         self._size_limit = size_limit
-        self._effects = effects
         self._waiting_max = waiting_max
         self._waiting: deque[_Waiting] = deque()
-
-    def sizes(self) -> dict[str, tuple[int, int]]:
-        """How many of each thing there are, and how many there may be."""
-        return {"waiting events of this node": (len(self._waiting), self._waiting_max)}
+        context.sizes.add("waiting events of this node", self._waiting, waiting_max)
 
     def send(self, name: str, payload: bytes, *, coalesce: bool) -> Command[None]:
         """Send an event when its turn comes; the command finishes when it is in the outbox."""
@@ -327,7 +313,7 @@ class EventSender:
                 f"event queue is full: {self._waiting_max} events wait to be sent; try again later"
             )
         if error:
-            self._effects.append(Finish(command, CommandError(error)))
+            self._context.effects.append(Finish(command, CommandError(error)))
         else:
             self._waiting.append(_Waiting(command, name, payload, coalesce))
             self.send_waiting()
@@ -346,11 +332,13 @@ class EventSender:
             fits = self._outbox.message_max
             if len(encoded) > fits:
                 error = f"encoded user event exceeds limit of {fits} bytes after encoding"
-                self._effects.append(Finish(command, CommandError(f"{error}: it fits no packet")))
+                self._context.effects.append(
+                    Finish(command, CommandError(f"{error}: it fits no packet"))
+                )
                 continue
             self._receiver.heard(UserEvent(ltime, name, payload, coalesce))
             # A lone node does not keep events for members that join later.
             if self._table.anyone_else:
                 self._outbox.add_event(encoded)
                 queued += 1
-            self._effects.append(Finish(command, None))
+            self._context.effects.append(Finish(command, None))

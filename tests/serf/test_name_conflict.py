@@ -1,6 +1,5 @@
 """Conflicts over names: how they are logged, and how the cluster votes about this node's name."""
 
-import logging
 from typing import Any
 
 import pytest
@@ -8,8 +7,6 @@ import pytest
 from serfd.effects import Stop
 from serfd.events import QueryAnswer, QueryDone
 from serfd.serf.name_conflict import LOG_INTERVAL, QUERY, ConflictVote, Verdict, whois
-from serfd.serf.serf_log import SerfLog
-from serfd.timers import Time
 from serfd.wire.serf_messages import (
     ConflictMember,
     ConflictResponse,
@@ -19,6 +16,7 @@ from serfd.wire.serf_messages import (
     encode,
     encode_tags,
 )
+from tests.contexts import new_context
 from tests.one_node import VSN, OneNode
 from tests.serf.messages import query
 
@@ -42,8 +40,8 @@ def knows(addr: bytes | None, port: int = 7946) -> bytes:
 
 def vote_in(one: OneNode, verdicts: list[Verdict]) -> ConflictVote:
     layer = one.node.layer
-    log = SerfLog(logging.getLogger("test"), Time(0.0))
-    return ConflictVote(layer.memberlist.local, layer.members, report=verdicts.append, log=log)
+    context = new_context(log="test")
+    return ConflictVote(context, layer.memberlist.local, layer.members, report=verdicts.append)
 
 
 @pytest.mark.parametrize(

@@ -1,19 +1,16 @@
 """Which members a node tries to reach again: failed ones, and lost ones, which are not listed."""
 
-import logging
 from collections import Counter
-from random import Random
 from typing import Any
 
 import pytest
 
 from serfd.config.durations import Seconds
 from serfd.serf import reconnect
-from serfd.serf.serf_log import SerfLog
 from serfd.serf.snapshot import LOST_MAX
-from serfd.timers import Time, Timers
 from serfd.wire.serf_messages import JoinIntent, LeaveIntent, encode
 from serfd.wire.swim_messages import Alive, Dead, User
+from tests.contexts import new_context
 from tests.one_node import OneNode, address
 
 REAPED_AT = 70.0
@@ -133,9 +130,8 @@ def reconnector(lost_max: int) -> tuple[OneNode, reconnect.Reconnector]:
     one = OneNode(reconnect_interval=Seconds(10.0))
     layer = one.node.layer
     few = reconnect.Reconnector(
-        layer.members, layer.memberlist, interval=10.0, timers=Timers(), time=Time(0.0),
-        rng=Random(1), log=SerfLog(logging.getLogger("test"), Time(0.0)), lost_max=lost_max,
-    )  # fmt: skip
+        new_context(), layer.members, layer.memberlist, interval=10.0, lost_max=lost_max
+    )
     return one, few
 
 
@@ -143,7 +139,7 @@ def test_of_too_many_lost_members_the_one_sought_for_longest_is_given_up() -> No
     one, few = reconnector(lost_max=3)
     for name in ("n2", "n3", "n4", "n2", "n5"):
         few.seek(name, address(name))
-    assert few.sizes() == {"lost members": (3, 3)}
+    assert few.sought == 3
     few.due()
     assert {to for _, to in one.connects()} == {"n2", "n4", "n5"}
     few.settled("n4")

@@ -1,17 +1,13 @@
 """Round-trip times: what a node learns from acknowledged pings, and how it answers them."""
 
-import logging
-from random import Random
-
 import pytest
 
 from serfd.gossip.peer import Peer
 from serfd.metrics import Metrics
 from serfd.serf.coordinates import ORIGIN, decode, distance, encode
 from serfd.serf.round_trips import TRACE, RoundTrips
-from serfd.serf.serf_log import SerfLog
-from serfd.timers import Time
 from serfd.wire.swim_messages import Ack, Dead, Ping
+from tests.contexts import new_context
 from tests.one_node import VSN, OneNode
 from tests.serf.messages import N2
 
@@ -19,9 +15,8 @@ PEER = Peer("n2", N2, 7946, b"", VSN)
 
 
 def measuring() -> tuple[RoundTrips, Metrics]:
-    metrics = Metrics()
-    log = SerfLog(logging.getLogger("test"), Time(0.0))
-    return RoundTrips("n1", rng=Random(1), metrics=metrics, log=log), metrics
+    context = new_context(log="test")
+    return RoundTrips(context, "n1"), context.metrics
 
 
 def test_a_round_trip_moves_this_node_and_teaches_the_members_coordinate() -> None:

@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
+from serfd.context import Log
 from serfd.limits import EVENT_LINES_BURST, EVENT_LINES_RATE
-from serfd.serf.serf_log import SerfLog
 from serfd.timers import Time
 from serfd.wire.serf_messages import Relay, SerfMessage
 from tests.one_node import OneNode
@@ -34,9 +34,9 @@ def test_a_flood_is_one_line_a_second(flood: str, caplog: pytest.LogCaptureFixtu
     assert max(map(len, lines)) < 1000
 
 
-def serf_log() -> tuple[SerfLog, Time]:
+def serf_log() -> tuple[Log, Time]:
     time = Time(0.0)
-    return SerfLog(logging.getLogger("test"), time), time
+    return Log(logging.getLogger("test"), time), time
 
 
 @pytest.mark.parametrize("level", ["WARNING", "ERROR"])

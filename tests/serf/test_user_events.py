@@ -13,6 +13,7 @@ from serfd.serf.recent_ring import KEPT_SIZE_MAX
 from serfd.serf.user_events import EVENT_SIZE_MAX, QUEUED_MAX, EventOrder, EventSender
 from serfd.wire.push_pull_state import PushPullState
 from serfd.wire.serf_messages import UserEventMessage, encode
+from tests.contexts import new_context
 from tests.one_node import OneNode, address
 from tests.serf.messages import user_event
 
@@ -282,9 +283,11 @@ def test_a_burst_waits_for_room_and_is_sent_completely() -> None:
 def test_of_a_burst_that_is_too_long_events_are_refused() -> None:
     one = OneNode("n2")
     layer = one.node.layer
+    context = new_context()
+    context.effects = one.effects
     sender = EventSender(
-        layer.event_receiver, layer.memberlist.outbox, layer.memberlist.table,
-        size_limit=512, effects=one.effects, waiting_max=10,
+        context, layer.event_receiver, layer.memberlist.outbox, layer.memberlist.table,
+        size_limit=512, waiting_max=10,
     )  # fmt: skip
     for i in range(QUEUED_MAX + 13):
         sender.send(f"e{i}", b"", coalesce=False)
