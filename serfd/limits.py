@@ -75,6 +75,11 @@ class Bucket:
         self.take(now, 0.0)
         self._level -= amount
 
+    def reserve(self, now: float) -> float:
+        """Use up one, if necessary in advance; return the seconds to wait until it is due."""
+        self.charge(now, 1.0)
+        return max(0.0, -self._level / self._rate)
+
 
 class Rates:
     """A `Bucket` for each source: an address or a member's name."""

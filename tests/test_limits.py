@@ -125,3 +125,9 @@ def test_jitter_shortens_a_pause_by_up_to_a_half():
     pauses = [Backoff(1.0, 8.0).pause(9, random) for _ in range(200)]
     assert 4 <= min(pauses) < 4.5
     assert 7.5 < max(pauses) <= 8
+
+
+def test_reservations_beyond_the_burst_are_spaced_evenly():
+    bucket = Bucket(rate=2.0, burst=2.0)
+    assert [bucket.reserve(10.0) for _ in range(5)] == [0, 0, 0.5, 1.0, 1.5]
+    assert bucket.reserve(11.0) == 1.0

@@ -34,7 +34,7 @@ from serfd.events import (
 from serfd.host.plugin_agent import PluginAgent as Agent
 from serfd.host.specs import hookimpl
 from serfd.installation import install_command
-from serfd.limits import Backoff
+from serfd.limits import Backoff, Bucket
 from serfd.metrics import METRICS, Metrics
 from serfd.net.netlink import netlink_request
 from serfd.problems import HistoryEntry, NodeProblem
@@ -137,6 +137,7 @@ __all__ = [
     "HttpPost",
     "HttpReply",
     "Backoff",
+    "Bucket",
     "Backlog",
     "Owners",
     "quorum_size",
