@@ -14,17 +14,21 @@ from itertools import islice
 from serfd.bounded import BoundedMap
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
+from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
-from serfd.gossip.prober import SILENCE_TURNS, Prober
+from serfd.gossip.prober import SILENCE_INTERVALS, Prober
+from serfd.wire.swim_messages import Ack
 
 ROLL_CALL = 32
 """Present members, and doubtful ones, that are pinged in each probe interval of a roll call."""
+ROLL_CALL_PINGS_MAX = 2 * ROLL_CALL + 1
+"""Pings of one roll call: to present members, doubtful ones, and the last that has answered."""
 REPEATS_MAX = 4
 """Pings of a roll call to each present member, if there are few: one is too easily lost."""
-ROLL_CALL_TURNS = 1.5
+ROLL_CALL_INTERVALS = 1.5
 """Probe intervals without an answer after which the roll is called: a whole probe has had none."""
 CHECKS = 5
 """Roll calls that others answer, after which the failure of a silent member is certain."""
@@ -32,7 +36,7 @@ DOUBTFUL_MAX = 8192
 """Doubtful failures that are kept; of more, the oldest are not checked again."""
 ASKED_MAX = 3
 """Doubtful members that are asked for their state in one roll call."""
-MISSING_TURNS = 3
+MISSING_INTERVALS = 3
 """Probe intervals after which a node that has pinged this one is asked, if it is still missing."""
 
 
@@ -45,6 +49,7 @@ class Contact:
         config: GossipConfig,
         table: MemberTable,
         *,
+        acks: AwaitedAcks,
         prober: Prober,
         exchanges: Exchanges,
     ) -> None:
@@ -63,11 +68,12 @@ class Contact:
         """Whether another node's full state was ever merged."""
         self.is_meeting = False
         """Whether the first state has come, but other addresses of a join may still answer. The
-        first may be from a node that has just restarted too. This lasts two probe turns at most."""
+        first may be from a node that has just restarted too. This lasts two probe intervals at
+        most."""
         self._met_at = math.inf
         self._joins = 0
-        self._called: dict[int, Peer] = {}
-        """The members of the last roll call, by the sequence number of their ping."""
+        self._called = acks.open_pings("pings of a roll call", ROLL_CALL_PINGS_MAX, self._acked)
+        """The pings of the last roll call."""
         self._called_at = -math.inf
         self._asked: set[str] = set()
         self._state_asked_at = -math.inf
@@ -77,7 +83,7 @@ class Contact:
     @property
     def is_lost(self) -> bool:
         """Whether nobody has answered for so long that a roll call has failed too."""
-        return self._silent_turns > SILENCE_TURNS
+        return self._silent_intervals > SILENCE_INTERVALS
 
     def expect_state(self) -> None:
         """This node belongs to a cluster that it has not met since it started."""
@@ -95,7 +101,7 @@ class Contact:
     def pinged_by(self, name: str, source: Address) -> None:
         """A node that takes this one for a member has pinged it."""
         if self._missing is None and name and self._is_missing(name, source):
-            due = self._context.time.now + MISSING_TURNS * self._config.probe_interval
+            due = self._context.time.now + MISSING_INTERVALS * self._config.probe_interval
             self._missing = name, source, due
             # All nodes that this one joins may have restarted too.
             if self.is_meeting or (self.lacks_state and not self.has_met):
@@ -115,7 +121,7 @@ class Contact:
         self._state_asked_at = -math.inf
         self._prober.answered()
 
-    def turn(self) -> None:
+    def probe_due(self) -> None:
         """A probe is due: call the roll, and ask for a state, if there is a need."""
         now, config = self._context.time.now, self._config
         self.is_meeting &= now < self._met_at + config.probe_timeout
@@ -127,28 +133,23 @@ class Contact:
             return
         self._count_checks()
         is_unanswered = self._prober.missed_at > self._prober.acked_at
-        if self.doubtful or (is_unanswered and self._silent_turns > ROLL_CALL_TURNS):
+        if self.doubtful or (is_unanswered and self._silent_intervals > ROLL_CALL_INTERVALS):
             self._call_roll()
         may_ask = now >= self._state_asked_at + config.tcp_timeout
         if self.lacks_state and may_ask and self._table.anyone_else and not self.is_lost:
             self._state_asked_at = now
             self._exchanges.exchange_now()
 
-    def acked(self, seq: int) -> bool:
-        """An ack arrived. Return whether it answers the roll call."""
-        peer = self._called.get(seq)
-        if peer is None:
-            return False
+    def _acked(self, peer: Peer, _: Ack) -> None:
         self._prober.answered(peer)
         has_room = len(self._asked) < ASKED_MAX and peer.name not in self._asked
         if (self.lacks_state or peer.name in self.doubtful) and has_room:
             # Gossip will not bring its refutation if it lists this node as failed.
             self._asked.add(peer.name)
             self._exchanges.ask_member(peer.address)
-        return True
 
     @property
-    def _silent_turns(self) -> float:
+    def _silent_intervals(self) -> float:
         return (self._context.time.now - self._prober.answered_at) / self._config.probe_interval
 
     def _is_missing(self, name: str, address: Address) -> bool:
@@ -157,14 +158,16 @@ class Contact:
 
     def _count_checks(self) -> None:
         """Count the last roll call as a check if anybody has answered since."""
-        counts = self._prober.answered_at > self._called_at
-        for peer in self._called.values():
+        is_answered = self._prober.answered_at > self._called_at
+        for peer in self._called.subjects():
             if peer.name in self.doubtful:
-                # Putting it back last gives the others their turn.
+                # Putting it back last lets the next roll call check the others.
                 _, checks = self.doubtful.pop(peer.name)
-                if checks := checks - counts:
+                if is_answered:
+                    checks -= 1
+                if checks:
                     self.doubtful[peer.name] = (peer, checks)
-        self._called.clear()
+        self._called.close_all()
 
     def _call_roll(self) -> None:
         self._called_at = self._context.time.now
@@ -175,8 +178,6 @@ class Contact:
         if (last := prober.answered_by) is not None and last.is_present and last not in present:
             present.append(last)
         for peer in present * min(REPEATS_MAX, max(1, ROLL_CALL // max(1, len(present)))):
-            self._called[seq := prober.next_seq()] = peer
-            prober.ping(seq, peer.name, peer.address)
+            prober.ping(self._called.open(peer), peer.name, peer.address)
         for peer, _ in islice(self.doubtful.values(), ROLL_CALL):
-            self._called[seq := prober.next_seq()] = peer
-            prober.ping_suspect(seq, peer)
+            prober.ping_suspect(self._called.open(peer), peer)

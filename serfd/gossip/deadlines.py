@@ -53,16 +53,22 @@ class SuspicionExpired(Struct, frozen=True):
     name: str
 
 
-class WatchDue(Struct, frozen=True):
+class MonitorDue(Struct, frozen=True):
     """Nothing was heard of a watched member."""
 
     name: str
 
 
-class ClaimDue(Struct, frozen=True):
-    """The holder of a claimed name has not answered: ask again, or decide."""
+class ConflictDue(Struct, frozen=True):
+    """The holder of a name that is in conflict has not answered: ask again, or decide."""
 
     name: str
+
+
+class NamesakeOverdue(Struct, frozen=True):
+    """The ping to another node with this node's name was not answered in time."""
+
+    seq: int
 
 
 class StreamOverdue(Struct, frozen=True):
@@ -89,8 +95,9 @@ Timer: TypeAlias = (
     | ProbeOverdue
     | RelayOverdue
     | SuspicionExpired
-    | WatchDue
-    | ClaimDue
+    | MonitorDue
+    | ConflictDue
+    | NamesakeOverdue
     | StreamOverdue
     | StreamReadable
     | BroadcastOverdue

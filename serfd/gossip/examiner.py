@@ -12,11 +12,11 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, MsgspecError, Struct, msgpack, structs
 
-from serfd.bounded import BoundedMap
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address, Notify
+from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
-from serfd.gossip.exchange import TrialPing
+from serfd.gossip.exchange import StreamTest
 from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.peer import Peer
 from serfd.gossip.prober import Prober, lives_at
@@ -46,7 +46,9 @@ class Way(Enum):
     UDP_ADVERTISED = auto()
     """The ack goes to the advertised address."""
     TCP = auto()
+    """The ack comes on the same stream."""
     QUESTION = auto()
+    """The same, but the ping also asks for `Facts` and for a call back."""
 
 
 class Trial(NamedTuple):
@@ -73,8 +75,11 @@ class Heard(Enum):
     """What has arrived with the number of a ping."""
 
     PACKET = auto()
+    """An ack over UDP: the member's packets reach this node."""
     STREAM_ACK = auto()
+    """An ack without `Facts` on the ping's stream: this node can connect to the member."""
     STREAM_PING = auto()
+    """The call back over TCP: the member can connect to this node."""
 
 
 Listener = Callable[[Heard | Facts | str], None]
@@ -89,6 +94,7 @@ class Examiner:
         context: GossipContext,
         config: GossipConfig,
         *,
+        acks: AwaitedAcks,
         prober: Prober,
         exchanges: Exchanges,
         sender: Sender,
@@ -104,11 +110,11 @@ class Examiner:
         self._overhead = overhead
         self._listed = listed
         self._calls = Bucket(CALLS_RATE, CALLS_BURST)
-        self._awaited: BoundedMap[int, Listener] = context.sizes.mapping("test pings", AWAITED_MAX)
+        self._awaited = acks.open_pings("test pings", AWAITED_MAX, self._acked)
 
     def send(self, trial: Trial, listener: Listener) -> None:
         """Send a ping once; a `Notify` calls `listener` with all that comes of it."""
-        self._awaited[seq := self._prober.next_seq()] = listener
+        seq = self._awaited.open(listener)
         ping = self._prober.ping_message(seq, trial.name)
         match trial.way:
             case Way.UDP:
@@ -117,14 +123,10 @@ class Examiner:
             case Way.UDP_ADVERTISED:
                 self._sender.send((encode(ping),), trial.to)
             case Way.TCP | Way.QUESTION:
-                ping = ping._replace(exam=_QUESTION * (trial.way is Way.QUESTION))
-                purpose = TrialPing(ping, partial(self._stream_over, seq))
+                if trial.way is Way.QUESTION:
+                    ping = ping._replace(exam=_QUESTION)
+                purpose = StreamTest(ping, partial(self._stream_over, seq))
                 self._exchanges.test(trial.to, purpose, STREAM_TIMEOUT)
-
-    def heard(self, seq: int, what: Heard | Facts | str) -> None:
-        """Something has arrived, perhaps for a test ping."""
-        if (listener := self._awaited.get(seq)) is not None:
-            self._context.effects.append(Notify(partial(listener, what)))
 
     def echo(self, ping: Ping, source: Address, packet_size: int) -> None:
         """Answer a padded ping with an ack of the same size, unless it came compressed."""
@@ -134,12 +136,19 @@ class Examiner:
 
     def stream_pinged(self, ping: Ping, source: Address) -> bytes:
         """Return the payload of the ack, and call back if the ping asks for that."""
-        self.heard(ping.seq, Heard.STREAM_PING)
+        self._heard_on_stream(ping.seq, Heard.STREAM_PING)
         if ping.exam != _QUESTION:
             return b""
         settings = structs.asdict(self._config)
         facts = Facts(self._context.time.date(), settings, source.host, self._call_back(ping))
         return msgpack.encode(facts, enc_hook=float)
+
+    def _acked(self, listener: Listener, _: Ack) -> None:
+        self._context.effects.append(Notify(partial(listener, Heard.PACKET)))
+
+    def _heard_on_stream(self, seq: int, what: Heard | Facts | str) -> None:
+        if seq in self._awaited:
+            self._context.effects.append(Notify(partial(self._awaited[seq], what)))
 
     def _call_back(self, ping: Ping) -> bool:
         peer = self._listed(ping.source_node)
@@ -149,7 +158,7 @@ class Examiner:
             return False
         for _ in range(CALL_PACKETS):
             self._sender.send((encode(Ack(ping.seq)),), peer.address)
-        call = TrialPing(Ping(ping.seq, peer.name), lambda _: None)
+        call = StreamTest(Ping(ping.seq, peer.name), lambda _: None)
         self._exchanges.test(peer.address, call, STREAM_TIMEOUT)
         return True
 
@@ -159,9 +168,9 @@ class Examiner:
 
     def _stream_over(self, seq: int, outcome: Ack | str) -> None:
         if isinstance(outcome, str):
-            self.heard(seq, outcome)
+            self._heard_on_stream(seq, outcome)
             return
         try:
-            self.heard(seq, msgpack.decode(outcome.payload, type=Facts))
+            self._heard_on_stream(seq, msgpack.decode(outcome.payload, type=Facts))
         except (MsgspecError, RecursionError, UnicodeDecodeError):
-            self.heard(seq, Heard.STREAM_ACK)
+            self._heard_on_stream(seq, Heard.STREAM_ACK)

@@ -63,7 +63,7 @@ class Fetch:
         self.is_acked = False
 
 
-class TrialPing(NamedTuple):
+class StreamTest(NamedTuple):
     """A ping that tests the connection."""
 
     ping: Ping
@@ -71,7 +71,7 @@ class TrialPing(NamedTuple):
     """Gets the ack, or why the stream has failed."""
 
 
-Purpose: TypeAlias = Inbound | PushPull | TcpPing | Fetch | TrialPing
+Purpose: TypeAlias = Inbound | PushPull | TcpPing | Fetch | StreamTest
 
 
 class Exchange:

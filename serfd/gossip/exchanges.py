@@ -2,7 +2,6 @@
 
 import math
 from collections import deque
-from collections.abc import Callable
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
@@ -10,7 +9,7 @@ from serfd.effects import Address, Close, Connect, StreamId, Write
 from serfd.errors import WireError
 from serfd.gossip.deadlines import Due, GossipContext, StreamOverdue, StreamReadable
 from serfd.gossip.dropped_input import DroppedInput
-from serfd.gossip.exchange import Exchange, Fetch, Inbound, Purpose, PushPull, TcpPing, TrialPing
+from serfd.gossip.exchange import Exchange, Fetch, Inbound, Purpose, PushPull, StreamTest, TcpPing
 from serfd.gossip.join import JoinRun
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.own_state import OwnState
@@ -36,7 +35,7 @@ CATCH_UP_MEMBERS = 3
 PARTNERS_KEPT = 4
 """The latest partners of an exchange, which are avoided by one that passes news on."""
 READ_GAP = 0.001
-"""Seconds from reading one slice of a stream to the next: one turn of the reactor."""
+"""Seconds from reading one slice of a stream to the next: one iteration of the reactor."""
 KEY_UNKNOWN = "o installed keys could decrypt the message"
 """Part of the error for a stream that no key decrypts; old agents start it with a capital N."""
 OPENED_MAX = 64
@@ -64,26 +63,21 @@ class ExchangeDelegate(Protocol):
         """Every address of a join has answered or failed."""
 
 
-class StateReceiver(Protocol):
-    """Merges the states that streams bring."""
+class StreamListener(Protocol):
+    """Who acts on the states and pings that streams bring."""
 
-    def refusal(self, exchange: Exchange) -> str | None:
+    def state_refusal(self, exchange: Exchange) -> str | None:
         """Why a peer's state cannot be merged; None if it can."""
 
-    def add(self, exchange: Exchange, user_state: bytes) -> None:
-        """Merge the state that an exchange has brought."""
+    def state_received(self, exchange: Exchange, user_state: bytes) -> None:
+        """Merge the state that an exchange has brought. Its stream is closed."""
 
-    def start(self) -> None:
-        """Start merging, unless a merge is in progress already."""
+    def stream_pinged(self, ping: Ping, source: Address) -> bytes:
+        """Return the payload of the ack."""
 
 
 class Exchanges:
     """All open streams."""
-
-    merges: StateReceiver
-    """Set once, before the first input."""
-    pinged: Callable[[Ping, Address], bytes]
-    """Likewise; returns the payload of the ack."""
 
     def __init__(
         self,
@@ -94,6 +88,7 @@ class Exchanges:
         envelope: Envelope,
         held: HeldBytes,
         delegate: ExchangeDelegate,
+        listener: StreamListener,
         dropped: DroppedInput,
         symptoms: Symptoms,
     ) -> None:
@@ -103,6 +98,7 @@ class Exchanges:
         self._envelope = envelope
         self._held = held
         self._delegate = delegate
+        self._listener = listener
         self._dropped = dropped
         self._symptoms = symptoms
         self._own_state = OwnState(table)
@@ -235,7 +231,7 @@ class Exchanges:
         stream = self._open(to, fetch, until=self._context.time.now + timeout)
         self._write(stream, encode(Ping(0, "", fetch=fetch.request)), calling=True, compress=False)
 
-    def test(self, to: Address, trial: TrialPing, timeout: float) -> None:
+    def test(self, to: Address, trial: StreamTest, timeout: float) -> None:
         """Send a ping, and wait `timeout` seconds for the ack."""
         stream = self._open(to, trial, until=self._context.time.now + timeout)
         self._write(stream, encode(trial.ping), calling=True)
@@ -249,7 +245,8 @@ class Exchanges:
 
     def _exchange_with(self, count: int) -> None:
         """Exchange state with `count` random members."""
-        spare, self.wants_new_partner = PARTNERS_KEPT * self.wants_new_partner, False
+        spare = PARTNERS_KEPT if self.wants_new_partner else 0
+        self.wants_new_partner = False
         chosen = self._table.choose_alive(count + spare, self._context.rng)
         for peer in sorted(chosen, key=lambda peer: peer.name in self._partners)[:count]:
             self._partners.append(peer.name)
@@ -366,7 +363,7 @@ class Exchanges:
 
     def _state_received(self, exchange: Exchange, user_state: bytes) -> None:
         assert exchange.head is not None
-        if isinstance(exchange.purpose, TcpPing | Fetch | TrialPing):
+        if isinstance(exchange.purpose, TcpPing | Fetch | StreamTest):
             self._close(exchange)
             return
         if isinstance(exchange.purpose, Inbound):
@@ -374,15 +371,14 @@ class Exchanges:
             # the peer its answer (spec/gossip 4.2).
             self._write_state(exchange.stream, join=exchange.head.join, calling=False)
         self._context.metrics.sample("memberlist.size.remote", exchange.arrived)
-        refusal = self.merges.refusal(exchange)
+        refusal = self._listener.state_refusal(exchange)
         if refusal is not None:
             self._close(exchange)
             self._dropped.add("state", exchange.peer, refusal)
             self._failed(exchange, refusal)
             return
-        self.merges.add(exchange, user_state)
         self._close(exchange)
-        self.merges.start()
+        self._listener.state_received(exchange, user_state)
 
     def _ping_received(self, exchange: Exchange, ping: Ping) -> None:
         is_for_this_node = ping.node in ("", self._table.local.name)
@@ -390,7 +386,7 @@ class Exchanges:
             if ping.fetch:
                 self._answer_fetch(exchange, ping.fetch)
             else:
-                ack = Ack(ping.seq, self.pinged(ping, exchange.peer))
+                ack = Ack(ping.seq, self._listener.stream_pinged(ping, exchange.peer))
                 self._write(exchange.stream, encode(ack), calling=False)
         self._close(exchange)
 
@@ -414,7 +410,7 @@ class Exchanges:
         purpose = exchange.purpose
         if isinstance(purpose, Fetch):
             purpose.is_acked = True
-        elif isinstance(purpose, TrialPing):
+        elif isinstance(purpose, StreamTest):
             purpose.over(ack)
         self._close(exchange)
         if isinstance(purpose, TcpPing) and ack.seq == purpose.probe.seq:
@@ -458,7 +454,7 @@ class Exchanges:
                 assert run is not None
                 run.failed(f"Failed to join {exchange.peer.host}: {why}")
                 self.join_next(run)
-            case TrialPing(_, over):
+            case StreamTest(_, over):
                 over(why)
             case Inbound() | TcpPing() | Fetch():
                 pass

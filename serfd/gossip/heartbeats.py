@@ -11,6 +11,7 @@ from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer
 from serfd.gossip.prober import Prober
 from serfd.gossip.watcher import FLAP_TIME
+from serfd.limits import Backoff
 from serfd.wire.watch_messages import Heartbeat, Offer
 
 WATCHERS = 3
@@ -22,8 +23,8 @@ OFFER_BEATS = 10
 """Heartbeats after which a watcher must renew its offer; after twice as many it is replaced."""
 INVITED = 8
 """Members that are invited at a time."""
-INVITATION_BEATS_MAX = 32
-"""Heartbeats between two invitations, at most; the number doubles while nobody accepts."""
+INVITATION_BEATS = Backoff(first=1, longest=32)
+"""Heartbeats between two invitations, while nobody accepts."""
 FAREWELLS = 3
 """Copies of the last message to each watcher, which cannot be repeated later."""
 
@@ -45,7 +46,8 @@ class Heartbeats:
         """Each with the number of heartbeats since its last offer."""
         self._invited: list[Peer] = []
         self._invite_in = 0
-        self._invitation_beats = 1
+        self._invitations = 0
+        """Invitations since a member last accepted."""
         self._present = 0
         self._flapping_until = -math.inf
         self._logged = ""
@@ -102,7 +104,7 @@ class Heartbeats:
             self.watchers[peer] = 0
         elif len(self.watchers) < WATCHERS:
             self.watchers[peer] = 0
-            self._invite_in, self._invitation_beats = 1, 1
+            self._invite_in, self._invitations = 1, 0
             if len(self.watchers) == WATCHERS_MIN:  # only a heartbeat makes them begin
                 self._send_heartbeats()
 
@@ -120,15 +122,15 @@ class Heartbeats:
         chosen = self._table.choose_alive(INVITED, self._context.rng)
         self._invited = [peer for peer in chosen if peer not in self.watchers]
         self._context.rng.shuffle(self._invited)
-        if self._invitation_beats == 1:
+        if not self._invitations:
             # Those on this node's machine would die with it, so the others are tried first.
             elsewhere = [peer for peer in self._invited if peer.addr != self._table.local.addr]
             self._invited = elsewhere or self._invited
         for peer in self._invited:
             self._prober.send_watch(Heartbeat(0, wants_offer=True), peer)
         if self._invited:
-            self._invite_in = self._invitation_beats
-            self._invitation_beats = min(2 * self._invitation_beats, INVITATION_BEATS_MAX)
+            self._invitations += 1
+            self._invite_in = int(INVITATION_BEATS.pause(self._invitations))
 
     def _dismiss(self) -> None:
         for peer in list(self.watchers) * FAREWELLS:

@@ -12,25 +12,27 @@ from typing import Protocol
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address, StreamId
 from serfd.errors import WireError
+from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.allow_list import AllowList
 from serfd.gossip.contact import Contact
 from serfd.gossip.deadlines import (
     AckOverdue,
     BroadcastOverdue,
-    ClaimDue,
+    ConflictDue,
     Due,
     GossipContext,
+    MonitorDue,
+    NamesakeOverdue,
     ProbeOverdue,
     RelayOverdue,
     StreamOverdue,
     StreamReadable,
     SuspicionExpired,
-    WatchDue,
 )
 from serfd.gossip.decisions import Gone
 from serfd.gossip.dropped_input import DroppedInput
-from serfd.gossip.examiner import Examiner, Heard
-from serfd.gossip.exchange import Fetch
+from serfd.gossip.examiner import Examiner
+from serfd.gossip.exchange import Exchange, Fetch
 from serfd.gossip.exchanges import ExchangeDelegate, Exchanges
 from serfd.gossip.heartbeats import Heartbeats
 from serfd.gossip.join import JoinRun
@@ -63,7 +65,7 @@ from serfd.wire.swim_messages import (
 TIME_LOST = 10.0
 """Seconds by which a timer is late after which this process was probably suspended."""
 TIMERS_BESIDE = 64
-"""Timers that belong to no relay, suspicion, claim or stream: recurring ones and tickets."""
+"""Timers that belong to no relay, suspicion, conflict or stream, such as recurring ones."""
 
 
 class Delegate(
@@ -109,6 +111,7 @@ class Memberlist:
         self._dropped = DroppedInput(context)
         self._held = HeldBytes()
         context.sizes.add("bytes of streams", lambda: self._held.total, HELD_MAX)
+        self._acks = acks = AwaitedAcks(context)
         self.symptoms = Symptoms(context)
         self.table = table = MemberTable(
             self._local,
@@ -137,6 +140,7 @@ class Memberlist:
             envelope=envelope,
             held=self._held,
             delegate=delegate,
+            listener=self,
             dropped=self._dropped,
             symptoms=self.symptoms,
         )
@@ -144,19 +148,22 @@ class Memberlist:
             context,
             config,
             table,
+            acks=acks,
             sender=self._sender,
             streams=self._exchanges,
             delegate=delegate,
             dropped=self._dropped,
             symptoms=self.symptoms,
+            heard_again=self._heard_again,
         )
         self.contact = Contact(
-            context, config, table, prober=self._prober, exchanges=self._exchanges
+            context, config, table, acks=acks, prober=self._prober, exchanges=self._exchanges
         )
         self._rumours = Rumours(
             context,
             config,
             table,
+            acks=acks,
             allow_list=allow_list,
             outbox=self.outbox,
             prober=self._prober,
@@ -178,22 +185,28 @@ class Memberlist:
             held=self._held,
             delegate=delegate,
         )
-        self.votes = Votes(context, table, self._prober, self._sender)
-        self.watcher = Watcher(context, table, self._prober, self._rumours)
+        self.votes = Votes(
+            context,
+            table,
+            acks=acks,
+            prober=self._prober,
+            sender=self._sender,
+            dropped=self._dropped,
+        )
+        self.watcher = Watcher(
+            context, table, acks=acks, prober=self._prober, rumours=self._rumours
+        )
         self.heartbeats = Heartbeats(context, table, self._prober)
         self.examiner = Examiner(
             context,
             config,
+            acks=acks,
             prober=self._prober,
             exchanges=self._exchanges,
             sender=self._sender,
             overhead=self._codec.overhead,
             listed=delegate.listed_member,
         )
-        # Probes and streams lead to rumours and merges, which in turn send pings and open streams.
-        self._prober.listener = self._rumours
-        self._exchanges.merges = self._merges
-        self._exchanges.pinged = self.examiner.stream_pinged
 
     def start(self) -> None:
         """Become alive. Call once, before any input."""
@@ -251,13 +264,14 @@ class Memberlist:
             match timer:
                 case Due.PROBE:
                     self._prober.probe_next()
-                    self.contact.turn()
+                    self.contact.probe_due()
                 case Due.GOSSIP:
                     self._gossip()
                 case AckOverdue(seq):
                     self._prober.ask_others(seq)
                 case ProbeOverdue(seq):
-                    self._prober.probe_over(seq)
+                    if (accusation := self._prober.probe_over(seq)) is not None:
+                        self._rumours.suspect(accusation, self._local.address)
                 case RelayOverdue(seq):
                     self._prober.relay_overdue(seq)
                 case SuspicionExpired(name):
@@ -267,10 +281,12 @@ class Memberlist:
                         self._sender.send(parts, to)
                 case Due.HEARTBEAT:
                     self.heartbeats.due()
-                case WatchDue(name):
+                case MonitorDue(name):
                     self.watcher.due(name)
-                case ClaimDue(name):
-                    self._rumours.claims.due(name)
+                case ConflictDue(name):
+                    self._rumours.conflicts.due(name)
+                case NamesakeOverdue(seq):
+                    self._rumours.conflicts.namesake_overdue(seq)
                 case Due.PUSH_PULL:
                     self._exchanges.push_pull_due()
                 case StreamOverdue(stream):
@@ -304,7 +320,7 @@ class Memberlist:
             self.outbox.await_broadcast(ticket)
 
     def move(self, addr: bytes) -> None:
-        """Announce a new address. Other members settle that as a claim to this node's name."""
+        """Announce a new address. Other members settle that as a name conflict."""
         before = copy(self._local)
         self._rumours.spread(self.table.move_self(addr))
         self._delegate.member_updated(self._local, before)
@@ -382,11 +398,11 @@ class Memberlist:
     def sizes(self) -> dict[str, tuple[int, int]]:
         """How many of each thing this node holds, and how many it may hold."""
         sizes = self._context.sizes.read()
-        # At most one timer for each relay, suspicion and claim, two for each stream, a few more.
+        # At most one timer for each relay, suspicion and conflict, two for each stream, a few more.
         timers_max = (
             sizes["relayed pings"][0]
             + sizes["suspicions"][0]
-            + sizes["claims"][0]
+            + sizes["name conflicts"][0]
             + sizes["watched members"][0]
             + 2 * sizes["streams"][0]
             + TIMERS_BESIDE
@@ -412,7 +428,24 @@ class Memberlist:
         ):
             self._context.metrics.gauge(name, counts[state])
 
+    # What streams bring (`exchanges.StreamListener`).
+
+    def state_refusal(self, exchange: Exchange) -> str | None:
+        """Why a peer's state cannot be merged; None if it can."""
+        return self._merges.refusal(exchange)
+
+    def state_received(self, exchange: Exchange, user_state: bytes) -> None:
+        """Merge the state that an exchange has brought."""
+        self._merges.add(exchange, user_state)
+
+    def stream_pinged(self, ping: Ping, source: Address) -> bytes:
+        """Return the payload of the ack to a ping over TCP."""
+        return self.examiner.stream_pinged(ping, source)
+
     # Steps.
+
+    def _heard_again(self) -> None:
+        self._rumours.heard_again()
 
     def _handle(self, message: Message, source: Address, packet_size: int) -> None:
         match message:  # The most frequent first.
@@ -420,12 +453,8 @@ class Memberlist:
                 self._delegate.message_received(message.payload, source)
             case Ping():
                 self._pinged(message, source, packet_size)
-            case Ack() if self.votes.awaits(message):
-                self._vote(message, source)
             case Ack():
-                self._prober.acked(message)
-                self.watcher.acked(message.seq)
-                self.examiner.heard(message.seq, Heard.PACKET)
+                self._acked(message, source)
             case Alive():
                 self._rumours.alive(message, source)
             case Suspect():
@@ -439,7 +468,7 @@ class Memberlist:
 
     def _pinged(self, ping: Ping, source: Address, packet_size: int) -> None:
         if ping.ballot:
-            self._vote(ping, source)
+            self._ballot(ping, source)
         elif ping.watch:
             self._watch(ping, source)
         elif ping.exam:
@@ -449,12 +478,15 @@ class Memberlist:
             if ping.node == self._local.name:
                 self.contact.pinged_by(ping.source_node, source)
 
-    def _vote(self, message: Ping | Ack, source: Address) -> None:
+    def _acked(self, ack: Ack, source: Address) -> None:
         try:
-            if isinstance(message, Ack):
-                self.votes.acked(message)
-            else:
-                self.votes.answer(message, source)
+            self._acks.received(ack)
+        except WireError as error:  # The answer in its payload is invalid.
+            self.drop("message", source, error)
+
+    def _ballot(self, ping: Ping, source: Address) -> None:
+        try:
+            self.votes.answer(ping, source)
         except WireError as error:
             self.drop("message", source, error)
 

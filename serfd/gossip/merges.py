@@ -26,7 +26,7 @@ STEP = 20
 SLICE_CHANGES = 400
 """Changes of the table after which a slice ends early; a new member makes three. 5 ms."""
 SLICE_GAP = 0.001
-"""Seconds from one slice of work to the next: one turn of the reactor."""
+"""Seconds from one slice of work to the next: one iteration of the reactor."""
 MERGES_MAX = 64
 """States waiting to be merged; further ones are dropped, and the next exchange brings them
 again."""
@@ -35,7 +35,7 @@ MERGES_SHARE = 48
 MISFITS_MAX = 16
 """Different incompatible versions in a state after which no compatible member is looked for. Each
 costs time, and an honest cluster has a few versions at most."""
-UNDERSTOOD_TURNS = 10
+UNDERSTOOD_INTERVALS = 10
 """Probe intervals without an ack after which no member seems to be able to decrypt this node's
 packets."""
 NEW_MEMBERS_MANY = 3
@@ -84,7 +84,7 @@ class Merge:
         `present`: how many members were present before.
         """
         self.present = present
-        self.held, exchange.held = exchange.held, 0
+        self.held = exchange.held
         assert exchange.head is not None
         purpose = exchange.purpose
         self.peer = exchange.peer
@@ -180,17 +180,15 @@ class Merges:
         return fault
 
     def add(self, exchange: Exchange, user_state: bytes) -> None:
-        """Merge the state that an exchange has brought; takes over the bytes held for it."""
+        """Merge the state that an exchange has brought; its bytes count as held until then."""
+        self._held.change(exchange.peer.host, exchange.held)
         self._shares.take(exchange.peer.host)
         # While this node is alone, the peer that answers knows everything in its answer, and there
         # is no other member to inform. Otherwise two clusters may be meeting.
         is_news = self._table.anyone_else or isinstance(exchange.purpose, Inbound)
         present = self._table.present
         self._waiting.append(Merge(exchange, user_state, is_news=is_news, present=present))
-
-    def start(self) -> None:
-        """Start merging, unless a merge is in progress already."""
-        if len(self._waiting) == 1:
+        if len(self._waiting) == 1:  # Otherwise a merge is in progress already.
             self.merge_next()
 
     def merge_next(self) -> None:
@@ -212,12 +210,14 @@ class Merges:
         if self._is_from_another_node(merge):
             self._contact.state_merged(asked=merge.asked)
         if merge.with_join:
-            self._rumours.claims.spread_open()
+            self._rumours.conflicts.spread_open()
         if self._growth.calls_for_another(merge, self._table.present):
             self._joins.schedule_exchange()
         # The primary key stays in use as long as members answer what it encrypts: a single peer may
         # be the exception.
-        understood_until = self._prober.acked_at + UNDERSTOOD_TURNS * self._config.probe_interval
+        understood_until = (
+            self._prober.acked_at + UNDERSTOOD_INTERVALS * self._config.probe_interval
+        )
         if merge.other_key is not None and self._context.time.now > understood_until:
             self._delegate.other_key_understood(merge.other_key)
         if merge.join is not None:

@@ -4,10 +4,12 @@ SWIM section 3.1; Lifeguard section IV.A; spec/gossip 6.
 """
 
 import math
+from collections.abc import Callable
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
+from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import AckOverdue, Due, GossipContext, ProbeOverdue, RelayOverdue
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.lifeguard import Awareness
@@ -18,7 +20,7 @@ from serfd.gossip.sender import Sender, takes_crc
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.limits import HostShares
 from serfd.wire import watch_messages
-from serfd.wire.swim_messages import Ack, Alive, IndirectPing, Nack, Ping, Suspect, encode
+from serfd.wire.swim_messages import Ack, IndirectPing, Nack, Ping, Suspect, encode
 
 RELAYS_MAX = 1024
 """Pings on behalf of others that are open at the same time."""
@@ -28,31 +30,12 @@ NACK_SHARE = 0.8
 """Share of the time between the direct ping's timeout and the end of a probe after which a nack is
 sent. A real agent waits for the whole probe timeout, so with the usual settings its nacks arrive
 just after the end, and a crash makes healthy nodes doubt their own health."""
-SILENCE_TURNS = 3
+SILENCE_INTERVALS = 3
 """Probe intervals without an answer after which a node assumes that it was not heard."""
 TCP_PING_PROTOCOL = 3
 """The gossip protocol version from which a peer answers pings over TCP."""
 NACK_PROTOCOL = 4
 """The gossip protocol version from which a peer sends nacks."""
-
-
-class ProbeListener(Protocol):
-    """Who is notified of what probing finds out."""
-
-    def suspect(self, rumour: Suspect, source: Address) -> None:
-        """A member did not answer a probe."""
-
-    def ping_acked(self, seq: int) -> None:
-        """An ack arrived that belongs to no probe and no relayed ping."""
-
-    def heard_again(self) -> None:
-        """A member has answered after a long silence."""
-
-    def name_contested(self, claim: Alive) -> None:
-        """A node at another address answers to this node's name."""
-
-    def earlier_life_ended(self, claim: Alive) -> None:
-        """Nobody answers at another address at which this node's name was said to be."""
 
 
 class ProbeDelegate(Protocol):
@@ -75,21 +58,21 @@ class StreamPinger(Protocol):
 class Prober:
     """Probes one member at a time, and answers or relays the pings of others."""
 
-    listener: ProbeListener
-    """Set once, before the first input."""
-
     def __init__(
         self,
         context: GossipContext,
         config: GossipConfig,
         table: MemberTable,
         *,
+        acks: AwaitedAcks,
         sender: Sender,
         streams: StreamPinger,
         delegate: ProbeDelegate,
         dropped: DroppedInput,
         symptoms: Symptoms,
+        heard_again: Callable[[], None],
     ) -> None:
+        """`heard_again` is called when a member answers after a long silence."""
         self._context = context
         self._config = config
         self._table = table
@@ -99,6 +82,7 @@ class Prober:
         self._delegate = delegate
         self._dropped = dropped
         self._symptoms = symptoms
+        self._heard_again = heard_again
         self.awareness = Awareness(config.awareness_max_multiplier)
         self.acked_at = -math.inf
         """When a probe was last answered."""
@@ -109,11 +93,10 @@ class Prober:
         self.answered_by: Peer | None = None
         """The member that last acked a probe or a roll call."""
         self._probe: Probe | None = None
-        self._turn_missed = False
-        """The next turn came while a probe was still running."""
-        self._relays: dict[int, RelayedPing | Alive] = {}
-        """Pings for other nodes, and those to a node that claims this node's name."""
-        context.sizes.add("relayed pings", self._relays, RELAYS_MAX)
+        self._is_next_due = False
+        """Whether a probe interval has ended while a probe was still running."""
+        self._probed = acks.open_pings("probes", 1, self._probe_acked)
+        self._relays = acks.open_pings("relayed pings", RELAYS_MAX, self._relay_acked)
         self._relay_shares = HostShares(RELAYS_MAX, RELAYS_SHARE)
         self._has_answered = False
         """The packet that is being handled has had its one answer."""
@@ -130,14 +113,14 @@ class Prober:
         now = self._context.time.now
         self._context.timers.set(Due.PROBE, now + self._config.probe_interval)
         if self._probe is not None:
-            # Turns that pass during a probe become one, which is taken when it ends.
-            self._turn_missed = True
+            # However many intervals pass during a probe, one new probe follows when it ends.
+            self._is_next_due = True
             return
         peer = self._table.next_probed(now, self._context.rng)
         if peer is None:
             return
         interval = self.awareness.scale(self._config.probe_interval)
-        self._probe = probe = Probe(peer, self.next_seq(), now, interval)
+        self._probe = probe = Probe(peer, self._probed.open(peer), now, interval)
         if self.awareness.score:
             self._context.metrics.count("memberlist.degraded.probe")
         if peer.state is State.SUSPECT:
@@ -184,8 +167,8 @@ class Prober:
             self._sender.send((encode(request),), between.address, with_gossip=True)
         return nacks
 
-    def probe_over(self, seq: int) -> None:
-        """The whole probe round has passed without an ack."""
+    def probe_over(self, seq: int) -> Suspect | None:
+        """The whole probe round has passed without an ack. Return the accusation, if any."""
         probe = self._probe
         assert probe is not None
         assert probe.seq == seq
@@ -194,11 +177,10 @@ class Prober:
             self._answered_by_stream_only(probe)
             self.answered(peer)
             self._end_probe(-1)
-            return
+            return None
         self._context.log.info("Suspect %s has failed, no acks received", peer.name)
         self._end_probe(probe.blame)
-        rumour = Suspect(probe.incarnation, peer.name, self._local.name)
-        self.listener.suspect(rumour, self._local.address)
+        return Suspect(probe.incarnation, peer.name, self._local.name)
 
     def abandon(self, peer: Peer) -> None:
         """Stop probing this member, without a verdict."""
@@ -229,32 +211,16 @@ class Prober:
             "memberlist.probeNode", self._context.time.now - self._probe.started
         )
         self._probe = None
+        self._probed.close(seq)
         self._context.timers.cancel(AckOverdue(seq))
         self._context.timers.cancel(ProbeOverdue(seq))
         if health_change > 0 or self.awareness.score:
             self.change_health(health_change)
-        if self._turn_missed:
-            self._turn_missed = False
+        if self._is_next_due:
+            self._is_next_due = False
             self._context.timers.set(Due.PROBE, self._context.time.now)
 
     # Answers to this node's pings.
-
-    def acked(self, ack: Ack) -> None:
-        """An ack arrived, directly or through another member."""
-        probe = self._probe
-        if probe is not None and ack.seq == probe.seq:
-            self._probe_acked(probe, ack)
-            return
-        relay = self._relays.pop(ack.seq, None)
-        if relay is None:
-            self.listener.ping_acked(ack.seq)
-            return
-        self._context.timers.cancel(RelayOverdue(ack.seq))
-        if isinstance(relay, RelayedPing):
-            self._relay_shares.give_back(relay.host)
-            self._answer_asker(relay, Ack(relay.asker_seq))
-        else:
-            self.listener.name_contested(relay)
 
     def nacked(self, seq: int) -> None:
         """A member reports that it could not reach the probed one either."""
@@ -267,18 +233,19 @@ class Prober:
         silence = self._context.time.now - self.answered_at
         self.answered_at = self._context.time.now
         self.answered_by = peer or self.answered_by
-        if silence > SILENCE_TURNS * self._config.probe_interval:
-            self.listener.heard_again()
+        if silence > SILENCE_INTERVALS * self._config.probe_interval:
+            self._heard_again()
 
-    def _probe_acked(self, probe: Probe, ack: Ack) -> None:
-        now = self._context.time.now
+    def _probe_acked(self, peer: Peer, ack: Ack) -> None:
+        probe, now = self._probe, self._context.time.now
+        assert probe is not None
         if ack.payload and AckOverdue(ack.seq) in self._context.timers:
             # Only a direct answer measures the distance between the two nodes.
-            self._delegate.ping_completed(probe.peer, now - probe.started, ack.payload)
+            self._delegate.ping_completed(peer, now - probe.started, ack.payload)
         self.acked_at = now
-        probe.peer.is_known = True
+        peer.is_known = True
         self._end_probe(-1)
-        self.answered(probe.peer)
+        self.answered(peer)
 
     # Pings from others.
 
@@ -325,8 +292,8 @@ class Prober:
             self._dropped.add("message", source, f"indirect pings: {refusal}")
             return
         self._relay_shares.take(source.host)
-        seq, now, config = self.next_seq(), self._context.time.now, self._config
-        self._relays[seq] = relay = RelayedPing(
+        now, config = self._context.time.now, self._config
+        relay = RelayedPing(
             asker,
             request.seq,
             nack=request.nack,
@@ -334,25 +301,31 @@ class Prober:
             host=source.host,
             with_gossip=with_gossip,
         )
+        seq = self._relays.open(relay)
         nack_due = now + NACK_SHARE * (config.probe_interval - config.probe_timeout)
         due = min(nack_due, relay.deadline) if relay.nack else relay.deadline
         self._context.timers.set(RelayOverdue(seq), due)
         self.ping(seq, peer.name, peer.address, with_gossip=True)
 
     def relay_overdue(self, seq: int) -> None:
-        """A relayed ping, or one to a claimant of this node's name, was not answered."""
+        """A relayed ping was not answered."""
         relay = self._relays[seq]
-        if isinstance(relay, RelayedPing) and relay.nack:
+        if relay.nack:
             self._answer_asker(relay, Nack(relay.asker_seq))
             # An ack that still arrives is relayed, too.
             relay.nack = False
             self._context.timers.set(RelayOverdue(seq), relay.deadline)
             return
-        del self._relays[seq]
-        if isinstance(relay, RelayedPing):
-            self._relay_shares.give_back(relay.host)
-        else:
-            self.listener.earlier_life_ended(relay)
+        self._end_relay(seq, relay)
+
+    def _relay_acked(self, relay: RelayedPing, ack: Ack) -> None:
+        self._end_relay(ack.seq, relay)
+        self._answer_asker(relay, Ack(relay.asker_seq))
+
+    def _end_relay(self, seq: int, relay: RelayedPing) -> None:
+        self._relays.close(seq)
+        self._context.timers.cancel(RelayOverdue(seq))
+        self._relay_shares.give_back(relay.host)
 
     def _answer_asker(self, relay: RelayedPing, answer: Ack | Nack) -> None:
         self._sender.send((encode(answer),), relay.asker, with_gossip=relay.with_gossip)
@@ -374,22 +347,6 @@ class Prober:
         return source, False
 
     # Other pings.
-
-    def ping_claimant(self, claim: Alive) -> None:
-        """Find out whether a node with this node's name really lives at the claimed address.
-
-        After a move to a new address, other members may report the old one for a while.
-        """
-        if len(claim.addr) not in ADDRESS_SIZES or len(self._relays) >= RELAYS_MAX:
-            return
-        if any(isinstance(held, Alive) for held in self._relays.values()):
-            return
-        seq = self.next_seq()
-        self._relays[seq] = claim
-        self._context.timers.set(
-            RelayOverdue(seq), self._context.time.now + self._config.probe_timeout
-        )
-        self.ping(seq, claim.node, socket_address(claim.addr, claim.port))
 
     def ping_suspect(self, seq: int, peer: Peer) -> None:
         """Ping a suspect together with the suspicion, so that it can refute.
@@ -414,13 +371,6 @@ class Prober:
         """Return a ping from this node to the member called `name`."""
         local = self._local
         return Ping(seq, name, local.addr, local.port, local.name)
-
-    def next_seq(self) -> int:
-        """Return a random sequence number, so that only a receiver of the ping can ack it."""
-        while True:
-            seq = self._context.rng.getrandbits(32)
-            if seq not in self._relays and (self._probe is None or seq != self._probe.seq):
-                return seq
 
 
 def lives_at(peer: Peer, addr: bytes, port: int) -> bool:

@@ -9,8 +9,9 @@ from typing import Protocol
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
+from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.allow_list import AllowList
-from serfd.gossip.claim_records import Claim
+from serfd.gossip.conflicts import Conflicts
 from serfd.gossip.contact import Contact
 from serfd.gossip.deadlines import GossipContext, SuspicionExpired
 from serfd.gossip.decisions import (
@@ -30,14 +31,13 @@ from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.incarnations import LEAP_MAX
 from serfd.gossip.lifeguard import Suspicion, suspicion_timeout_min
-from serfd.gossip.member_table import MemberTable
-from serfd.gossip.name_claims import NameClaims
+from serfd.gossip.member_table import MEMBERS_MAX, MemberTable
 from serfd.gossip.outbox import Outbox
 from serfd.gossip.peer import Peer, State, socket_address
 from serfd.gossip.prober import Prober
 from serfd.gossip.symptoms import Symptoms
 from serfd.limits import Bucket
-from serfd.wire.swim_messages import Alive, Dead, Suspect, encode
+from serfd.wire.swim_messages import Ack, Alive, Dead, Suspect, encode
 
 NAME_LOGGED_MAX = 128
 """Characters of a refused member's name that the log shows."""
@@ -69,7 +69,7 @@ class MemberListener(Protocol):
     def name_conflict(self, held: Peer, rumour: Alive) -> None:
         """Two addresses claim one name."""
 
-    def name_contested(self, claim: Alive) -> None:
+    def name_contested(self, rumour: Alive) -> None:
         """A node at another address answers to this node's name."""
 
 
@@ -82,6 +82,7 @@ class Rumours:
         config: GossipConfig,
         table: MemberTable,
         *,
+        acks: AwaitedAcks,
         allow_list: AllowList,
         outbox: Outbox,
         prober: Prober,
@@ -104,16 +105,17 @@ class Rumours:
         self._dropped = dropped
         self._symptoms = symptoms
         self._suspicions: dict[str, Suspicion] = {}
-        self._questions: dict[int, str] = {}
-        """The suspects that were asked a last time, by the sequence number of the ping."""
+        self._questions = acks.open_pings("pinged suspects", MEMBERS_MAX, self._suspect_acked)
+        """The last pings to suspects, before they are declared dead."""
         context.sizes.add("suspicions", self._suspicions, lambda: len(table))
         context.sizes.add("questions to suspects", self._questions, lambda: len(self._suspicions))
         self._doubts = Bucket(DOUBTS_RATE, DOUBTS_BURST)
         self._given_up = Bucket(GIVEN_UP_RATE, GIVEN_UP_BURST)
-        self.claims = NameClaims(
+        self.conflicts = Conflicts(
             context,
             config,
             table,
+            acks=acks,
             prober=prober,
             outbox=outbox,
             outcomes=self,
@@ -161,7 +163,7 @@ class Rumours:
 
     def dead(self, rumour: Dead, source: Address, watchers: Sequence[str] = ()) -> None:
         """A member is said to be dead or, by itself, to have left. `watchers`: those who agree."""
-        if self.claims.take_death_notice(rumour):
+        if self.conflicts.take_death_notice(rumour):
             return
         match self._table.dead(rumour, self._context.time.now):
             case Ignored():
@@ -187,7 +189,7 @@ class Rumours:
                     self.spread(rumour)
                 self._context.metrics.count("memberlist.msg.dead")
                 self._listener.member_left(peer)
-                self.claims.holder_gone(peer)
+                self.conflicts.holder_gone(peer)
 
     def answered(self, name: str, incarnation: int, source: Address) -> None:
         """A member that this node asked for its state says this about another, itself or this node.
@@ -216,7 +218,7 @@ class Rumours:
         """Believe a rumour if it is right; `moves`: the name has moved to its address.
 
         Spec/gossip 5.3. A rumour about this node may have to be refuted. A rumour that places a
-        member at another address is a claim to its name.
+        member at another address is a name conflict.
         """
         if rumour.port == 0:
             rumour = rumour._replace(port=self._local.port)
@@ -227,7 +229,7 @@ class Rumours:
                 self.spread(rumour)
                 self._context.metrics.count("memberlist.msg.alive")
                 if joined:
-                    self.claims.forget(peer.name)
+                    self.conflicts.forget(peer.name)
                     self._listener.member_joined(peer)
                 elif before is not None:
                     self._listener.member_updated(peer, before)
@@ -239,14 +241,14 @@ class Rumours:
                 self._doubted(peer, why, source)
             case Refute(incarnation):
                 self._refute(incarnation, f"an alive at {rumour.incarnation}")
-            case Conflict(held, claim):
+            case Conflict(held, claimant):
                 if held is self._local:
-                    self._prober.ping_claimant(claim)
-                    self._listener.name_conflict(held, claim)
+                    self.conflicts.ping_namesake(claimant)
+                    self._listener.name_conflict(held, claimant)
                 elif not self._table.may_move(held, self._context.time.now):
-                    self._listener.name_conflict(held, claim)
+                    self._listener.name_conflict(held, claimant)
                 else:
-                    self.claims.raised(held, claim)
+                    self.conflicts.raised(held, claimant)
 
     def _alive_known_to_all(self, rumour: Alive, source: Address) -> None:
         decision = self._decide(rumour)
@@ -299,18 +301,17 @@ class Rumours:
         self._prober.change_health(+1)
         self.spread(alive)
 
-    # Outcomes of claims (`name_claims.ClaimOutcomes`).
+    # Outcomes of name conflicts (`conflicts.ConflictOutcomes`).
 
-    def claim_granted(self, claim: Claim) -> None:
+    def name_moved(self, rumour: Alive) -> None:
         """The name moves to its claimant."""
-        rumour = claim.rumour
         self._alive(rumour, socket_address(rumour.addr, rumour.port), moves=True)
         # Until now no gossip could reach the member there, nor other members that have moved too.
         self._exchanges.schedule_exchange()
 
-    def claim_upheld(self, held: Peer, claim: Claim) -> None:
+    def name_kept(self, held: Peer, rumour: Alive) -> None:
         """The name stays with its holder, which has answered."""
-        self._listener.name_conflict(held, claim.rumour)
+        self._listener.name_conflict(held, rumour)
         if (
             held.name in self._suspicions
             and SuspicionExpired(held.name) not in self._context.timers
@@ -319,32 +320,17 @@ class Rumours:
             again = self._context.time.now + self.suspicion_timeout_min()
             self._context.timers.set(SuspicionExpired(held.name), again)
 
-    # Outcomes of probes (`prober.ProbeListener`).
-
-    def ping_acked(self, seq: int) -> None:
-        """An ack settles a claim, or answers the roll call or the last question to a suspect."""
-        if self.claims.acked(seq) or self._contact.acked(seq):
-            return
-        name = self._questions.pop(seq, None)
-        if name is not None:
-            self._suspect_answered(name)
-
-    def heard_again(self) -> None:
-        """This node was not heard for a while, so its suspects may be alive and not know of it."""
-        for name, suspicion in list(self._suspicions.items()):
-            self._ask_suspect(name, suspicion)
-
-    def name_contested(self, claim: Alive) -> None:
+    def name_contested(self, rumour: Alive) -> None:
         """A node at another address answers to this node's name."""
-        self._listener.name_contested(claim)
+        self._listener.name_contested(rumour)
 
-    def earlier_life_ended(self, claim: Alive) -> None:
+    def earlier_life_ended(self, rumour: Alive) -> None:
         """Raise the incarnation above that of an earlier life at another address.
 
         Otherwise rumours about the earlier life would be taken for rumours about this one.
         """
-        if self._local.incarnation <= claim.incarnation < LEAP_MAX:
-            self.spread(self._table.refute(claim.incarnation))
+        if self._local.incarnation <= rumour.incarnation < LEAP_MAX:
+            self.spread(self._table.refute(rumour.incarnation))
 
     # Suspicion.
 
@@ -362,6 +348,11 @@ class Rumours:
             self._declare_dead(name)
         else:
             self._set_suspicion_timer(name, suspicion)
+
+    def heard_again(self) -> None:
+        """This node was not heard for a while, so its suspects may be alive and not know of it."""
+        for name, suspicion in list(self._suspicions.items()):
+            self._ask_suspect(name, suspicion)
 
     def _start_suspicion(self, peer: Peer, rumour: Suspect) -> None:
         needed = self._config.suspicion_mult - NOT_WITNESSES
@@ -384,8 +375,7 @@ class Rumours:
         suspicion = self._suspicions.pop(name, None)
         if suspicion is not None:
             self._context.timers.cancel(SuspicionExpired(name))
-            if suspicion.question is not None:
-                self._questions.pop(suspicion.question, None)
+            self._questions.close(suspicion.question)
 
     def _set_suspicion_timer(self, name: str, suspicion: Suspicion) -> None:
         due = suspicion.verdict_at
@@ -397,16 +387,15 @@ class Rumours:
         """Ping a suspect before it is declared dead."""
         peer = self._table.get(name)
         assert peer is not None
-        if suspicion.question is not None:
-            self._questions.pop(suspicion.question, None)
-        question = self._prober.next_seq()
-        self._questions[question] = name
+        self._questions.close(suspicion.question)
+        question = self._questions.open(name)
         suspicion.ask(question, self._context.time.now, patience=self._config.probe_timeout)
         self._prober.ping_suspect(question, peer)
         self._set_suspicion_timer(name, suspicion)
 
-    def _suspect_answered(self, name: str) -> None:
+    def _suspect_acked(self, name: str, ack: Ack) -> None:
         """A suspect is alive, but this node has missed its refutation: ask it for its state."""
+        self._questions.close(ack.seq)
         suspicion, peer = self._suspicions[name], self._table.get(name)
         assert peer is not None
         suspicion.restart(self._context.time.now)

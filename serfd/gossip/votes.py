@@ -14,18 +14,20 @@ from typing import Annotated, NamedTuple, TypeVar
 from msgspec import Meta, MsgspecError, Struct, msgpack, structs
 
 from serfd.address import unmap_ipv4
-from serfd.bounded import BoundedMap
 from serfd.effects import Address, Notify
 from serfd.errors import WireError
+from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
+from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer
 from serfd.gossip.prober import Prober
 from serfd.gossip.sender import Sender
 from serfd.wire.gomsgpack import as_bytes
 from serfd.wire.swim_messages import Ack, Ping, encode
 
 KEYS_MAX = 1024
-"""Keys on which a node votes. While all have claims, it ignores ballots for further ones."""
+"""Keys on which a node votes. While all have claims, it drops ballots for further ones."""
 CLAIMS_MAX = 16
 """Claims to one key that a node remembers."""
 RIVALS_MAX = 3
@@ -88,6 +90,16 @@ class _Entry(Struct):
     knows_holder: bool = False
 
 
+class _Question(NamedTuple):
+    voter: str
+    ballot: Ballot
+    voted: Callable[[Vote], None]
+
+
+class TableFullError(Exception):
+    """A voter cannot record a ballot without forgetting a claim that still holds."""
+
+
 class ClaimTable:
     """What one voter remembers."""
 
@@ -100,15 +112,14 @@ class ClaimTable:
         return len(self._entries)
 
     def vote(self, now: float, member: str, ballot: Ballot) -> Vote | None:
-        """Record a ballot and answer it; None if it is outdated, or there is no room."""
-        if (entry := self._entry(now, ballot.key)) is None:
-            return None
+        """Record a ballot and answer it; None if it is outdated. Raises TableFullError."""
+        entry = self._entry(now, ballot.key)
         claims, own = entry.claims, (member, ballot.session)
         before = claims.get(own)
         if before is None and len(claims) >= CLAIMS_MAX:
             first = min(claims, key=lambda each: claims[each].until)
             if claims[first].until > now:
-                return None
+                raise TableFullError(f"its lease has {CLAIMS_MAX} requests already")
             del claims[first]
         elif before is not None and ballot.number < before.number:
             return None
@@ -125,14 +136,14 @@ class ClaimTable:
             self._name, ballot, named, entry.mark, uptime, entry.knows_holder, entry.mark_since
         )
 
-    def _entry(self, now: float, key: bytes) -> _Entry | None:
+    def _entry(self, now: float, key: bytes) -> _Entry:
         entries = self._entries
         if key not in entries and len(entries) >= KEYS_MAX:
             oldest = next(iter(entries))
             entry = entries.pop(oldest)
             if any(claim.until > now for claim in entry.claims.values()):
                 entries[oldest] = entry  # the next ballot tries another one
-                return None
+                raise TableFullError(f"this node votes on {KEYS_MAX} leases already")
         entries[key] = entries.pop(key, _Entry())
         return entries[key]
 
@@ -141,17 +152,23 @@ class Votes:
     """Sends this node's ballots, and answers those of other members."""
 
     def __init__(
-        self, context: GossipContext, table: MemberTable, prober: Prober, sender: Sender
+        self,
+        context: GossipContext,
+        table: MemberTable,
+        *,
+        acks: AwaitedAcks,
+        prober: Prober,
+        sender: Sender,
+        dropped: DroppedInput,
     ) -> None:
         self._context = context
         self._table = table
         self._prober = prober
         self._sender = sender
+        self._dropped = dropped
         self._claims = ClaimTable(table.local.name, context.time.now)
         context.sizes.add("leases", self._claims, KEYS_MAX)
-        self._asked: BoundedMap[int, tuple[str, Ballot, Callable[[Vote], None]]] = (
-            context.sizes.mapping("ballots", ASKED_MAX)
-        )
+        self._asked = acks.open_pings("ballots", ASKED_MAX, self._acked)
 
     def ask(self, voters: Iterable[str], ballot: Ballot, voted: Callable[[Vote], None]) -> None:
         """Send a ballot once; a `Notify` calls `voted` for each vote that arrives."""
@@ -159,11 +176,11 @@ class Votes:
         for name in voters:
             peer = self._table.get(name)
             if peer is self._table.local:
-                if vote := self._claims.vote(self._context.time.now, name, ballot):
+                if vote := self._vote(peer, ballot):
                     self._context.effects.append(Notify(partial(voted, vote)))
             elif peer is not None:
-                ping = self._prober.ping_message(self._prober.next_seq(), name)
-                self._asked[ping.seq] = name, ballot, voted
+                seq = self._asked.open(_Question(name, ballot, voted))
+                ping = self._prober.ping_message(seq, name)
                 self._sender.send((encode(ping._replace(ballot=encoded)),), peer.address)
 
     def answer(self, ping: Ping, source: Address) -> None:
@@ -177,21 +194,23 @@ class Votes:
             or not self._prober.may_answer(source)
         ):
             return
-        if vote := self._claims.vote(
-            self._context.time.now, peer.name, _decode(ping.ballot, Ballot)
-        ):
+        if vote := self._vote(peer, _decode(ping.ballot, Ballot)):
             rivals, uptime = tuple(map(as_bytes, vote.rivals)), vote.uptime or 0.0
             answer = _Answer(rivals, vote.mark, uptime, vote.knows_holder, vote.mark_since)
             ack = Ack(ping.seq, _VERSION + msgpack.encode(answer))
             self._sender.send((encode(ack),), peer.address)
 
-    def awaits(self, ack: Ack) -> bool:
-        """Whether an ack answers a ballot."""
-        return ack.seq in self._asked
+    def _vote(self, member: Peer, ballot: Ballot) -> Vote | None:
+        try:
+            return self._claims.vote(self._context.time.now, member.name, ballot)
+        except TableFullError as error:
+            self._dropped.add("ballot", member.address, error)
+            return None
 
-    def acked(self, ack: Ack) -> None:
-        """Pass on the vote in an awaited ack. Raises WireError."""
-        name, ballot, voted = self._asked.pop(ack.seq)
+    def _acked(self, question: _Question, ack: Ack) -> None:
+        """Pass on the vote in an ack. Raises WireError."""
+        self._asked.close(ack.seq)
+        name, ballot, voted = question
         vote = Vote(name, ballot)
         if ack.payload.startswith(_VERSION[:1]):
             answer = _decode(ack.payload, _Answer)

@@ -16,12 +16,13 @@ from collections import deque
 
 from serfd.bounded import BoundedMap
 from serfd.config.settings import FAIL_AFTER_MAX, FAIL_AFTER_MIN
-from serfd.gossip.deadlines import GossipContext, WatchDue
+from serfd.gossip.acks import AwaitedAcks
+from serfd.gossip.deadlines import GossipContext, MonitorDue
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import Prober
 from serfd.gossip.rumours import Rumours
-from serfd.wire.swim_messages import Dead
+from serfd.wire.swim_messages import Ack, Dead
 from serfd.wire.watch_messages import Heartbeat, Inquiry, Offer, Silence
 
 OVERDUE = 0.32
@@ -45,8 +46,8 @@ FLAPPING_MAX = 1024
 """Members whose failures are remembered."""
 
 
-class _Watch:
-    """One watched member."""
+class _Monitor:
+    """What a watcher knows about the silence of one member."""
 
     def __init__(self, peer: Peer, fail_after: float, others: list[Peer], now: float) -> None:
         self.peer = peer
@@ -75,16 +76,20 @@ class Watcher:
         self,
         context: GossipContext,
         table: MemberTable,
+        *,
+        acks: AwaitedAcks,
         prober: Prober,
         rumours: Rumours,
     ) -> None:
         self._context = context
         self._table = table
+        self._acks = acks
         self._prober = prober
         self._rumours = rumours
-        self._watches: BoundedMap[str, _Watch] = context.sizes.mapping(
+        self._monitors: BoundedMap[str, _Monitor] = context.sizes.mapping(
             "watched members", WATCHED_MAX
         )
+        self._pings = acks.open_pings("pinged watched members", WATCHED_MAX, self._acked)
         self._failures: BoundedMap[str, list[float]] = context.sizes.mapping(
             "members that may be flapping", FLAPPING_MAX
         )
@@ -98,8 +103,8 @@ class Watcher:
         """A member is alive, and says whether and how it wants to be watched."""
         self._end(peer.name)
         if peer.state is State.DEAD:
-            self._prober.ping_suspect(self._prober.next_seq(), peer)  # so that it refutes
-        if not peer.is_present or self._watches.is_full:
+            self._prober.ping_suspect(self._acks.new_seq(), peer)  # so that it refutes
+        if not peer.is_present or self._monitors.is_full:
             return
         now, failures = self._context.time.now, self._failures.get(peer.name, [])
         flapping = max(0.0, failures[0] + FLAP_TIME - now) if len(failures) == FLAPS else 0.0
@@ -109,54 +114,47 @@ class Watcher:
         others = [other for other in named if other is not None and other is not self._table.local]
         fail_after = beat.fail_after_ms / 1000
         if others and not flapping and FAIL_AFTER_MIN <= fail_after <= FAIL_AFTER_MAX:
-            self._watches[peer.name] = watch = _Watch(peer, fail_after, others, now)
-            self._wait(watch, OVERDUE)
+            self._monitors[peer.name] = monitor = _Monitor(peer, fail_after, others, now)
+            self._wait(monitor, OVERDUE)
 
     def due(self, name: str) -> None:
         """A member is still silent."""
-        watch, now, prober = self._watches[name], self._context.time.now, self._prober
-        if not watch.peer.is_present or now > watch.ends_at:
+        monitor, now, prober = self._monitors[name], self._context.time.now, self._prober
+        if not monitor.peer.is_present or now > monitor.ends_at:
             self._end(name)
             return
-        self._notice_stall(watch)
-        watch.pinged_since = min(watch.pinged_since, now)
-        if watch.seq is None:
-            watch.seq = prober.next_seq()
-        prober.ping(watch.seq, name, watch.peer.address)
-        if now - watch.pinged_since >= INQUIRY_AFTER * watch.fail_after:
-            watch.inquiries.append(seq := prober.next_seq())
-            for other in watch.others:
+        self._notice_stall(monitor)
+        monitor.pinged_since = min(monitor.pinged_since, now)
+        if monitor.seq is None:
+            monitor.seq = self._pings.open(monitor)
+        prober.ping(monitor.seq, name, monitor.peer.address)
+        if now - monitor.pinged_since >= INQUIRY_AFTER * monitor.fail_after:
+            monitor.inquiries.append(seq := self._acks.new_seq())
+            for other in monitor.others:
                 prober.send_watch(Inquiry(name), other, seq)
-        self._wait(watch, PING_INTERVAL)
-
-    def acked(self, seq: int) -> None:
-        """An ack arrived, perhaps from a watched member."""
-        for watch in self._watches.values():
-            if watch.seq == seq:
-                watch.reset()
-                self._wait(watch, OVERDUE)
+        self._wait(monitor, PING_INTERVAL)
 
     def inquired(self, other: Peer, seq: int, name: str) -> None:
         """Another watcher asks for how long a member has been silent here."""
-        if (watch := self._watches.get(name)) is not None:
-            self._notice_stall(watch)
-            silent = max(0.0, self._context.time.now - watch.pinged_since)
+        if (monitor := self._monitors.get(name)) is not None:
+            self._notice_stall(monitor)
+            silent = max(0.0, self._context.time.now - monitor.pinged_since)
             self._prober.send_watch(Silence(name, int(1000 * silent)), other, seq)
 
     def answered(self, other: Peer, seq: int, silence: Silence) -> None:
         """Another watcher has answered: declare the member failed if both have waited enough."""
-        watch, now = self._watches.get(silence.node), self._context.time.now
-        if watch is None or other not in watch.others or not watch.peer.is_present:
+        monitor, now = self._monitors.get(silence.node), self._context.time.now
+        if monitor is None or other not in monitor.others or not monitor.peer.is_present:
             return
-        self._notice_stall(watch)
-        if seq not in watch.inquiries:
+        self._notice_stall(monitor)
+        if seq not in monitor.inquiries:
             return
         self._prober.answered(other)
-        watch.answered.add(seq)
-        watch.others_since = max(watch.others_since, now - silence.silent_ms / 1000)
-        silent = now - max(watch.pinged_since, watch.others_since)
-        if silent >= VERDICT_AFTER * watch.fail_after and len(watch.answered) >= ANSWERS_MIN:
-            peer, local = watch.peer, self._table.local
+        monitor.answered.add(seq)
+        monitor.others_since = max(monitor.others_since, now - silence.silent_ms / 1000)
+        silent = now - max(monitor.pinged_since, monitor.others_since)
+        if silent >= VERDICT_AFTER * monitor.fail_after and len(monitor.answered) >= ANSWERS_MIN:
+            peer, local = monitor.peer, self._table.local
             self._context.log.info(
                 "Marking %s as failed, fail_after reached (%s agrees)", peer.name, other.name
             )
@@ -164,14 +162,19 @@ class Watcher:
             verdict = Dead(peer.incarnation, peer.name, local.name)
             self._rumours.dead(verdict, local.address, (local.name, other.name))
 
-    def _notice_stall(self, watch: _Watch) -> None:
-        if self._context.time.now > watch.due + STALL * watch.fail_after:
-            watch.reset()
+    def _acked(self, monitor: _Monitor, _: Ack) -> None:
+        monitor.reset()
+        self._wait(monitor, OVERDUE)
 
-    def _wait(self, watch: _Watch, share: float) -> None:
-        watch.due = self._context.time.now + share * watch.fail_after
-        self._context.timers.set(WatchDue(watch.peer.name), watch.due)
+    def _notice_stall(self, monitor: _Monitor) -> None:
+        if self._context.time.now > monitor.due + STALL * monitor.fail_after:
+            monitor.reset()
+
+    def _wait(self, monitor: _Monitor, share: float) -> None:
+        monitor.due = self._context.time.now + share * monitor.fail_after
+        self._context.timers.set(MonitorDue(monitor.peer.name), monitor.due)
 
     def _end(self, name: str) -> None:
-        self._watches.pop(name, None)
-        self._context.timers.cancel(WatchDue(name))
+        if (monitor := self._monitors.pop(name, None)) is not None:
+            self._pings.close(monitor.seq)
+        self._context.timers.cancel(MonitorDue(name))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.gossip.votes import CLAIMS_MAX, KEYS_MAX, Ballot, ClaimTable
+from serfd.gossip.votes import CLAIMS_MAX, KEYS_MAX, Ballot, ClaimTable, TableFullError
 from serfd.sim.cluster import Cluster
 from serfd.wire.swim_messages import Ping, encode
 
@@ -31,12 +31,30 @@ def test_the_highest_mark_is_kept_unless_it_is_impossible():
 
 def test_a_full_table_forgets_no_claim_that_still_holds():
     table = ClaimTable("v", 0)
-    claims = [table.vote(0, "a", ballot(1, session=n)) for n in range(CLAIMS_MAX + 1)]
-    keys = [table.vote(0, "a", ballot(1, key=b"%d" % n)) for n in range(KEYS_MAX)]
-    assert (claims.index(None), keys.index(None)) == (CLAIMS_MAX, KEYS_MAX - 1)
+    for session in range(CLAIMS_MAX):
+        table.vote(0, "a", ballot(1, session=session))
+    with pytest.raises(TableFullError, match="16 requests"):
+        table.vote(0, "b", ballot(1))
+    for number in range(KEYS_MAX - 1):
+        table.vote(0, "a", ballot(1, key=b"%d" % number))
+    with pytest.raises(TableFullError, match="1024 leases"):
+        table.vote(0, "a", ballot(1, key=b"new"))
     assert table.vote(5, "b", ballot(1)).rivals == ()
     assert table.vote(5, "b", ballot(1, key=b"new")).rivals == ()
     assert len(table) == KEYS_MAX
+
+
+@pytest.mark.parametrize("voter", ["n0", "n1"], ids=["itself", "another"])
+def test_a_ballot_without_room_is_counted_and_logged(voter, caplog):
+    cluster, votes = Cluster(2, 1), []
+    asker = cluster.processes["n0"]
+    for session in range(CLAIMS_MAX + 1):
+        asked = asker.node.ask_votes(cluster.now, [voter], ballot(1, session=session), votes.append)
+        cluster.issue(asker, asked)
+    cluster.run(0.1)
+    assert len(votes) == CLAIMS_MAX
+    assert cluster.processes[voter].machine.dropped == 1
+    assert f"Dropped a ballot from {asker.address}: its lease has 16 requests" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.gossip.conflicts import CONFLICTS_MAX, REST
 from serfd.wire.swim_messages import (
     Ack,
     Alive,
@@ -183,6 +184,46 @@ def test_after_a_refused_claim_the_holder_is_not_pinged_again_for_a_while() -> N
     for _ in range(100):
         one.hear(OneNode.alive("n2", addr=THERE))
     assert one.take(Ping) == []
+    one.run_until(REST + 1.0, answering=["n2", "n3"])
+    one.sent.clear()
+    one.hear(OneNode.alive("n2", addr=THERE))
+    assert [to for to, _ in one.take(Ping)] == ["n2", "n99"]
+
+
+def test_each_pause_between_the_pings_to_a_claimant_is_twice_the_last() -> None:
+    one = OneNode("n2", "n3")
+    one.run_until(5.0, answering=["n2", "n3"])
+    one.hear(OneNode.alive("n2", addr=THERE))
+    pinged_after = []
+    for quarters in range(24):
+        one.run_until(5.0 + quarters / 4, answering=["n3"])
+        pinged_after += [quarters / 4 for to, _ in one.take(Ping) if to == "n99"]
+    assert pinged_after == [0.0, 0.25, 0.75, 1.75, 3.75]
+
+
+def test_a_name_moves_with_the_newest_rumour_of_its_first_claimant() -> None:
+    one = OneNode("n2", "n3")
+    for incarnation in (1, 3, 2):
+        one.hear(OneNode.alive("n2", incarnation, addr=THERE))
+    one.hear(OneNode.alive("n2", 9, addr=bytes((10, 0, 0, 98))))
+    one.run_until(1.1, answering=["n3", "n98", "n99"])
+    moved = one.node.memberlist.table.get("n2")
+    assert (moved.addr, moved.incarnation) == (THERE, 3)
+
+
+def test_the_number_of_conflicts_is_limited_and_settled_ones_make_room() -> None:
+    one = OneNode()
+    rumours = [OneNode.alive("n2", node=f"m{number}") for number in range(CONFLICTS_MAX + 1)]
+    for rumour in rumours:
+        one.hear(rumour)
+    for rumour in rumours:
+        one.hear(rumour._replace(addr=THERE))
+    holders = {ping.node: ping.seq for to, ping in one.take(Ping) if to == "n2"}
+    assert list(holders) == [rumour.node for rumour in rumours[:-1]]
+    one.hear(Ack(holders["m5"]))
+    one.hear(rumours[-1]._replace(addr=THERE))
+    one.run_until(1.1, answering=["n99"])
+    assert [rumour.node for rumour in rumours if place(one, rumour.node) != THERE] == ["m5"]
 
 
 def test_a_node_raises_its_incarnation_above_that_of_an_earlier_life_at_another_address() -> None:

@@ -1,0 +1,281 @@
+"""Name conflicts: a rumour places a member's name at a second address. Pings settle them.
+
+A machine that restarts with a new address claims the name that it had; so does a second machine
+that was given the same name by mistake or on purpose. The holder's address decides: it is pinged
+several times, directly and through other members. If it answers, the name stays. If it is silent
+for as long as a suspect may take to refute, the name moves, and no member has failed. For a holder
+that has failed or left already, a shorter silence is enough; a forged death notice is not.
+
+The claimant must answer, too. Otherwise the rumours about a dead member that had two addresses
+would move its name back and forth forever, and it would never be reported as failed.
+
+If the name is this node's own, only the claimant is pinged, and the layer above decides.
+"""
+
+import math
+from typing import Protocol
+
+from serfd.bounded import BoundedMap
+from serfd.config.settings import GossipConfig
+from serfd.effects import Address
+from serfd.gossip.acks import AwaitedAcks
+from serfd.gossip.deadlines import ConflictDue, GossipContext, NamesakeOverdue
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.outbox import Outbox
+from serfd.gossip.peer import ADDRESS_SIZES, Peer, socket_address
+from serfd.gossip.prober import Prober
+from serfd.limits import Backoff
+from serfd.wire.swim_messages import Ack, Alive, Dead, encode
+
+CONFLICTS_MAX = 1024
+"""Names with a second claimant that are remembered at the same time."""
+REST = 10.0
+"""Seconds after the holder's answer until the same name can be claimed again."""
+
+
+class NameConflict:
+    """One member's name that is claimed from a second address."""
+
+    __slots__ = (
+        "claimant_seq", "deadline", "holder_seq", "is_spread", "notice", "pings", "rested_at",
+        "rumour", "since",
+    )  # fmt: skip
+
+    def __init__(self, rumour: Alive, now: float, *, deadline: float) -> None:
+        self.rumour = rumour
+        """The claimant's newest rumour."""
+        self.holder_seq: int | None = None
+        """The sequence number of the pings to the holder; None once it has answered."""
+        self.claimant_seq: int | None = None
+        """The same for the claimant."""
+        self.pings = 0
+        """How often the holder was pinged."""
+        self.notice: Dead | None = None
+        """A death notice about the holder, which waits for the outcome."""
+        self.since = now
+        self.deadline = deadline
+        """When the name moves unless its holder has answered."""
+        self.rested_at = 0.0
+        """When the name can be claimed again after the holder has answered."""
+        self.is_spread = False
+        """Whether the rumour was gossiped, so that others ping the holder at the same time."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the holder is being pinged; otherwise it has answered."""
+        return self.holder_seq is not None
+
+    def heard_again(self, rumour: Alive) -> None:
+        """Note a newer rumour of the same claimant; another claimant has to wait."""
+        held = self.rumour
+        if (rumour.addr, rumour.port) == (held.addr, held.port):
+            self.rumour = max(held, rumour, key=lambda one: one.incarnation)
+
+
+class ConflictOutcomes(Protocol):
+    """What follows from a name conflict."""
+
+    def name_kept(self, held: Peer, rumour: Alive) -> None:
+        """The holder answered, so the name stays with it."""
+
+    def name_moved(self, rumour: Alive) -> None:
+        """The old address is silent, so the name moves to the claimant."""
+
+    def dead(self, rumour: Dead, source: Address) -> None:
+        """Both addresses are silent, so a death notice that has waited takes effect."""
+
+    def name_contested(self, rumour: Alive) -> None:
+        """A node at another address answers to this node's name."""
+
+    def earlier_life_ended(self, rumour: Alive) -> None:
+        """Nobody answers at another address at which this node's name was said to be."""
+
+    def suspicion_timeout_min(self) -> float:
+        """Seconds that a suspect has to refute once enough members agree."""
+
+
+class Conflicts:
+    """All name conflicts that are being settled; none waits for another."""
+
+    def __init__(
+        self,
+        context: GossipContext,
+        config: GossipConfig,
+        table: MemberTable,
+        *,
+        acks: AwaitedAcks,
+        prober: Prober,
+        outbox: Outbox,
+        outcomes: ConflictOutcomes,
+    ) -> None:
+        self._context = context
+        self._config = config
+        self._table = table
+        self._prober = prober
+        self._outbox = outbox
+        self._outcomes = outcomes
+        self._pauses = Backoff(first=config.probe_timeout / 2, longest=math.inf)
+        self._by_name: BoundedMap[str, NameConflict] = context.sizes.mapping(
+            "name conflicts", CONFLICTS_MAX
+        )
+        self._holders = acks.open_pings("pinged holders", CONFLICTS_MAX, self._holder_acked)
+        self._claimants = acks.open_pings("pinged claimants", CONFLICTS_MAX, self._claimant_acked)
+        self._namesakes = acks.open_pings("pinged namesakes", 1, self._namesake_acked)
+
+    # Names of other members.
+
+    def raised(self, held: Peer, rumour: Alive) -> None:
+        """A rumour places a member's name at another address."""
+        conflict = self._by_name.get(rumour.node)
+        if conflict is None:
+            is_news = len(self._holders) < CONFLICTS_MAX
+        else:
+            conflict.heard_again(rumour)
+            is_news = not conflict.is_open and self._context.time.now >= conflict.rested_at
+        if is_news:
+            self._begin(held, rumour)
+
+    def due(self, name: str) -> None:
+        """The holder has not answered yet: ping again, ask others to ping, or decide."""
+        conflict, held, now = self._by_name[name], self._table.get(name), self._context.time.now
+        assert conflict.holder_seq is not None
+        has_claimant_answered = conflict.claimant_seq is None
+        if held is None or now >= conflict.deadline:
+            self.forget(name)
+            if has_claimant_answered:
+                self._move(held, conflict.rumour)
+            elif conflict.notice is not None:
+                self._outcomes.dead(conflict.notice, self._table.local.address)
+            return
+        self._ping_both(held, conflict)
+        is_overdue = now - conflict.since >= self._config.probe_timeout
+        if has_claimant_answered and is_overdue and not conflict.is_spread:
+            # Other members settle the conflict by themselves, so let them start now.
+            self._prober.ping_through_others(conflict.holder_seq, held)
+            conflict.is_spread = True
+            self._spread(conflict.rumour)
+
+    def take_death_notice(self, rumour: Dead) -> bool:
+        """Whether the name is in conflict, so that the death of its holder is decided with that.
+
+        The member may have moved instead of failed, which will be known in a moment.
+        """
+        conflict = self._by_name.get(rumour.node)
+        if conflict is None or not conflict.is_open or rumour.node == rumour.accuser:
+            return False
+        now, timers = self._context.time.now, self._context.timers
+        if self._table.is_credible(rumour, now):
+            conflict.notice = rumour
+            soonest = max(conflict.since + self._config.probe_timeout, now)
+            conflict.deadline = min(conflict.deadline, soonest)
+            due = timers.deadline(ConflictDue(rumour.node))
+            assert due is not None
+            timers.set(ConflictDue(rumour.node), min(due, conflict.deadline))
+        return True
+
+    def holder_gone(self, peer: Peer) -> None:
+        """A holder has failed or left.
+
+        A restarted node may have claimed the name from a new address while the old one still
+        answered; it need not wait for its next state exchange.
+        """
+        conflict = self._by_name.get(peer.name)
+        if conflict is not None and self._table.may_move(peer, self._context.time.now):
+            self._begin(peer, conflict.rumour)
+
+    def forget(self, name: str) -> None:
+        """The conflict about this name is over, if there was one."""
+        conflict = self._by_name.pop(name, None)
+        if conflict is not None:
+            self._holders.close(conflict.holder_seq)
+            self._claimants.close(conflict.claimant_seq)
+            self._context.timers.cancel(ConflictDue(name))
+
+    def spread_open(self) -> None:
+        """Gossip the open conflicts again, because a new member has joined."""
+        for conflict in self._holders.subjects():
+            if conflict.is_spread:
+                self._spread(conflict.rumour)
+
+    def _begin(self, held: Peer, rumour: Alive) -> None:
+        self.forget(rumour.node)
+        if self._by_name.is_full:
+            # The oldest conflict that is settled makes room.
+            self.forget(next(name for name, old in self._by_name.items() if not old.is_open))
+        now = self._context.time.now
+        conflict = NameConflict(rumour, now, deadline=now + self._patience(held))
+        conflict.holder_seq = self._holders.open(conflict)
+        conflict.claimant_seq = self._claimants.open(conflict)
+        self._by_name[rumour.node] = conflict
+        self._ping_both(held, conflict)
+
+    def _patience(self, held: Peer) -> float:
+        """Seconds for which a holder may be silent before it loses its name."""
+        config = self._config
+        if not held.is_present:
+            return config.probe_timeout
+        if not held.is_known:
+            # A node that has just started has not yet heard from the member itself.
+            return max(config.probe_interval, config.probe_timeout)
+        return max(self._outcomes.suspicion_timeout_min(), config.probe_timeout)
+
+    def _ping_both(self, held: Peer, conflict: NameConflict) -> None:
+        assert conflict.holder_seq is not None
+        self._prober.ping(conflict.holder_seq, held.name, held.address)
+        if conflict.claimant_seq is not None:
+            there = socket_address(conflict.rumour.addr, conflict.rumour.port)
+            self._prober.ping(conflict.claimant_seq, held.name, there)
+        conflict.pings += 1
+        again = self._context.time.now + self._pauses.pause(conflict.pings)
+        self._context.timers.set(ConflictDue(held.name), min(again, conflict.deadline))
+
+    def _claimant_acked(self, conflict: NameConflict, ack: Ack) -> None:
+        self._claimants.close(ack.seq)
+        conflict.claimant_seq = None
+
+    def _holder_acked(self, conflict: NameConflict, ack: Ack) -> None:
+        self._holders.close(ack.seq)
+        conflict.holder_seq = None
+        conflict.rested_at = self._context.time.now + REST
+        self._context.timers.cancel(ConflictDue(conflict.rumour.node))
+        held = self._table.get(conflict.rumour.node)
+        if held is not None:
+            self._outcomes.name_kept(held, conflict.rumour)
+
+    def _move(self, held: Peer | None, rumour: Alive) -> None:
+        if held is not None:
+            to = socket_address(rumour.addr, rumour.port)
+            self._context.log.member(
+                "moved", "%s has moved from %s to %s", held.name, held.address, to
+            )
+            self._prober.abandon(held)
+        self._outcomes.name_moved(rumour)
+
+    def _spread(self, rumour: Alive) -> None:
+        # Under a name of its own, so that it does not replace the rumour about the holder.
+        self._outbox.add_rumour(encode(rumour), f"{rumour.node}\0claimant")
+
+    # This node's own name.
+
+    def ping_namesake(self, rumour: Alive) -> None:
+        """Find out whether a node with this node's name really lives where a rumour says.
+
+        After a move to a new address, other members may report the old one for a while.
+        """
+        if len(rumour.addr) not in ADDRESS_SIZES or len(self._namesakes):
+            return
+        seq = self._namesakes.open(rumour)
+        overdue_at = self._context.time.now + self._config.probe_timeout
+        self._context.timers.set(NamesakeOverdue(seq), overdue_at)
+        self._prober.ping(seq, rumour.node, socket_address(rumour.addr, rumour.port))
+
+    def namesake_overdue(self, seq: int) -> None:
+        """Nobody has answered to this node's name at the other address."""
+        rumour = self._namesakes[seq]
+        self._namesakes.close(seq)
+        self._outcomes.earlier_life_ended(rumour)
+
+    def _namesake_acked(self, rumour: Alive, ack: Ack) -> None:
+        self._namesakes.close(ack.seq)
+        self._context.timers.cancel(NamesakeOverdue(ack.seq))
+        self._outcomes.name_contested(rumour)
