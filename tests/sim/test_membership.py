@@ -457,11 +457,12 @@ def test_of_two_nodes_with_the_same_name_the_first_is_believed_until_it_is_gone(
     cluster.run(seconds=40)
 
     def seen_at() -> set[str]:
-        seen = [process.node.member("n3") for process in cluster.running]
-        return {member.address for member in seen if member is not None} - {str(twin.address)}
+        seen = [process.node.member("n3") for process in cluster.running if process.name != "n3"]
+        return {member.address for member in seen if member is not None}
 
     assert seen_at() == {str(first.address)}
+    assert cluster.happened("member-update", about="n3") == []
     assert failed_members(cluster) == set()
     cluster.kill("n3")
-    cluster.run_until(lambda: seen_at() == set(), cluster.detection_bound + 30)
+    cluster.run_until(lambda: seen_at() == {str(twin.address)}, cluster.detection_bound + 30)
     assert cluster.statuses("n3") == ALIVE
