@@ -7,10 +7,10 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine
 from time import monotonic
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from . import commands, values
-from .commands import Request
+from .commands import method
 from .dial import (
     RPC_ADDR,
     UNIX_PREFIX,
@@ -23,15 +23,15 @@ from .dial import (
 )
 from .errors import SerfError
 from .link import Link
-from .methods import describe
-from .sessions import Answers, Events, LogLines, Session, View
+from .loop_client import LoopClient
+from .sessions import Session, documented
+from .streams import Answers, Events, LogLines
 from .tls import refusing_alert, tls_context, tls_failure
 from .tls_files import TlsFiles
+from .views import View
 
 __all__ = ["Answers", "Client", "Events", "LogLines", "View", "connect"]
 
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 T = TypeVar("T")
 
 
@@ -54,19 +54,8 @@ def connect(
     return Client(_Driver(), address, auth, tls, timeout)
 
 
-def _command(
-    request: Callable[Arguments, Request[Any, Result]],
-) -> Callable[Concatenate[Client, Arguments], Coroutine[Any, Any, Result]]:
-    """Return the method that sends this request and returns its result."""
-
-    async def ask(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
-        return await self.ask(request(*args, **kwargs))
-
-    describe(ask, request)
-    return ask
-
-
-class Client(Session):
+@documented
+class Client(LoopClient):
     """A connection to an agent, opened again after it was lost; see `connect`.
 
     Each command raises RpcError if the agent refuses it (`serfd.client.refusals`),
@@ -74,24 +63,24 @@ class Client(Session):
     one after the other: use a second client beside a command that takes long, such as a join.
     """
 
-    join = _command(commands.join)
-    members = _command(commands.members)
-    leave = _command(commands.leave)
-    force_leave = _command(commands.force_leave)
-    tags = _command(commands.tags)
-    plugins = _command(commands.plugins)
-    services = _command(commands.services)
-    register = _command(commands.register)
-    deregister = _command(commands.deregister)
-    report = _command(commands.report)
-    maintenance = _command(commands.maintenance)
-    stats = _command(commands.stats)
-    event = _command(commands.event)
-    install_key = _command(commands.install_key)
-    use_key = _command(commands.use_key)
-    remove_key = _command(commands.remove_key)
-    list_keys = _command(commands.list_keys)
-    coordinate = _command(commands.coordinate)
+    join = method(commands.join, Session.ask)
+    members = method(commands.members, Session.ask)
+    leave = method(commands.leave, Session.ask)
+    force_leave = method(commands.force_leave, Session.ask)
+    tags = method(commands.tags, Session.ask)
+    plugins = method(commands.plugins, Session.ask)
+    services = method(commands.services, Session.ask)
+    register = method(commands.register, Session.ask)
+    deregister = method(commands.deregister, Session.ask)
+    report = method(commands.report, Session.ask)
+    maintenance = method(commands.maintenance, Session.ask)
+    stats = method(commands.stats, Session.ask)
+    event = method(commands.event, Session.ask)
+    install_key = method(commands.install_key, Session.ask)
+    use_key = method(commands.use_key, Session.ask)
+    remove_key = method(commands.remove_key, Session.ask)
+    list_keys = method(commands.list_keys, Session.ask)
+    coordinate = method(commands.coordinate, Session.ask)
 
     async def close(self) -> None:
         """End all streams and views, and close the connection for good."""
@@ -106,7 +95,7 @@ class Client(Session):
 
 
 class _Driver:
-    """See `serfd.client.link.Driver`."""
+    """See `serfd.client.link.LoopDriver`."""
 
     now = staticmethod(monotonic)
     sleep = staticmethod(asyncio.sleep)

@@ -1,30 +1,22 @@
-"""The blocking client: typed results, streams that reconnect, and a list that follows."""
+"""The blocking client: sessions on a driver that blocks, one for commands and one per stream."""
 
 from __future__ import annotations
 
-from time import monotonic, sleep  # noqa: TID251 - a client that blocks is what its user asked for
+from collections.abc import Coroutine, Iterator, Mapping
+from typing import Any, TypeVar
+from weakref import finalize
 
-from . import commands, values
-from .connection import RECEIVE_SIZE, Connection
-from .dial import RPC_ADDR, pauses
-from .errors import CannotConnect, ConnectionClosed, NoAnswer, SerfError, WrongToken, parsed
-from .methods import describe
+from . import commands, streams, values
+from .blocking_driver import BlockingDriver, run
+from .commands import Request, method
+from .connection import Connection
+from .dial import RPC_ADDR
+from .roster import Roster
+from .sessions import Session, documented
+from .tls_files import TlsFiles
+from .views import Follower
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-    from typing import Any, Concatenate, ParamSpec, TypeVar
-
-    from .commands import Request
-    from .roster import Roster
-    from .tls_files import TlsFiles
-
-    Arguments = ParamSpec("Arguments")
-    Result = TypeVar("Result")
-
-
-GOODBYE_TIME_MAX = 1.0
-"""Seconds that the agent has to end a stream, before the connection is closed anyway."""
+Result = TypeVar("Result")
 
 
 def connect(
@@ -52,76 +44,55 @@ def connect(
     return client
 
 
-def _command(
-    request: Callable[Arguments, Request[Any, Result]],
-) -> Callable[Concatenate[Client, Arguments], Result]:
-    """Return the method that sends this request and returns its result."""
+class _BlockingSession(Session):
+    """A session with what a blocking client needs besides."""
 
-    def ask(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
-        return self.ask(request(*args, **kwargs))
+    driver: BlockingDriver
 
-    describe(ask, request)
-    return ask
-
-
-def _query(
-    request: Callable[Arguments, Request[None, None]],
-) -> Callable[Concatenate[Client, Arguments], Iterator[values.Answer]]:
-    def ask(
-        self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs
-    ) -> Iterator[values.Answer]:
-        return self.answers(request(*args, **kwargs))
-
-    describe(ask, request)
-    return ask
-
-
-class _Connection(Connection):
-    """A connection with what only a `Client` needs; serfctl does not have to import it."""
-
-    def log_in(self) -> None:
-        """Send the handshake and the token now, and wait for the agent's answer.
-
-        Raises: as the first `call`.
-        """
-        self._awaited, self._limit = "handshake", self._silence_max
-        self._send()
-        while not self._protocol.is_logged_in:
-            self._next_message()
-        self._limit = None
-
-    def hang_up(self, stream: int) -> None:
-        """End a stream, then close the connection. The agent gets a second to answer."""
-        self._timeout = self._silence_max = GOODBYE_TIME_MAX
+    def begin(self, opening: Coroutine[Any, Any, object]) -> None:
+        """Run `opening`, which opens the session's stream; disconnect if it fails."""
         try:
-            # Serf's agents may crash if a client disconnects while an event is on its way to it
-            # (spec/rpc 11).
-            self.stop(stream)
-        except SerfError:
-            return  # the agent is gone or stuck; there is no stream to end
-        finally:
-            self.close()
+            run(opening)
+        except BaseException:
+            self.driver.disconnect()
+            raise
 
-    def is_open(self) -> bool:
-        """Whether the agent has left the connection open while it was not used."""
-        self._socket.settimeout(0)
-        try:
-            data = self._socket.recv(RECEIVE_SIZE)
-            self._protocol.feed(data)
-        except BlockingIOError:
-            return True
-        except (OSError, SerfError):
-            return False
-        return bool(data)
+    def hang_up(self) -> None:
+        """End the stream, then close the connection. The agent gets a second to answer."""
+        run(self.shut_down())
 
-    def take_dropped(self) -> int:
-        """Return how many records were lost after those that `records` has yielded until now."""
-        dropped = 0
-        if not self._early:
-            dropped, self._dropped = self._dropped, 0
-        return dropped
+    def raw_connection(self) -> Connection:
+        """Connect, and return the connection with the methods that serfctl uses."""
+        link = run(self.link())
+        assert self.driver.socket is not None
+        opened = self.driver.socket, link.protocol
+        return Connection(
+            self._address, timeout=self._connect_time_max, silence_max=self._timeout, opened=opened
+        )
+
+    def answers(self, request: Request[None, None]) -> Iterator[values.Answer]:
+        """Start a query now; return an iterator over its answers, whose end disconnects."""
+        answers = streams.Answers(self, request, streams.ANSWERS_MAX)
+
+        def each() -> Iterator[Any]:
+            try:
+                run(answers.__aenter__())
+                yield None
+                while True:
+                    yield run(self._in_time(answers.__anext__(), "query", request.more_time))
+            except StopAsyncIteration:
+                return
+            finally:
+                self.driver.disconnect()
+
+        # The first step sends the query. From then on, `finally` runs even if the program drops the
+        # iterator without taking an answer.
+        started = each()
+        next(started)
+        return started
 
 
+@documented
 class Client:
     """A connection to an agent, opened again if a command finds it closed; see `connect`.
 
@@ -133,7 +104,9 @@ class Client:
         self, address: str, auth: str, tls: TlsFiles | None, timeout: float | None
     ) -> None:
         self._address, self._auth, self._tls, self._timeout = address, auth, tls, timeout
-        self._connection: _Connection | None = None
+        self._session = self._new_session()
+        # A driver and its link refer to each other, so only the garbage collector would close them.
+        finalize(self, self._session.driver.disconnect).atexit = False
 
     def __enter__(self) -> Client:
         """Return the client; the end of the `with` block closes it."""
@@ -145,78 +118,54 @@ class Client:
 
     def close(self) -> None:
         """Close the connection. Streams have their own; the next command opens a new one."""
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = None
+        self._session.driver.disconnect()
 
-    def reconnect(self) -> _Connection:
+    def reconnect(self) -> Connection:
         """Replace the connection by a new one. Raises CannotConnect."""
         self.close()
-        self._connection = self.dial()
-        return self._connection
+        return self._session.raw_connection()
 
-    def dial(self) -> _Connection:
+    def dial(self) -> Connection:
         """Return a new connection that this client does not use. Raises CannotConnect."""
-        connection = _Connection(
-            self._address,
-            self._auth,
-            10.0 if self._timeout is None else min(10.0, self._timeout),
-            tls=self._tls,
-            silence_max=self._timeout,
-        )
-        try:
-            connection.log_in()
-        except BaseException:
-            connection.close()
-            raise
-        return connection
+        return self._new_session().raw_connection()
 
     def ask(self, request: Request[Any, Result]) -> Result:
         """Send a request of `serfd.client.commands`; return its result."""
-        connection = self._connection
-        if connection is None or not connection.is_open():
-            connection = self.reconnect()
-        return request.result(connection.answer(request))
+        self._session.driver.catch_up()
+        return run(self._session.ask(request))
 
-    join = _command(commands.join)
-    members = _command(commands.members)
-    leave = _command(commands.leave)
-    force_leave = _command(commands.force_leave)
-    tags = _command(commands.tags)
-    plugins = _command(commands.plugins)
-    services = _command(commands.services)
-    register = _command(commands.register)
-    deregister = _command(commands.deregister)
-    report = _command(commands.report)
-    maintenance = _command(commands.maintenance)
-    stats = _command(commands.stats)
-    event = _command(commands.event)
-    query = _query(commands.query)
-    install_key = _command(commands.install_key)
-    use_key = _command(commands.use_key)
-    remove_key = _command(commands.remove_key)
-    list_keys = _command(commands.list_keys)
-    coordinate = _command(commands.coordinate)
+    join = method(commands.join, ask)
+    members = method(commands.members, ask)
+    leave = method(commands.leave, ask)
+    force_leave = method(commands.force_leave, ask)
+    tags = method(commands.tags, ask)
+    plugins = method(commands.plugins, ask)
+    services = method(commands.services, ask)
+    register = method(commands.register, ask)
+    deregister = method(commands.deregister, ask)
+    report = method(commands.report, ask)
+    maintenance = method(commands.maintenance, ask)
+    stats = method(commands.stats, ask)
+    event = method(commands.event, ask)
+    install_key = method(commands.install_key, ask)
+    use_key = method(commands.use_key, ask)
+    remove_key = method(commands.remove_key, ask)
+    list_keys = method(commands.list_keys, ask)
+    coordinate = method(commands.coordinate, ask)
 
     def answers(self, request: Request[None, None]) -> Iterator[values.Answer]:
         """Start a query of `serfd.client.commands`; return an iterator over its answers."""
         # Its own connection, so that commands can be sent meanwhile.
-        connection = self.dial()
-        try:
-            answers = connection.answers(request)
-        except BaseException:
-            connection.close()
-            raise
-        return _typed_answers(connection, answers)
+        return self._new_session().answers(request)
+
+    query = method(commands.query, answers)
 
     def respond(self, query: values.Query, payload: bytes | None = None) -> None:
         """Answer a query that a stream of this client has yielded.
 
         Raises: QueryClosed, AlreadyAnswered, TooLong.
         """
-        if not isinstance(query.connection, Connection):
-            raise ValueError("a client of another kind has received this query")
-        query.connection.respond(query.number, payload)
+        run(self._session.answer(query, payload))
 
     def stream(self, types: str = "*") -> Events:
         """Return the events from now on: `member-join,user:deploy,query` (spec/rpc 6)."""
@@ -224,14 +173,16 @@ class Client:
 
     def monitor(self, level: str = "info") -> Iterator[str]:
         """Yield the agent's log from `level` up: the last 512 lines, then new ones."""
-        connection = self.dial()
-        seq = 0
+        session = self._new_session()
+        lines = streams.LogLines(session, commands.monitor(level), streams.RECORDS_MAX)
         try:
-            seq = connection.start("monitor", {"LogLevel": level})
-            for _, record in connection.records():
-                yield str(record.get("Log", ""))
+            while True:
+                line = run(lines.__anext__())
+                # None is dropped, since the socket is read only when no line waits.
+                assert isinstance(line, str)
+                yield line
         finally:
-            connection.hang_up(seq)
+            session.hang_up()
 
     def view(
         self, *, tags: Mapping[str, str] | None = None, status: str = "", name: str = ""
@@ -240,19 +191,12 @@ class Client:
 
         Raises ValueError if a pattern is not a regular expression.
         """
-        from .roster import Roster
-
         return View(self, Roster(tags=tags, status=status, name=name))
 
-
-def _typed_answers(
-    connection: _Connection, answers: Iterator[dict[str, Any]]
-) -> Iterator[values.Answer]:
-    try:
-        for fields in answers:
-            yield parsed(values.Answer, fields)
-    finally:
-        connection.close()
+    def _new_session(self) -> _BlockingSession:
+        return _BlockingSession(
+            BlockingDriver(), self._address, self._auth, self._tls, self._timeout
+        )
 
 
 class Events:
@@ -265,9 +209,9 @@ class Events:
 
     def __init__(self, client: Client, types: str) -> None:
         """Open the stream. Raises InvalidFilter, CannotConnect."""
-        self._client, self._types = client, types
-        self._connection: _Connection | None = None
-        self._open()
+        self._session = client._new_session()
+        self._events = streams.Events(self._session, commands.stream(types), streams.RECORDS_MAX)
+        self._session.begin(self._events.__aenter__())
 
     def __enter__(self) -> Events:
         """Return the stream; the end of the `with` block closes it."""
@@ -287,59 +231,25 @@ class Events:
 
     def __next__(self) -> values.Event:
         """Wait for the next event. Raises WrongToken if the agent's rpc_auth has changed."""
-        connection = self._connection
-        if connection is None:
+        if self._session.is_closed:
             raise StopIteration
-        if dropped := connection.take_dropped():
-            return values.Dropped(dropped)
         try:
-            _, fields = next(connection.records())
-        except ConnectionClosed as failure:
-            return self._reopen(failure)
-        return parsed(values.event, fields, connection)
+            return run(self._events.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
 
     def close(self) -> None:
         """End the stream."""
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.hang_up(self._seq)
-
-    def _open(self) -> None:
-        connection = self._client.dial()
-        try:
-            self._seq = connection.start("stream", {"Type": self._types})
-            # Serf's agents reply before the stream is open (spec/rpc 6), but handle the next
-            # request after that. This one has no effect.
-            connection.stop(0)
-        except BaseException:
-            connection.close()
-            raise
-        self._connection = connection
-
-    def _reopen(self, failure: SerfError) -> values.Reconnected:
-        lost = monotonic()
-        if self._connection is not None:
-            self._connection.close()
-        for pause in pauses():
-            sleep(pause)
-            try:
-                self._open()
-                break
-            except WrongToken:
-                raise
-            except (CannotConnect, ConnectionClosed, NoAnswer):
-                continue
-        return values.Reconnected(failure.reason, monotonic() - lost)
+        self._session.hang_up()
 
 
 class View:
-    """A list of members that follows the cluster."""
+    """A list of members that follows the cluster, on a connection of its own."""
 
     def __init__(self, client: Client, roster: Roster) -> None:
-        self._client, self._roster = client, roster
-        # Before the list: what changes in between is in the stream.
-        self._events = client.stream(commands.CHANGES)
-        roster.replace(client.members())
+        self._session = client._new_session()
+        self._follower = Follower(self._session, roster)
+        self._session.begin(self._follower.open())
 
     def __enter__(self) -> View:
         """Return the view; the end of the `with` block closes it."""
@@ -349,21 +259,20 @@ class View:
         """Close."""
         self.close()
 
+    def __del__(self) -> None:
+        """Close."""
+        self.close()
+
     @property
     def members(self) -> list[values.Member]:
         """The members as of the start, or of the last `changed`."""
-        return list(self._roster.members.values())
+        return self._follower.members
 
     def changed(self) -> None:
-        """Wait until the list changes."""
-        for event in self._events:
-            if isinstance(event, values.MemberEvent):
-                has_changed = self._roster.apply(event)
-            else:
-                has_changed = self._roster.replace(self._client.members())
-            if has_changed:
-                return
+        """Wait until the members or their services change."""
+        if not self._session.is_closed:
+            run(self._follower.next_change())
 
     def close(self) -> None:
         """End the view."""
-        self._events.close()
+        self._session.hang_up()

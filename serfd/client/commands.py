@@ -10,10 +10,14 @@ from .errors import RpcError, parsed
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
-    from typing import Any, Generic, TypeVar
+    from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
     from .values import Coordinate, Instance, Keys, Member, Plugin
 
+    Arguments = ParamSpec("Arguments")
+    Client = TypeVar("Client")
+    Asked = TypeVar("Asked")
+    Outcome = TypeVar("Outcome")
     Raw = TypeVar("Raw")
     Result = TypeVar("Result", covariant=True)
 else:
@@ -35,6 +39,9 @@ CHANGES = "member-join,member-leave,member-failed,member-update,member-reap"
 
 QUERY_TIME_MAX = 60.0
 """Seconds that a query without a timeout takes at most, in a large cluster."""
+
+_CO_COROUTINE = 0x80
+"""`inspect.CO_COROUTINE`; importing `inspect` would double the time that serfctl takes."""
 
 
 class Request(Generic[Raw, Result]):
@@ -63,6 +70,28 @@ class Request(Generic[Raw, Result]):
     def result(self, body: dict[str, Any]) -> Result:
         """Return the typed result. Raises RpcError if the body does not have the right shape."""
         return parsed(self.typed, self.read(body))
+
+
+def method(
+    request: Callable[Arguments, Asked],
+    send: Callable[[Client, Asked], Outcome],
+) -> Callable[Concatenate[Client, Arguments], Outcome]:
+    """Return a client's method that builds a request and passes it to the client's method `send`.
+
+    If `send` is a coroutine function, so is the result.
+    """
+    sender = send.__name__
+
+    def call(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Any:
+        return getattr(self, sender)(request(*args, **kwargs))
+
+    async def call_async(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Any:
+        return await getattr(self, sender)(request(*args, **kwargs))
+
+    made: Any = call_async if send.__code__.co_flags & _CO_COROUTINE else call
+    made.__name__, made.__qualname__ = request.__name__, f"Client.{request.__name__}"
+    made.__doc__, made.request = request.__doc__, request
+    return made  # type: ignore[no-any-return]
 
 
 def join(addresses: Iterable[str], *, replay: bool = False) -> Request[int, int]:

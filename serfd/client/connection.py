@@ -1,7 +1,7 @@
 """One blocking connection to an agent. Results are maps, as the agent sent them.
 
 serfctl uses it directly, and importing it is a good part of the time that a `serfctl` takes;
-`serfd.ctl` states the rules that keep it fast. `serfd.client.blocking` adds typed results.
+`serfd.ctl` states the rules that keep it fast. Programs use `serfd.client.blocking`.
 """
 
 from __future__ import annotations
@@ -9,51 +9,26 @@ from __future__ import annotations
 from collections import deque
 
 from . import commands
-from .dial import dial, login_hint, network_text
-from .errors import ConnectionClosed, RpcError, no_answer
+from .commands import method
+from .dial import RECEIVE_SIZE, dial, login_hint, write_failure
+from .errors import ConnectionClosed, no_answer
 from .protocol import Protocol
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
-    from typing import Any, Concatenate, ParamSpec, TypeVar
+    from typing import Any, TypeVar
 
     from .commands import Request
+    from .dial import Socket
     from .protocol import Message
     from .tls_files import TlsFiles
 
-    Arguments = ParamSpec("Arguments")
     Raw = TypeVar("Raw")
 
 RECORDS_EARLY_MAX = 512
 """Records kept while another request waits for its reply; further records are dropped, as Go's
 client does."""
-
-RECEIVE_SIZE = 1 << 16
-
-
-def _command(
-    request: Callable[Arguments, Request[Raw, Any]],
-) -> Callable[Concatenate[Connection, Arguments], Raw]:
-    """Return the method that sends this request and returns the result as the agent sent it."""
-
-    def ask(self: Connection, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Raw:
-        return self.ask(request(*args, **kwargs))
-
-    ask.__doc__ = request.__doc__
-    return ask
-
-
-def _query(
-    request: Callable[Arguments, Request[None, None]],
-) -> Callable[Concatenate[Connection, Arguments], Iterator[dict[str, Any]]]:
-    def ask(
-        self: Connection, /, *args: Arguments.args, **kwargs: Arguments.kwargs
-    ) -> Iterator[dict[str, Any]]:
-        return self.answers(request(*args, **kwargs))
-
-    ask.__doc__ = request.__doc__
-    return ask
 
 
 class Connection:
@@ -69,6 +44,7 @@ class Connection:
         waiting: Callable[[], None] | None = None,
         patience: float = 1.0,
         silence_max: float | None = None,
+        opened: tuple[Socket, Protocol] | None = None,
     ) -> None:
         """Connect. The handshake and the token are sent with the first command, in one write.
 
@@ -81,6 +57,7 @@ class Connection:
             silence_max: seconds that the agent may be silent while the client waits for a reply or
                 for the end of a query, in addition to the time that the command itself may take.
                 None: no limit.
+            opened: use this connection, which a session has opened, instead of connecting.
 
         Raises:
             CannotConnect: the address is invalid, nothing listens there, or TLS failed.
@@ -98,10 +75,10 @@ class Connection:
         """Called when the reply takes longer than `patience`, then cleared."""
         self._early: deque[Message] = deque()
         """Records that came while the client waited for a reply."""
-        self._dropped = 0
-        """Records that had no place there."""
-        self._socket = dial(address, timeout, tls)
-        self._protocol = Protocol(address, auth, hint=login_hint(address, tls))
+        if opened is None:
+            protocol = Protocol(address, auth, hint=login_hint(address, tls))
+            opened = dial(address, timeout, tls), protocol
+        self._socket, self._protocol = opened
 
     def __enter__(self) -> Connection:
         """Return the connection; the end of the `with` block closes it."""
@@ -181,24 +158,23 @@ class Connection:
 
     # Commands by name. Each raises as `call`.
 
-    join = _command(commands.join)
-    members = _command(commands.members)
-    members_filtered = _command(commands.members_filtered)
-    leave = _command(commands.leave)
-    force_leave = _command(commands.force_leave)
-    tags = _command(commands.tags)
-    plugins = _command(commands.plugins)
-    services = _command(commands.services)
-    maintenance = _command(commands.maintenance)
-    stats = _command(commands.stats)
-    event = _command(commands.event)
-    query = _query(commands.query)
-    respond = _command(commands.respond)
-    install_key = _command(commands.install_key)
-    use_key = _command(commands.use_key)
-    remove_key = _command(commands.remove_key)
-    list_keys = _command(commands.list_keys)
-    coordinate = _command(commands.coordinate)
+    join = method(commands.join, ask)
+    members = method(commands.members, ask)
+    members_filtered = method(commands.members_filtered, ask)
+    leave = method(commands.leave, ask)
+    force_leave = method(commands.force_leave, ask)
+    tags = method(commands.tags, ask)
+    plugins = method(commands.plugins, ask)
+    services = method(commands.services, ask)
+    maintenance = method(commands.maintenance, ask)
+    stats = method(commands.stats, ask)
+    event = method(commands.event, ask)
+    respond = method(commands.respond, ask)
+    install_key = method(commands.install_key, ask)
+    use_key = method(commands.use_key, ask)
+    remove_key = method(commands.remove_key, ask)
+    list_keys = method(commands.list_keys, ask)
+    coordinate = method(commands.coordinate, ask)
 
     def answers(self, request: Request[None, None]) -> Iterator[dict[str, Any]]:
         """Start a query; return an iterator over its records (spec/rpc 8), without the last one.
@@ -207,6 +183,8 @@ class Connection:
         """
         query = self._ask(request.command, request.body).seq
         return self._answers(query, request.more_time)
+
+    query = method(commands.query, answers)
 
     def monitor(self, level: str) -> Iterator[str]:
         """Yield the agent's log from `level` up: the last 512 lines, then new ones."""
@@ -222,12 +200,8 @@ class Connection:
         self._wait_for(command, more_time)
         self._send()
         while (message := self._next_message()).seq != seq or not message.is_reply:
-            if message.is_reply:
-                continue
-            if len(self._early) < RECORDS_EARLY_MAX:
+            if not message.is_reply and len(self._early) < RECORDS_EARLY_MAX:
                 self._early.append(message)
-            else:
-                self._dropped += 1
         self._notice = self._limit = None
         if message.refusal is not None:
             raise message.refusal
@@ -257,7 +231,7 @@ class Connection:
         try:
             self._socket.sendall(self._protocol.take_output())
         except TimeoutError:
-            raise RpcError(f"write {network_text(self._address)}: i/o timeout") from None
+            raise write_failure(self._address) from None
         except OSError:
             raise ConnectionClosed from None
 

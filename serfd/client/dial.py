@@ -9,7 +9,7 @@ from __future__ import annotations
 import _socket
 import os
 
-from .errors import CannotConnect
+from .errors import CannotConnect, RpcError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,18 +19,20 @@ if TYPE_CHECKING:
     from .tls import TlsSocket
     from .tls_files import TlsFiles
 
+    Socket = _socket.socket | TlsSocket
+
 RPC_PORT = 7373
 RPC_ADDR = f"127.0.0.1:{RPC_PORT}"
 UNIX_PREFIX = "unix:"
 SOCKET_PATH_MAX = 107
 """Bytes of a unix socket's path. The kernel needs one more for the final NUL (unix(7))."""
-
-
+RECEIVE_SIZE = 1 << 16
+"""Bytes that a blocking connection reads in one call."""
 PAUSE_MAX = 10.0
 """Seconds between two attempts to reconnect, when the agent has been away for a while."""
 
 
-def dial(address: str, timeout: float, tls: TlsFiles | None) -> _socket.socket | TlsSocket:
+def dial(address: str, timeout: float, tls: TlsFiles | None) -> Socket:
     """Return a connected socket.
 
     Args:
@@ -155,6 +157,11 @@ def unix_failure(path: str, error: OSError) -> CannotConnect:
             f"group that `ls -l {path}` shows, or use its owner's account."
         )
     return CannotConnect(f"dial unix {path}: {_reason(error)}", advice)
+
+
+def write_failure(address: str) -> RpcError:
+    """Return the error for an agent that does not read a request in time."""
+    return RpcError(f"write {network_text(address)}: i/o timeout")
 
 
 def _reason(error: OSError) -> str:

@@ -1,10 +1,11 @@
-"""One connection for asyncio or Twisted, and the replies and records that wait for a caller."""
+"""One connection of a session, and the replies and records that wait for a caller."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
+from copy import copy
 from typing import Any, Protocol, TypeVar
 
 from .dial import UNIX_PREFIX, login_hint
@@ -18,16 +19,13 @@ T = TypeVar("T")
 
 
 class Driver(Protocol):
-    """What asyncio and Twisted do differently."""
+    """How a session waits and uses sockets: with asyncio, with Twisted, or by blocking."""
 
     def now(self) -> float:
-        """Return the time in seconds since any moment."""
+        """Return monotonic seconds."""
 
     def waiter(self) -> tuple[Awaitable[None], Callable[[], None]]:
         """Return something to await, and what ends the waiting; a second call has no effect."""
-
-    def lock(self) -> AbstractAsyncContextManager[Any]:
-        """Return a lock for `async with`."""
 
     async def sleep(self, seconds: float) -> None:
         """Wait."""
@@ -40,6 +38,13 @@ class Driver(Protocol):
 
     def soon(self, call: Callable[[], None]) -> None:
         """Let the loop call `call`; from any thread."""
+
+
+class LoopDriver(Driver, Protocol):
+    """A driver that has an event loop."""
+
+    def lock(self) -> AbstractAsyncContextManager[Any]:
+        """Return a lock for `async with`."""
 
     def start(self, work: Coroutine[Any, Any, None]) -> Callable[[], Awaitable[None]]:
         """Run `work` in the background. The result cancels it and waits for its end."""
@@ -95,8 +100,8 @@ class Link:
         self.tls = None if address.startswith(UNIX_PREFIX) else tls
         self.failure: SerfError | None = None
         """Why the connection has ended; None while it is open."""
-        self._driver = driver
-        self._protocol = RpcProtocol(address, auth, hint=login_hint(address, tls))
+        self.driver = driver
+        self.protocol = RpcProtocol(address, auth, hint=login_hint(address, tls))
         self._replies: dict[int, Message | None] = {}
         """The replies that somebody waits for, by the number of the request."""
         self._wakes: dict[int, Callable[[], None]] = {}
@@ -121,8 +126,8 @@ class Link:
     def received(self, data: bytes) -> None:
         """The agent has sent `data`."""
         try:
-            self._protocol.feed(data)
-            while (message := self._protocol.next_message()) is not None:
+            self.protocol.feed(data)
+            while (message := self.protocol.next_message()) is not None:
                 if not message.is_reply:
                     if message.seq in self._inboxes:
                         self._inboxes[message.seq].put(message.body)
@@ -134,23 +139,33 @@ class Link:
 
     def lost(self, failure: SerfError | None = None) -> None:
         """The connection has ended, by default because the agent closed it."""
-        self._fail(failure or self._protocol.closed())
+        self._fail(failure or self.protocol.closed())
         self._wake_gone()
 
     # What sessions call.
 
+    def error(self) -> SerfError:
+        """Return `failure` as a new exception.
+
+        A stored traceback would keep the caller's stream alive, which ends when it is deleted.
+        """
+        assert self.failure is not None
+        return copy(self.failure)
+
     async def log_in(self) -> None:
         """Send the handshake and the token. Raises CannotConnect, WrongToken."""
-        await self._reply_to(self._protocol.login)
+        await self._reply_to(self.protocol.login)
 
-    async def ask(self, command: str, body: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    def ask(
+        self, command: str, body: Mapping[str, Any] | None = None
+    ) -> Coroutine[Any, Any, dict[str, Any]]:
         """Send a request; return the body of the reply. Raises RpcError."""
-        return await self._reply_to(self._protocol.ask(command, body))
+        return self._reply_to(self.protocol.ask(command, body))
 
     async def open(self, command: str, body: Mapping[str, Any], size: int) -> tuple[int, Inbox]:
         """Open a stream; return its number, and where its records wait. Raises RpcError."""
-        seq = self._protocol.ask(command, body)
-        inbox = self._inboxes[seq] = Inbox(self._driver, size)
+        seq = self.protocol.ask(command, body)
+        inbox = self._inboxes[seq] = Inbox(self.driver, size)
         try:
             await self._reply_to(seq)
             if command == "stream":
@@ -168,9 +183,9 @@ class Link:
         inbox = self._inboxes.pop(stream, None)
         if inbox is not None:
             inbox.end()
-            if self.failure is None:
-                self._protocol.ask("stop", {"Stop": stream})
-                self._write(self._protocol.take_output())
+            if self.failure is None and self.protocol.is_open(stream):
+                self.protocol.ask("stop", {"Stop": stream})
+                self._write(self.protocol.take_output())
 
     async def close(self, time_max: float) -> None:
         """End all streams, then close. The agent gets `time_max` seconds to answer."""
@@ -180,10 +195,10 @@ class Link:
             if self.failure is None:
                 # Serf's agents may crash if a client disconnects while an event is on its way to
                 # it (spec/rpc 11). This request is answered when all streams have ended.
-                await self._driver.within(time_max, self.ask("stop", {"Stop": 0}))
-                self._fail(self._protocol.closed())
+                await self.driver.within(time_max, self.ask("stop", {"Stop": 0}))
+                self._fail(self.protocol.closed())
                 self._close()
-                await self._driver.within(time_max, self._until_gone())
+                await self.driver.within(time_max, self._until_gone())
         except (SerfError, TimeoutError):
             return  # the agent is gone or stuck
         finally:
@@ -191,12 +206,12 @@ class Link:
 
     def drop(self, failure: SerfError | None = None) -> None:
         """Close immediately."""
-        self._fail(failure or self._protocol.closed())
+        self._fail(failure or self.protocol.closed())
         self._abort()
 
     def _fail(self, failure: SerfError) -> None:
         if self.failure is None:
-            self.failure = failure
+            self.failure = copy(failure)
             # With Twisted, a caller goes on immediately, and changes these.
             for wake in tuple(self._wakes.values()):
                 wake()
@@ -209,9 +224,9 @@ class Link:
     async def _reply_to(self, seq: int) -> dict[str, Any]:
         if self.failure is None:
             self._replies[seq] = None
-            woken, self._wakes[seq] = self._driver.waiter()
+            woken, self._wakes[seq] = self.driver.waiter()
             try:
-                self._write(self._protocol.take_output())
+                self._write(self.protocol.take_output())
                 await woken
             finally:
                 reply = self._replies.pop(seq)
@@ -220,5 +235,4 @@ class Link:
                 if reply.refusal is not None:
                     raise reply.refusal
                 return reply.body
-        assert self.failure is not None
-        raise self.failure.with_traceback(None)
+        raise self.error()

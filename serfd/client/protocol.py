@@ -163,6 +163,10 @@ class Protocol:
             # Anything else is the second answer of a Serf agent to a request it refused
             # (spec/rpc 2), or the last record of a stream that has ended.
 
+    def is_open(self, stream: int) -> bool:
+        """Whether records of a stream may still come: it was neither refused nor has it ended."""
+        return stream in self._asked or stream in self._streams
+
     def forget(self, stream: int) -> None:
         """Ignore further records of a stream that does not interest anybody."""
         self._streams.pop(stream, None)

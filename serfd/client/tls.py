@@ -70,6 +70,10 @@ class TlsSocket:
             # After a successful handshake, the TLS socket owns the descriptor.
             plain.close()
 
+    def fileno(self) -> int:
+        """Return the descriptor; -1 after `close`."""
+        return self._socket.fileno()
+
     def settimeout(self, seconds: float | None) -> None:
         """Set the limit for each later call."""
         self._socket.settimeout(seconds)

@@ -5,17 +5,18 @@ from __future__ import annotations
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, TypeVar
 
 from twisted.internet import defer, error
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import HostnameEndpoint, UNIXClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.task import deferLater
+from twisted.python import runtime
 from twisted.python.failure import Failure
 
 from . import commands, values
-from .commands import Request
+from .commands import Request, method
 from .dial import (
     RPC_ADDR,
     UNIX_PREFIX,
@@ -28,13 +29,16 @@ from .dial import (
 )
 from .errors import SerfError
 from .link import Link
-from .methods import describe
-from .sessions import Answers, Events, LogLines, Session, View
+from .loop_client import LoopClient
+from .monotonic_timers import MonotonicClock
+from .sessions import documented
+from .streams import Answers, Events, LogLines
+from .tls import TlsLayer, tls_context, tls_failure
 from .tls_files import TlsFiles
+from .views import View
 
 __all__ = ["Answers", "Client", "Events", "LogLines", "View", "connect"]
 
-Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
 T = TypeVar("T")
 
@@ -60,19 +64,8 @@ def connect(
     return Client(_Driver(reactor), address, auth, tls, timeout)
 
 
-def _command(
-    request: Callable[Arguments, Request[Any, Result]],
-) -> Callable[Concatenate[Client, Arguments], Deferred[Result]]:
-    """Return the method that sends this request and returns a Deferred with its result."""
-
-    def ask(self: Client, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Deferred[Result]:
-        return Deferred.fromCoroutine(self.ask(request(*args, **kwargs)))
-
-    describe(ask, request)
-    return ask
-
-
-class Client(Session):
+@documented
+class Client(LoopClient):
     """A connection to an agent, opened again after it was lost; see `connect`.
 
     Each command fails with RpcError if the agent refuses it (`serfd.client.refusals`), with
@@ -81,24 +74,27 @@ class Client(Session):
     join.
     """
 
-    join = _command(commands.join)
-    members = _command(commands.members)
-    leave = _command(commands.leave)
-    force_leave = _command(commands.force_leave)
-    tags = _command(commands.tags)
-    plugins = _command(commands.plugins)
-    services = _command(commands.services)
-    register = _command(commands.register)
-    deregister = _command(commands.deregister)
-    report = _command(commands.report)
-    maintenance = _command(commands.maintenance)
-    stats = _command(commands.stats)
-    event = _command(commands.event)
-    install_key = _command(commands.install_key)
-    use_key = _command(commands.use_key)
-    remove_key = _command(commands.remove_key)
-    list_keys = _command(commands.list_keys)
-    coordinate = _command(commands.coordinate)
+    def _ask_deferred(self, request: Request[Any, Result]) -> Deferred[Result]:
+        return Deferred.fromCoroutine(self.ask(request))
+
+    join = method(commands.join, _ask_deferred)
+    members = method(commands.members, _ask_deferred)
+    leave = method(commands.leave, _ask_deferred)
+    force_leave = method(commands.force_leave, _ask_deferred)
+    tags = method(commands.tags, _ask_deferred)
+    plugins = method(commands.plugins, _ask_deferred)
+    services = method(commands.services, _ask_deferred)
+    register = method(commands.register, _ask_deferred)
+    deregister = method(commands.deregister, _ask_deferred)
+    report = method(commands.report, _ask_deferred)
+    maintenance = method(commands.maintenance, _ask_deferred)
+    stats = method(commands.stats, _ask_deferred)
+    event = method(commands.event, _ask_deferred)
+    install_key = method(commands.install_key, _ask_deferred)
+    use_key = method(commands.use_key, _ask_deferred)
+    remove_key = method(commands.remove_key, _ask_deferred)
+    list_keys = method(commands.list_keys, _ask_deferred)
+    coordinate = method(commands.coordinate, _ask_deferred)
 
     def close(self) -> Deferred[None]:
         """End all streams and views, and close the connection for good."""
@@ -113,11 +109,13 @@ class Client(Session):
 
 
 class _Driver:
-    """See `serfd.client.link.Driver`."""
+    """See `serfd.client.link.LoopDriver`."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self.now = reactor.seconds
+        follows_wall_clock = reactor.seconds is runtime.seconds
+        self._clock: Any = MonotonicClock(reactor) if follows_wall_clock else reactor
+        self.now = self._clock.seconds
         self.soon = reactor.callFromThread
 
     def lock(self) -> Any:
@@ -133,13 +131,13 @@ class _Driver:
         return deferred, wake
 
     async def sleep(self, seconds: float) -> None:
-        await deferLater(self._reactor, seconds)
+        await deferLater(self._clock, seconds)
 
     async def within(self, seconds: float | None, work: Coroutine[Any, Any, T]) -> T:
         if seconds is None:
             return await work
         try:
-            return await Deferred.fromCoroutine(work).addTimeout(seconds, self._reactor)
+            return await Deferred.fromCoroutine(work).addTimeout(seconds, self._clock)
         except defer.TimeoutError:
             raise TimeoutError from None
 
@@ -221,11 +219,9 @@ class _TlsReceiver(_Receiver):
     """
 
     def __init__(self, link: Link, host: str, files: TlsFiles) -> None:
-        from . import tls  # ssl takes 4 MB
-
         super().__init__(link)
-        self._tls = tls.TlsLayer(tls.tls_context(files), host, super()._write)
-        self._explain = partial(tls.tls_failure, address=link.address, files=files)
+        self._tls = TlsLayer(tls_context(files), host, super()._write)
+        self._explain = partial(tls_failure, address=link.address, files=files)
         self._failure: SerfError | None = None
 
     def connectionMade(self) -> None:

@@ -1,6 +1,8 @@
 """The blocking client, in a thread beside the loop of its agent."""
 
 import asyncio
+import gc
+import threading
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -10,6 +12,7 @@ from serfd.client import (
     Client,
     ConnectionClosed,
     InvalidFilter,
+    NoAnswer,
     Query,
     Reconnected,
     UserEvent,
@@ -17,7 +20,7 @@ from serfd.client import (
     connect,
 )
 from tests.client.fake_agent import FakeAgent, member
-from tests.client.test_sessions import run, until
+from tests.client.test_sessions import LIMIT, run, until
 
 Beside = Callable[[FakeAgent], Awaitable[None]]
 
@@ -67,16 +70,17 @@ def test_a_wrong_token_is_reported_when_connecting() -> None:
 
 
 def test_a_command_after_the_agent_has_closed_the_connection_opens_a_new_one() -> None:
+    has_closed = threading.Event()
+
     async def close_once(agent: FakeAgent) -> None:
         await until(lambda: len(agent.received) == 2)
         agent.connections[0].transport.close()
+        await until(lambda: not agent.connections)
+        has_closed.set()
 
     def use(serf: Client) -> None:
         serf.event("first")
-        connection = serf._connection
-        assert connection is not None
-        while connection.is_open():
-            pass
+        assert has_closed.wait(LIMIT)
         serf.event("second")
 
     agent = with_agent(use, close_once)
@@ -153,3 +157,71 @@ def test_the_log_ends_when_the_agent_does() -> None:
             next(serf.monitor("debug"))
 
     with_agent(use, write)
+
+
+def test_streams_outlive_their_client_whose_next_command_connects_again() -> None:
+    def use(serf: Client) -> None:
+        with serf.stream() as events:
+            serf.close()
+            serf.event("deploy")
+            event = next(events)
+            assert isinstance(event, UserEvent)
+            assert event.name == "deploy"
+        assert list(events) == []
+
+    with_agent(use)
+
+
+def test_the_raw_connections_of_a_client_are_logged_in() -> None:
+    def use(serf: Client) -> None:
+        with serf.dial() as other:
+            assert other.members() == [member("n1")]
+        with serf.reconnect() as own:
+            assert own.members() == [member("n1")]
+            serf.event("on the same connection")
+        serf.event("on a new one")
+
+    agent = with_agent(use, token="sekret")
+    assert [name for name, _ in agent.received] == [
+        "handshake", "auth",
+        "handshake", "auth", "members",
+        "handshake", "auth", "members", "event",
+        "handshake", "auth", "event",
+    ]  # fmt: skip
+
+
+def test_what_a_program_drops_is_disconnected_without_the_garbage_collector() -> None:
+    def use(address: str) -> None:
+        connect(address).members()
+        connect(address).query("load")
+        connect(address).stream()
+        connect(address).view()
+
+    async def work() -> None:
+        async with FakeAgent() as agent:
+            await asyncio.to_thread(use, agent.address)
+            await until(lambda: not agent.connections)
+
+    gc.disable()
+    try:
+        run(work())
+    finally:
+        gc.enable()
+
+
+@pytest.mark.parametrize("command", ["members", "respond"])
+def test_an_agent_that_does_not_answer_is_reported(command: str) -> None:
+    async def announce_a_query(agent: FakeAgent) -> None:
+        agent.silent.add(command)
+        await until(lambda: agent.streams)
+        agent.emit(Event="query", Name="load", ID=1, Payload=None)
+
+    def use(serf: Client) -> None:
+        with serf.stream() as events:
+            query = next(events)
+            assert isinstance(query, Query)
+            serf._session._timeout = 0.05
+            with pytest.raises(NoAnswer, match=rf"to `{command}` within 0\.05 s"):
+                serf.members() if command == "members" else serf.respond(query)
+
+    with_agent(use, announce_a_query)

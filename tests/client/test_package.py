@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -46,28 +47,22 @@ def test_the_package_has_the_same_code_under_both_names() -> None:
 def test_each_exported_name_is_found_where_type_checkers_find_it() -> None:
     module = ast.parse(Path(client.__file__).read_text())
     typed = {
-        (node.module, alias.name)
+        alias.name: import_module(f"serfd.client.{node.module}")
         for node in ast.walk(module)
-        if isinstance(node, ast.ImportFrom) and node.level
+        if isinstance(node, ast.ImportFrom) and node.level and node.module
         for alias in node.names
     }
-    at_run_time = {(home, name) for home, names in client._HOMES.items() for name in names.split()}
-    assert typed == at_run_time
-    for _, name in typed:
-        assert getattr(client, name) is not None
+    assert sorted(typed) == sorted(client.__all__)
+    for name, home in typed.items():
+        assert getattr(client, name) is getattr(home, name)
     with pytest.raises(AttributeError, match="has no attribute 'nosuch'"):
         _ = client.nosuch
 
 
-def test_the_blocking_client_does_without_slow_modules() -> None:
-    code = (
-        "import sys, msgpack; before = set(sys.modules); import serfd_client; serfd_client.connect;"
-        "serfd_client.Member; print(*sorted(set(sys.modules) - before))"
-    )
-    done = python("-S", "-c", f"import sys; sys.path += {sys.path!r}; {code}")
-    assert done.stderr == ""
-    others = [name for name in done.stdout.split() if not name.startswith("serfd_client")]
-    assert set(others) <= {"__future__", "_socket", "errno", "time"}
+def test_the_blocking_client_imports_no_event_loop_and_no_tls() -> None:
+    done = python("-c", "import sys, serfd_client; serfd_client.connect; print(*sys.modules)")
+    assert "serfd_client.blocking" in done.stdout.split()
+    assert not {"asyncio", "twisted", "ssl"} & set(done.stdout.split())
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ COMMON = """
 import sys
 from twisted.internet.defer import Deferred
 from twisted.internet.task import react
-from serfd.client import CannotConnect, JoinFailed, Reconnected, TlsFiles, UserEvent, tx
+from serfd.client import CannotConnect, JoinFailed, NoAnswer, TlsFiles, UserEvent, tx
 
 def run(main):
     react(lambda reactor: Deferred.fromCoroutine(main(reactor)))
@@ -128,3 +128,30 @@ def test_the_agent_can_be_reached_over_tls(tmp_path) -> None:
         assert out.startswith(f"tls {agent.address}: ")
         assert "the agent's certificate is not accepted" in out
     assert "`tls.authority`: none: No such file" in run(MEMBERS, "127.0.0.1:1", "none")
+
+
+@pytest.mark.parametrize("step", [-3600, 3600])
+def test_a_step_of_the_wall_clock_does_not_move_a_time_limit(step) -> None:
+    code = """
+import time
+from twisted.internet import reactor
+from twisted.python import runtime
+
+offset = 0
+reactor.seconds = runtime.seconds = lambda: time.time() + offset
+
+async def main(reactor):
+    global offset
+    async with tx.connect(reactor, sys.argv[1]) as serf:
+        serf._timeout = 0.2
+        began, asking = time.monotonic(), serf.members()
+        offset = int(sys.argv[2])
+        try:
+            await asking
+        except NoAnswer:
+            print(time.monotonic() - began >= 0.2)
+
+run(main)
+"""
+    with RecordedAgent(HELLO) as agent:
+        assert run(code, agent.address, str(step)) == "True\n"
