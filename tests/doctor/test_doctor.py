@@ -1,5 +1,6 @@
 """Examinations and the list of problems, on virtual time."""
 
+import time
 from random import Random
 from types import SimpleNamespace
 
@@ -10,6 +11,7 @@ from serfd.doctor.doctor import ROUTINE_INTERVAL, RUNNING_MAX, SAMPLE, TROUBLE_I
 from serfd.effects import Address, Connect, SendPacket
 from serfd.errors import CommandError
 from serfd.gossip.examiner import CALLS_BURST
+from serfd.net.wall_clock import WallClock
 from serfd.telemetry.process_figures import measure_process
 from serfd.wire.swim_messages import Ping, Suspect, encode
 from tests.agent import test_joining
@@ -57,6 +59,7 @@ def network(monkeypatch):
     monkeypatch.setattr(Udp, "_arrive", unless_lost)
     monkeypatch.setattr(Wire, "getPeer", lambda _: Address("10.0.0.3", 50_000))
     monkeypatch.setattr("time.time", made.seconds)
+    monkeypatch.setattr(WallClock, "read", lambda _: time.time())
     return made
 
 
