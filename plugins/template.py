@@ -14,6 +14,7 @@ Except `template`, the settings are those of all plugins that write files,
 """
 
 import logging
+import math
 import os
 import re
 import time
@@ -42,8 +43,10 @@ try:
         FileSystemLoader,
         StrictUndefined,
         TemplateSyntaxError,
+        nodes,
         pass_context,
     )
+    from jinja2.compiler import CodeGenerator, Frame
     from jinja2.sandbox import SandboxedEnvironment
 except ImportError as error:
     raise ImportError(f"{error}; {install_command('jinja2')}") from error
@@ -52,6 +55,8 @@ RENDERED_MAX = 16 << 20
 """Characters that a template may render."""
 RENDER_TIME_MAX = 10.0
 """Seconds that rendering may take."""
+NUMBER_BITS_MAX = 1 << 17
+"""Bits of a number that a template computes by multiplication or as a power."""
 POLL_INTERVAL = 5.0
 """Seconds between two checks whether the template itself has changed."""
 
@@ -183,7 +188,58 @@ class _MissingNamesake(_Namesake, StrictUndefined):
     pass
 
 
-class Sandbox(SandboxedEnvironment):
+class _TimedLoops(CodeGenerator):
+    """Compiles each loop so that it looks at the time in every round."""
+
+    def visit_For(self, node: nodes.For, frame: Frame) -> None:
+        look = nodes.Call(nodes.EnvironmentAttribute("check_time"), [], [], None, None)
+        node.body.insert(0, nodes.ExprStmt(look).set_lineno(node.lineno))
+        super().visit_For(node, frame)
+
+
+class TimedSandbox(SandboxedEnvironment):
+    """Ends a rendering at its deadline, even one that produces no text.
+
+    A thread cannot be stopped from outside, so the template itself looks at the time wherever it
+    can repeat something: in loops, calls and includes. A single operation cannot look, and keeps
+    all other threads from running, so those whose result would be huge are refused.
+    """
+
+    code_generator_class = _TimedLoops
+    intercepted_binops = frozenset({"*", "**"})
+    deadline = math.inf
+    """On the clock `time.monotonic`."""
+
+    def check_time(self) -> None:
+        """Raise TimeoutError if the deadline has passed."""
+        if time.monotonic() > self.deadline:
+            raise TimeoutError(f"rendering takes longer than {RENDER_TIME_MAX:g} s")
+
+    def call(self, context: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Call a function or macro for the template."""
+        self.check_time()
+        return super().call(context, function, *args, **kwargs)
+
+    def get_template(self, *args: Any, **kwargs: Any) -> Any:
+        """Load a template, also for `include`, `import` and `extends`."""
+        self.check_time()
+        return super().get_template(*args, **kwargs)
+
+    def call_binop(self, context: Any, operator: str, left: Any, right: Any) -> Any:
+        """Multiply, or raise to a power. Raises OverflowError if the result would be huge."""
+        if isinstance(left, int) and isinstance(right, int):
+            size = left.bit_length()
+            bits = (size - 1) * max(right, 0) if operator == "**" else size + right.bit_length()
+            if bits > NUMBER_BITS_MAX:
+                raise OverflowError(f"a number of more than {NUMBER_BITS_MAX} bits")
+        for items, times in ((left, right), (right, left)):
+            is_repeated = operator == "*" and isinstance(items, Sequence) and isinstance(times, int)
+            if is_repeated and len(items) * times > RENDERED_MAX:
+                raise OverflowError(f"a text or list of more than {RENDERED_MAX >> 20} Mi items")
+        return super().call_binop(context, operator, left, right)
+
+
+class Sandbox(TimedSandbox):
     """Lets services and tags have the names of a mapping's methods.
 
     `services.items` is the service of that name, and `services.items()` calls the method. Jinja2
@@ -294,8 +350,8 @@ class Template:
     def _text(self, variables: Mapping[str, object]) -> str:
         parts: list[str] = []
         length = 0
-        deadline = time.monotonic() + RENDER_TIME_MAX
-        # Piece by piece, so that an endless template is stopped.
+        self._environment.deadline = time.monotonic() + RENDER_TIME_MAX
+        # Piece by piece, so that a template cannot fill the memory.
         for part in self._environment.get_template(self._name).generate(variables):
             parts.append(part)
             length += len(part)
@@ -303,8 +359,7 @@ class Template:
                 raise RenderError(
                     f"{self._path}: renders more than {RENDERED_MAX >> 20} Mi characters"
                 )
-            if time.monotonic() > deadline:
-                raise RenderError(f"{self._path}: takes longer than {RENDER_TIME_MAX:g} s")
+            self._environment.check_time()
         return "".join(parts)
 
     def _place(self, error: Exception) -> str:

@@ -8,6 +8,8 @@ import logging
 import os
 import re
 import shutil
+import sys
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -393,7 +395,11 @@ class GeneratedFile:
             raise RenderError("the last rendering was given up and is still running")
         render, me = self._render, self._agent.me
 
+        thread = 0
+
         def read_and_render() -> tuple[bool, bytes | None, bytes]:
+            nonlocal thread
+            thread = threading.get_ident()
             try:
                 old = _content(path)
                 return bool(marker) and os.path.exists(marker), old, render(members, me, old)
@@ -405,7 +411,8 @@ class GeneratedFile:
         try:
             is_marked, old, new = await rendering.addTimeout(RENDER_TIME_MAX, self._agent.reactor)
         except TimeoutError:
-            raise RenderError(f"rendering takes longer than {RENDER_TIME_MAX:g} s") from None
+            why = f"rendering takes longer than {RENDER_TIME_MAX:g} s{_place_of(thread)}"
+            raise RenderError(why) from None
         # The marker means that serfd ended before it could run the reload.
         self._reload_due |= is_marked
         return old, new
@@ -511,6 +518,12 @@ def _beside(path: str, plugin: str, kind: str) -> str:
     """Return a path in the same directory that patterns such as `*.conf` do not match."""
     folder, name = os.path.split(path)
     return os.path.join(folder, f".{name}.serfd-{plugin}.{kind}")
+
+
+def _place_of(thread: int) -> str:
+    """Return the file and line that a thread is running; empty if it has not begun."""
+    frame = sys._current_frames().get(thread)
+    return "" if frame is None else f", and is at {frame.f_code.co_filename}:{frame.f_lineno}"
 
 
 def _found(target: str) -> tuple[str, bool]:
