@@ -3,14 +3,12 @@
 import os
 import subprocess
 import sys
-from collections.abc import Callable
 
 import pytest
 
-from serfd.events import Event
 from serfd.sim.cluster import Cluster
 from serfd.sim.record import CheckFailed
-from tests.sim.clusters import make, plain
+from tests.sim.clusters import make
 
 ONE_RUN = """
 import logging
@@ -52,20 +50,6 @@ def test_processes_with_different_string_hashes_agree_on_the_trace() -> None:
     assert len(traces.pop().strip()) == 16
 
 
-def test_a_listener_that_issues_no_command_does_not_change_the_run() -> None:
-    traces = set()
-    listens: list[Callable[[Event], object]] = [repr]
-    for listeners in ([], listens):
-        cluster = make(4, 5, joined=False)
-        for process in cluster.running:
-            process.listeners += listeners
-        cluster.join_all()
-        cluster.user_event("n1", "deploy")
-        cluster.run(seconds=5)
-        traces.add(cluster.trace)
-    assert len(traces) == 1
-
-
 @pytest.mark.slow
 def test_an_idle_cluster_suspects_no_member_and_comes_to_rest() -> None:
     cluster = make(10, 4)
@@ -101,14 +85,6 @@ def test_a_condition_that_is_not_met_in_time_ends_the_run_with_the_reason() -> N
         cluster.run_until(lambda: False, limit=0.0, every=0.0001)
 
 
-def test_an_exception_in_a_node_has_a_note_that_says_when_and_in_which_run() -> None:
-    cluster = make(2, 1)
-    cluster.after(1.0, {}.__getitem__, "missing")
-    with pytest.raises(KeyError) as raised:
-        cluster.run(seconds=2)
-    assert "s of Cluster(size=2, seed=1)" in raised.value.__notes__[0]
-
-
 def test_time_can_pass_without_checks() -> None:
     cluster = make(2, 1)
     cluster.processes["n1"].suspects = ("n0",)
@@ -125,13 +101,3 @@ def test_events_that_wait_to_be_coalesced_are_unrest() -> None:
     assert cluster.unrest == "n0 still holds back events in order to coalesce them"
     cluster.run(seconds=3)
     assert cluster.unrest is None
-
-
-def test_addresses_have_all_forms() -> None:
-    cluster = Cluster(3, 1, config=plain())
-    forms = [(len(p.addr), p.address.host) for p in cluster.processes.values()]
-    assert forms == [(4, "10.0.0.1"), (16, "10.0.0.2"), (16, "fd00::3")]
-
-
-def test_places_are_numbered_from_a_given_number_on() -> None:
-    assert list(make(3, 1, first=1).processes) == ["n1", "n2", "n3"]

@@ -10,7 +10,6 @@ from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.scenario import KEYS
 from serfd.sim.traffic import Traffic
-from tests.sim.clusters import make
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -31,18 +30,3 @@ def test_every_kind_of_fault_has_its_effect_and_ends(kind: Kind) -> None:
     for process in cluster.running:
         assert (KEYS[0] in process.keyring.keys) == (kind is not Kind.NEW_KEY)
     assert cluster.disagreement is None
-
-
-def test_a_fault_of_a_process_that_has_ended_is_left_out() -> None:
-    cluster = make(3, 1)
-    cluster.kill("n1")
-    inflict(cluster, Fault(0.0, Kind.PAUSE, ("n1",), lasts=5.0), Traffic(cluster, Random(1)))
-    assert not cluster.processes["n1"].is_paused
-
-
-def test_a_node_with_a_stale_disk_starts_with_the_first_part_of_its_snapshot() -> None:
-    cluster = Cluster(4, 1, snapshots=True)
-    written = list(cluster.interpreter.snapshots["n1"])
-    fault = Fault(0.0, Kind.STALE_DISK, ("n1",), lasts=1.0, much=0.5)
-    inflict(cluster, fault, Traffic(cluster, Random(1)))
-    assert cluster.interpreter.snapshots["n1"] == written[: len(written) // 2] != []

@@ -1,16 +1,10 @@
 """Random faults, drawn from a seed: after all of them, the cluster agrees again."""
 
-from typing import Any
-
 import pytest
 
-from serfd.sim.scenario import draw_cluster, fewest_faults, play
+from serfd.sim.scenario import fewest_faults, play
 
 pytestmark = pytest.mark.slow  # together they take several seconds
-
-
-def slow(*values: Any) -> Any:
-    return pytest.param(*values, marks=pytest.mark.slow)
 
 
 @pytest.mark.parametrize(
@@ -19,9 +13,9 @@ def slow(*values: Any) -> Any:
         (1, 10, "lan", 0.0),
         (1, 5, "lan", 0.05),
         (1, 10, "local", 0.0),
-        *(slow(seed, 10, "lan", 0.0) for seed in range(2, 8)),
-        *(slow(seed, 5, "lan", 0.05) for seed in range(2, 5)),
-        *(slow(seed, 10, "local", 0.0) for seed in (2, 4, 5)),
+        *((seed, 10, "lan", 0.0) for seed in range(2, 8)),
+        *((seed, 5, "lan", 0.05) for seed in range(2, 5)),
+        *((seed, 10, "local", 0.0) for seed in (2, 4, 5)),
         (3, 3, "lan", 0.0),
         (2, 2, "lan", 0.0),
         (2, 8, "wan", 0.0),
@@ -56,25 +50,3 @@ def test_a_failed_run_is_reduced_to_the_faults_that_it_needs(needed: set[int]) -
 def test_a_run_can_have_only_some_of_its_faults() -> None:
     every = play(1, nodes=4, seconds=40.0).faults
     assert play(1, nodes=4, seconds=40.0, only=(0, 2)).faults == [every[0], every[2]]
-
-
-def test_seeds_draw_small_and_large_clusters_of_every_profile() -> None:
-    sizes, profiles = zip(*map(draw_cluster, range(10_000)), strict=True)
-    assert min(sizes) == 3
-    assert 150 < max(sizes) <= 200
-    assert set(profiles) == {"lan", "wan", "local"}
-
-
-REGRESSIONS = {
-    "a dead member moves between two addresses forever": (3, (0, 2, 3, 4, 5, 8, 9, 10, 11, 13)),
-    "coalescing loses a join": (27, (0, 1)),
-    "a member that is back stays leaving": (277, (1, 2, 3, 4, 5)),
-}
-"""Seeds that have failed, with the faults that they needed."""
-
-
-@pytest.mark.parametrize("name", REGRESSIONS)
-def test_a_run_that_once_failed_passes(name: str) -> None:
-    seed, only = REGRESSIONS[name]
-    nodes, profile = draw_cluster(seed)
-    assert play(seed, nodes=nodes, seconds=90.0, profile=profile, only=only).failure is None

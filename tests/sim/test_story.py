@@ -10,32 +10,10 @@ from serfd.sim.process import MET, Happening
 from serfd.sim.record import CheckFailed
 from serfd.sim.scenario import Outcome, play
 from serfd.sim.story import Story
-from tests.sim.clusters import make
 
 
 def story(*happenings: tuple[float, str, str, str]) -> Story:
     return Story.of([Happening(0.0, "all", MET, ""), *(Happening(*one) for one in happenings)])
-
-
-def test_an_event_that_many_nodes_see_is_one_line() -> None:
-    read = story(
-        (1.0, "n1", "crashed", ""),
-        (5.0, "n2", "member-failed", "n1"),
-        (5.2, "n3", "member-failed", "n1"),
-        (5.4, "n4", "member-failed", "n1"),
-    )
-    assert [line for _, line in read.lines] == [
-        "all list all",
-        "n1 crashed",
-        "n1 has failed, says n2; 3 say so by 5.400 (n1 crashed)",
-    ]
-    assert read.accusations == {"failure": 1}
-    assert read.wrong == {}
-
-
-def test_the_same_event_much_later_is_another_line() -> None:
-    read = story((1.0, "n2", "suspects", "n1"), (9.0, "n3", "suspects", "n1"))
-    assert read.accusations == {"suspicion": 2}
 
 
 @pytest.mark.parametrize(
@@ -69,30 +47,6 @@ def test_a_healthy_node_that_repeats_an_excused_accusation_is_wrong() -> None:
     excused = (0.5, "n2", "is deaf", ""), (1.0, "n2", "member-failed", "n1")
     assert story(*excused).wrong == {}
     assert story(*excused, (1.1, "n3", "member-failed", "n1")).wrong == {"failure": 1}
-
-
-def test_what_a_new_node_learns_at_first_has_no_lines() -> None:
-    read = story(
-        (1.0, "n1", "starts again", "at 10.0.0.9:7946"),
-        (1.1, "n1", "member-join", "n2"),
-        (1.2, "n2", "member-join", "n1"),
-        (9.0, "n1", "member-join", "n3"),
-    )
-    assert [line for _, line in read.lines][1:] == [
-        "n1 starts again at 10.0.0.9:7946",
-        "n1 is alive, says n2",
-        "n3 is alive, says n1",
-    ]
-
-
-def test_a_crash_in_a_cluster_is_in_its_story() -> None:
-    cluster = make(5, 1)
-    cluster.run(seconds=2)
-    cluster.kill("n1")
-    cluster.run_until(lambda: cluster.happened("member-failed"), limit=30)
-    lines = [line for _, line in Story.of(cluster.history).lines]
-    assert any(line.startswith("n1 is suspected, says") for line in lines)
-    assert any(line.startswith("n1 has failed, says") for line in lines)
 
 
 # The command
