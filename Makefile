@@ -77,9 +77,9 @@ docs: .venv/docs  ## build the documentation site, build/site/index.html
 man: .venv/docs  ## build the man pages, build/man
 	$(SPHINX) -b man . build/man
 
-sim: .venv/dev  ## run SEEDS=200 simulated clusters and 10 drills, or repeat one cluster with SEED=4711
+sim: .venv/dev  ## run SEEDS=200 simulated clusters and 10 scripted runs, or repeat one cluster with SEED=4711
 	$(BIN)/python -m serfd.sim $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200))
-	$(if $(SEED),,$(BIN)/python -m serfd.sim --trial drill --seeds 10)
+	$(if $(SEED),,$(BIN)/python -m serfd.sim --scenario scripted-run --seeds 10)
 
 sim-nightly:  ## run 10,000 simulated clusters; takes over an hour of CPU
 	@$(MAKE) sim SEEDS=10000

@@ -21,7 +21,10 @@ from pathlib import Path
 from scripts.mutate import ROOT, Tree, Trees
 
 LIST = ROOT / "scripts" / "mutants.toml"
-RUNS = {"drill": ("--trial", "drill", "--seeds", "20"), "random faults": ("--seeds", "180")}
+RUNS = {
+    "scripted run": ("--scenario", "scripted-run", "--seeds", "20"),
+    "random faults": ("--seeds", "180"),
+}
 """The simulated clusters in which a mutant may hide: arguments of `python -m serfd.sim`."""
 SWEEP_LIST = LIST.with_name("sweep_mutants.toml")
 """The rules for plugins, which only the sweep can see."""

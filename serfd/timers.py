@@ -89,7 +89,7 @@ class Timers(Generic[TimerT]):
 
 
 class Time:
-    """The time of the input being handled. `Node` sets it, and every part of the node reads it."""
+    """The time of the input being handled. `Node` sets it, and every component reads it."""
 
     __slots__ = ("epoch", "now")
 

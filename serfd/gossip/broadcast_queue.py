@@ -39,15 +39,15 @@ class Target(NamedTuple):
 class Broadcast:
     """One message that is being spread."""
 
-    __slots__ = ("came_from", "message", "name", "place", "sent_to", "ticket", "transmits")
+    __slots__ = ("came_from", "handle", "message", "name", "place", "sent_to", "transmits")
 
     def __init__(
-        self, message: bytes, place: _Place, name: str | None, ticket: Hashable | None
+        self, message: bytes, place: _Place, name: str | None, handle: Hashable | None
     ) -> None:
         self.message = message
         self.place = place
         self.name = name
-        self.ticket = ticket
+        self.handle = handle
         self.transmits = 0
         self.came_from: set[Address] = set()
         """Members that have sent it, at most `TRACKED_MAX`: they need not get it."""
@@ -95,8 +95,8 @@ class BroadcastQueue:
         self._by_message: dict[bytes, Broadcast] = {}
         self._count = 0
         self.finished: list[tuple[Hashable, bool]] = []
-        """Tickets of messages that left the queue, and whether they had been sent: often enough, or
-        at least once before they were replaced or dropped. The owner removes the tickets."""
+        """Handles of messages that left the queue, and whether they had been sent: often enough, or
+        at least once before they were replaced or dropped. The owner removes the handles."""
         self.dropped = 0
         """Messages lost because the queue was full, or because they fit no packet."""
 
@@ -109,22 +109,22 @@ class BroadcastQueue:
         return any(self._buckets[:transmits])
 
     def add(
-        self, message: bytes, *, name: str | None = None, ticket: Hashable | None = None
+        self, message: bytes, *, name: str | None = None, handle: Hashable | None = None
     ) -> None:
         """Add a message. It replaces the message with the same `name`.
 
-        `ticket` is put into `finished` when the message leaves the queue.
+        `handle` is put into `finished` when the message leaves the queue.
         """
         assert message, "an empty message crashes a real agent (spec/gossip 3.1)"
         if len(message) > self._message_max:
             self.dropped += 1
-            if ticket is not None:
-                self.finished.append((ticket, False))
+            if handle is not None:
+                self.finished.append((handle, False))
             return
         if name is not None and (old := self._named.get(name)) is not None:
             self._remove(old, was_sent=True)
         self._count += 1
-        broadcast = Broadcast(message, (-len(message), -self._count), name, ticket)
+        broadcast = Broadcast(message, (-len(message), -self._count), name, handle)
         self._broadcasts[broadcast.place] = broadcast
         self._by_message[message] = broadcast
         if name is not None:
@@ -214,8 +214,8 @@ class BroadcastQueue:
             del self._by_message[broadcast.message]
         if broadcast.name is not None and self._named.get(broadcast.name) is broadcast:
             del self._named[broadcast.name]
-        if broadcast.ticket is not None:
-            self.finished.append((broadcast.ticket, was_sent))
+        if broadcast.handle is not None:
+            self.finished.append((broadcast.handle, was_sent))
 
     def _last(self) -> Broadcast:
         for bucket in reversed(self._buckets):

@@ -1,8 +1,9 @@
 """Contact: whether anybody answers this node, and which of its verdicts are doubtful.
 
 To a node that has lost its network, all members seem to fail, one after the other. A mass failure
-looks the same, except that somebody still answers. So a node that gets no answers calls the roll,
-and a failure that it declares meanwhile is doubtful until it has been checked again.
+looks the same, except that somebody still answers. So a node that gets no answers pings many
+members at once, in a connectivity check. A failure that it declares meanwhile is doubtful until the
+member has been silent in several checks that others have answered.
 
 After a mass failure, most gossip goes to dead members, and survivors may not hear of each other. So
 a node asks for the state of one that pings it but is not listed as alive.
@@ -22,26 +23,26 @@ from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import SILENCE_INTERVALS, Prober
 from serfd.wire.swim_messages import Ack
 
-ROLL_CALL = 32
-"""Present members, and doubtful ones, that are pinged in each probe interval of a roll call."""
-ROLL_CALL_PINGS_MAX = 2 * ROLL_CALL + 1
-"""Pings of one roll call: to present members, doubtful ones, and the last that has answered."""
+CHECKED_MEMBERS = 32
+"""Present members, and as many doubtful ones, that are pinged in one connectivity check."""
+CHECK_PINGS_MAX = 2 * CHECKED_MEMBERS + 1
+"""Pings of one connectivity check, with one to the member that has answered last."""
 REPEATS_MAX = 4
-"""Pings of a roll call to each present member, if there are few: one is too easily lost."""
-ROLL_CALL_INTERVALS = 1.5
-"""Probe intervals without an answer after which the roll is called: a whole probe has had none."""
+"""Pings of a connectivity check to each member, if there are few: one is too easily lost."""
+CHECK_AFTER_INTERVALS = 1.5
+"""Probe intervals without an answer after which connectivity is checked: a probe has had none."""
 CHECKS = 5
-"""Roll calls that others answer, after which the failure of a silent member is certain."""
+"""Checks that others answer, after which the failure of a silent member is certain."""
 DOUBTFUL_MAX = 8192
 """Doubtful failures that are kept; of more, the oldest are not checked again."""
 ASKED_MAX = 3
-"""Doubtful members that are asked for their state in one roll call."""
+"""Doubtful members that are asked for their state in one connectivity check."""
 MISSING_INTERVALS = 3
 """Probe intervals after which a node that has pinged this one is asked, if it is still missing."""
 
 
 class Contact:
-    """Calls the roll while nobody answers, and afterwards checks the failures of that time."""
+    """Checks connectivity while nobody answers, and afterwards the failures of that time."""
 
     def __init__(
         self,
@@ -72,9 +73,9 @@ class Contact:
         most."""
         self._met_at = math.inf
         self._joins = 0
-        self._called = acks.open_pings("pings of a roll call", ROLL_CALL_PINGS_MAX, self._acked)
-        """The pings of the last roll call."""
-        self._called_at = -math.inf
+        self._pings = acks.open_pings("connectivity pings", CHECK_PINGS_MAX, self._acked)
+        """The pings of the last connectivity check."""
+        self._checked_at = -math.inf
         self._asked: set[str] = set()
         self._state_asked_at = -math.inf
         self._missing: tuple[str, Address, float] | None = None
@@ -82,7 +83,7 @@ class Contact:
 
     @property
     def is_lost(self) -> bool:
-        """Whether nobody has answered for so long that a roll call has failed too."""
+        """Whether nobody has answered for so long that a connectivity check has failed too."""
         return self._silent_intervals > SILENCE_INTERVALS
 
     def expect_state(self) -> None:
@@ -122,19 +123,19 @@ class Contact:
         self._prober.answered()
 
     def probe_due(self) -> None:
-        """A probe is due: call the roll, and ask for a state, if there is a need."""
+        """A probe is due: check connectivity, and ask for a state, if there is a need."""
         now, config = self._context.time.now, self._config
         self.is_meeting &= now < self._met_at + config.probe_timeout
         if self._missing is not None and now >= self._missing[2]:
             (name, address, _), self._missing = self._missing, None
             if self._is_missing(name, address):
                 self._exchanges.ask_member(address)
-        if now < self._called_at + config.probe_timeout:
+        if now < self._checked_at + config.probe_timeout:
             return
         self._count_checks()
         is_unanswered = self._prober.missed_at > self._prober.acked_at
-        if self.doubtful or (is_unanswered and self._silent_intervals > ROLL_CALL_INTERVALS):
-            self._call_roll()
+        if self.doubtful or (is_unanswered and self._silent_intervals > CHECK_AFTER_INTERVALS):
+            self._check_connectivity()
         may_ask = now >= self._state_asked_at + config.tcp_timeout
         if self.lacks_state and may_ask and self._table.anyone_else and not self.is_lost:
             self._state_asked_at = now
@@ -157,27 +158,27 @@ class Contact:
         return peer is None or (peer.state is State.DEAD and peer.address == address)
 
     def _count_checks(self) -> None:
-        """Count the last roll call as a check if anybody has answered since."""
-        is_answered = self._prober.answered_at > self._called_at
-        for peer in self._called.subjects():
+        """Count the last check against the doubtful members if anybody has answered since."""
+        is_answered = self._prober.answered_at > self._checked_at
+        for peer in self._pings.subjects():
             if peer.name in self.doubtful:
-                # Putting it back last lets the next roll call check the others.
+                # Putting it back last lets the next check reach the others.
                 _, checks = self.doubtful.pop(peer.name)
                 if is_answered:
                     checks -= 1
                 if checks:
                     self.doubtful[peer.name] = (peer, checks)
-        self._called.close_all()
+        self._pings.close_all()
 
-    def _call_roll(self) -> None:
-        self._called_at = self._context.time.now
+    def _check_connectivity(self) -> None:
+        self._checked_at = self._context.time.now
         self._asked.clear()
         prober = self._prober
-        present = self._table.choose_alive(ROLL_CALL, self._context.rng)
+        present = self._table.choose_alive(CHECKED_MEMBERS, self._context.rng)
         # Among thousands of dead members, chance would rarely find the same survivor again.
         if (last := prober.answered_by) is not None and last.is_present and last not in present:
             present.append(last)
-        for peer in present * min(REPEATS_MAX, max(1, ROLL_CALL // max(1, len(present)))):
-            prober.ping(self._called.open(peer), peer.name, peer.address)
-        for peer, _ in islice(self.doubtful.values(), ROLL_CALL):
-            prober.ping_suspect(self._called.open(peer), peer)
+        for peer in present * min(REPEATS_MAX, max(1, CHECKED_MEMBERS // max(1, len(present)))):
+            prober.ping(self._pings.open(peer), peer.name, peer.address)
+        for peer, _ in islice(self.doubtful.values(), CHECKED_MEMBERS):
+            prober.ping_suspect(self._pings.open(peer), peer)

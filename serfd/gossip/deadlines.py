@@ -84,9 +84,9 @@ class StreamReadable(Struct, frozen=True):
 
 
 class BroadcastOverdue(Struct, frozen=True):
-    """The broadcast with this ticket was not sent often enough in time."""
+    """The broadcast with this handle was not sent often enough in time."""
 
-    ticket: Hashable
+    handle: Hashable
 
 
 Timer: TypeAlias = (

@@ -11,12 +11,12 @@ PARALLEL_MAX = 8
 class JoinRun:
     """A join of several addresses: which are waiting, which answered, which failed."""
 
-    __slots__ = ("_active", "_failures", "_waiting", "contacted", "ticket")
+    __slots__ = ("_active", "_failures", "_waiting", "contacted", "handle")
 
     def __init__(
         self,
         addresses: Sequence[Address],
-        ticket: Hashable,
+        handle: Hashable,
         *,
         refusal: Callable[[str], str | None] = lambda _: None,
     ) -> None:
@@ -28,7 +28,7 @@ class JoinRun:
             f"Failed to join {address.host}: {why}" for address, why in refusals.items() if why
         ]
         self.contacted = 0
-        self.ticket = ticket
+        self.handle = handle
 
     @property
     def is_over(self) -> bool:

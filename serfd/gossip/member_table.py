@@ -282,7 +282,7 @@ class MemberTable:
     # Choosing members.
 
     def next_probed(self, now: float, rng: Random) -> Peer | None:
-        """Return the next member to probe; None: no member in this turn (spec/gossip 6.1).
+        """Return the next member to probe; None: nobody in this interval (spec/gossip 6.1).
 
         Each member has its turn, in an order that is shuffled after each round (SWIM section 4.3).
         """

@@ -1,4 +1,4 @@
-"""`Memberlist`: the SWIM machine. It builds the gossip layer's parts and routes inputs to them.
+"""`Memberlist`: the SWIM machine. It builds the gossip components and routes inputs to them.
 
 It knows which members are alive and spreads what it learns (spec/gossip). It knows nothing of Serf;
 the layer above is its `Delegate`.
@@ -295,8 +295,8 @@ class Memberlist:
                     self._exchanges.read_more(stream)
                 case Due.MERGE:
                     self._merges.merge_next()
-                case BroadcastOverdue(ticket):
-                    self.outbox.overdue(ticket)
+                case BroadcastOverdue(handle):
+                    self.outbox.overdue(handle)
 
     def next_wakeup(self) -> float | None:
         """When to call `wake` next, in monotonic seconds; None: not until the next input."""
@@ -304,20 +304,20 @@ class Memberlist:
 
     # What the layer above may ask.
 
-    def join(self, addresses: Sequence[Address], *, ticket: Hashable) -> None:
+    def join(self, addresses: Sequence[Address], *, handle: Hashable) -> None:
         """Exchange state with each address; the delegate's `join_over` gets the outcome."""
-        run = JoinRun(addresses, ticket, refusal=self._allow_list.refusal)
+        run = JoinRun(addresses, handle, refusal=self._allow_list.refusal)
         self.contact.count_joins(1)
         self._exchanges.join_next(run)
 
-    def update_meta(self, ticket: Hashable | None) -> None:
-        """Announce changed metadata; the ticket is over when it was gossiped."""
+    def update_meta(self, handle: Hashable | None) -> None:
+        """Announce changed metadata; the handle is over when it was gossiped."""
         before = copy(self._local)
-        self._rumours.spread(self.table.update_self(self._delegate.node_meta()), ticket=ticket)
+        self._rumours.spread(self.table.update_self(self._delegate.node_meta()), handle=handle)
         self._context.metrics.count("memberlist.msg.alive")
         self._delegate.member_updated(self._local, before)
-        if ticket is not None:
-            self.outbox.await_broadcast(ticket)
+        if handle is not None:
+            self.outbox.await_broadcast(handle)
 
     def move(self, addr: bytes) -> None:
         """Announce a new address. Other members settle that as a name conflict."""
@@ -326,18 +326,18 @@ class Memberlist:
         self._delegate.member_updated(self._local, before)
         self.exchange_soon()
 
-    def leave(self, ticket: Hashable) -> None:
-        """Declare this node as left; the ticket is over when that was gossiped."""
+    def leave(self, handle: Hashable) -> None:
+        """Declare this node as left; the handle is over when that was gossiped."""
         self.table.leaving = True
         self.heartbeats.stop()
         name = self._local.name
         farewell = Dead(self._local.incarnation, name, name)
         decision = self.table.dead(farewell, self._context.time.now)
         assert isinstance(decision, Gone)
-        self._rumours.spread(farewell, ticket=ticket)
+        self._rumours.spread(farewell, handle=handle)
         self._context.metrics.count("memberlist.msg.dead")
         self._delegate.member_left(self._local)
-        self.outbox.await_broadcast(ticket)
+        self.outbox.await_broadcast(handle)
 
     def exchange_now(self) -> None:
         """Exchange state with a member now, because a message may have been missed."""

@@ -2,7 +2,7 @@
 
 Membership rumours and Serf's intents, queries and events wait in four queues. The layers only add
 messages; packets are filled from here. A caller that wants to know when its message has been sent
-often enough passes a ticket.
+often enough passes a handle.
 """
 
 import math
@@ -58,15 +58,15 @@ class Topic(Enum):
 class OutboxOwner(Protocol):
     """Who is notified about messages that were sent."""
 
-    def broadcast_over(self, ticket: Hashable, *, in_time: bool) -> None:
-        """The message with this ticket was sent often enough; or, not `in_time`, was not."""
+    def broadcast_over(self, handle: Hashable, *, in_time: bool) -> None:
+        """The message with this handle was sent often enough; or, not `in_time`, was not."""
 
     def messages_taken(self) -> None:
         """A packet was filled, so there may be room in a queue."""
 
 
 class Outbox:
-    """Four queues of messages, the turns they take, their pace, and the tickets of callers."""
+    """Four queues of messages, the turns they take, their pace, and the handles of callers."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Outbox:
         """`serf_members`: every member that Serf lists, failed and left ones too.
 
         `seal_overhead`: bytes of a packet's label and encryption. `broadcast_timeout`: seconds that
-        a ticket waits.
+        a handle waits.
         """
         self._context = context
         self._config = config
@@ -121,16 +121,16 @@ class Outbox:
         """Messages lost because a queue was full, or because they fit no packet."""
         return self.rumours.dropped + sum(queue.dropped for queue in self.topics.values())
 
-    def add_rumour(self, rumour: bytes, name: str, ticket: Hashable | None = None) -> None:
+    def add_rumour(self, rumour: bytes, name: str, handle: Hashable | None = None) -> None:
         """Gossip a membership rumour. It replaces the rumour of the same `name`."""
-        self.rumours.add(rumour, name=name, ticket=ticket)
+        self.rumours.add(rumour, name=name, handle=handle)
         self._settle(self.rumours)
         self.schedule()
 
-    def add(self, topic: Topic, message: bytes, ticket: Hashable | None = None) -> None:
+    def add(self, topic: Topic, message: bytes, handle: Hashable | None = None) -> None:
         """Gossip a message of the Serf layer."""
         queue = self.topics[topic]
-        queue.add(message, ticket=ticket)
+        queue.add(message, handle=handle)
         self._settle(queue)
         self.schedule()
 
@@ -187,13 +187,13 @@ class Outbox:
         """Use up the retransmits faster, because a caller waits for this node to leave."""
         self._interval = min(self._interval, LEAVING_GOSSIP_INTERVAL)
 
-    def await_broadcast(self, ticket: Hashable) -> None:
-        """Report the ticket as over after the broadcast timeout at the latest.
+    def await_broadcast(self, handle: Hashable) -> None:
+        """Report the handle as over after the broadcast timeout at the latest.
 
         If no other member is there, it is over immediately.
         """
         wait = self._broadcast_timeout if self._table.anyone_else else 0.0
-        self._context.timers.set(BroadcastOverdue(ticket), self._context.time.now + wait)
+        self._context.timers.set(BroadcastOverdue(handle), self._context.time.now + wait)
 
     def schedule(self) -> None:
         """Set the time of the next round of gossip, if any message waits.
@@ -265,9 +265,9 @@ class Outbox:
         left = budget - sum(map(len, rumours)) - PART_OVERHEAD * len(rumours)
         return rumours + self._take_messages(left, room - len(rumours), target)
 
-    def overdue(self, ticket: Hashable) -> None:
-        """The broadcast timeout of a ticket has passed."""
-        self._owner.broadcast_over(ticket, in_time=False)
+    def overdue(self, handle: Hashable) -> None:
+        """The broadcast timeout of a handle has passed."""
+        self._owner.broadcast_over(handle, in_time=False)
 
     @property
     def _waiting_messages(self) -> int:
@@ -336,7 +336,7 @@ class Outbox:
         if not queue.finished:
             return
         finished, queue.finished = queue.finished, []
-        for ticket, was_sent in finished:
-            if BroadcastOverdue(ticket) in self._context.timers:
-                self._context.timers.cancel(BroadcastOverdue(ticket))
-                self._owner.broadcast_over(ticket, in_time=was_sent)
+        for handle, was_sent in finished:
+            if BroadcastOverdue(handle) in self._context.timers:
+                self._context.timers.cancel(BroadcastOverdue(handle))
+                self._owner.broadcast_over(handle, in_time=was_sent)

@@ -27,9 +27,13 @@ class State(IntEnum):
     """A member's state; the numbers are those on the wire."""
 
     ALIVE = 0
+    """The member has announced its incarnation, and no accusation of that one is known."""
     SUSPECT = 1
+    """Some node has probed this incarnation in vain. The member may still run, and refute that."""
     DEAD = 2
+    """The member has not refuted in time, or its watchers have lost it. It may only be cut off."""
     LEFT = 3
+    """The member has declared itself dead, so its silence is no failure."""
 
 
 class Peer:

@@ -91,7 +91,7 @@ class Prober:
         self.missed_at = -math.inf
         """When the direct ping of a probe last went unanswered."""
         self.answered_by: Peer | None = None
-        """The member that last acked a probe or a roll call."""
+        """The member that last acked a probe or a connectivity check."""
         self._probe: Probe | None = None
         self._is_next_due = False
         """Whether a probe interval has ended while a probe was still running."""

@@ -200,9 +200,9 @@ class Rumours:
         if refute is not None:
             self._refute(refute.incarnation, f"what {source} believes")
 
-    def spread(self, rumour: Alive | Suspect | Dead, *, ticket: Hashable | None = None) -> None:
+    def spread(self, rumour: Alive | Suspect | Dead, *, handle: Hashable | None = None) -> None:
         """Gossip a rumour."""
-        self._outbox.add_rumour(encode(rumour), rumour.node, ticket)
+        self._outbox.add_rumour(encode(rumour), rumour.node, handle)
 
     def _is_let_in(self, rumour: Alive, source: Address) -> bool:
         """Whether the allow list contains its address, if the address is new (spec/gossip 5.8)."""

@@ -23,7 +23,7 @@ VERDICTS_MAX = 1024
 
 
 class Symptoms:
-    """The other parts write here, and the node's owner reads."""
+    """The other components write here, and the node's owner reads."""
 
     def __init__(self, context: GossipContext) -> None:
         self._context = context

@@ -31,7 +31,7 @@ class Joined(NamedTuple):
 
 
 class JoinAsked(NamedTuple):
-    """The ticket of such a join; reconnects have none."""
+    """The handle of such a join; reconnects have none."""
 
     command: Command[Joined]
     replay: bool
@@ -103,7 +103,7 @@ class Joins:
         self._running[replay] += 1
         if not replay:
             self._past_until = math.inf
-        self._memberlist.join(addresses, ticket=JoinAsked(command, replay))
+        self._memberlist.join(addresses, handle=JoinAsked(command, replay))
         return command
 
     def over(self, asked: JoinAsked, join: JoinRun) -> None:

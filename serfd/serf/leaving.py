@@ -28,7 +28,7 @@ class Stage(Enum):
 
 
 class LeaveStep(Enum):
-    """The two messages of a leave; tickets of their broadcasts."""
+    """The two messages of a leave; handles of their broadcasts."""
 
     INTENT = auto()
     FAREWELL = auto()
@@ -77,7 +77,7 @@ class Leaving:
                 Due.FAREWELL, self._context.time.now + rounds * self._gossip_interval
             )
         self._membership.send_leave_intent(
-            self._own_name, prune=False, ticket=LeaveStep.INTENT, is_sent=others
+            self._own_name, prune=False, handle=LeaveStep.INTENT, is_sent=others
         )
 
     def step_over(self, step: LeaveStep, *, in_time: bool) -> None:

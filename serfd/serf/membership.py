@@ -149,14 +149,14 @@ class Membership:
         self.join_intent(intent)
         self._outbox.add(Topic.INTENT, encode(intent))
 
-    def send_leave_intent(self, name: str, *, prune: bool, ticket: Hashable, is_sent: bool) -> None:
+    def send_leave_intent(self, name: str, *, prune: bool, handle: Hashable, is_sent: bool) -> None:
         """Announce that a member leaves; `is_sent`: another member is there to hear it."""
         intent = LeaveIntent(self.clock.time, name, prune=prune)
         self.clock.increment()
         self.leave_intent(intent)
-        self._outbox.await_broadcast(ticket)
+        self._outbox.await_broadcast(handle)
         if is_sent:
-            self._outbox.add(Topic.INTENT, encode(intent), ticket)
+            self._outbox.add(Topic.INTENT, encode(intent), handle)
 
     # Forgetting.
 

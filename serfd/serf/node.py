@@ -163,7 +163,7 @@ class Node:
                 case Due.ISOLATED:
                     self.layer.trust_rule.log_change()
 
-    # Commands of the node's owner. Each returns a ticket; `Finish` brings the result.
+    # Commands of the node's owner. Each returns a handle; `Finish` brings the result.
 
     def join(
         self, now: float, addresses: Sequence[Address], *, replay: bool = False
@@ -208,7 +208,7 @@ class Node:
         command: Command[None] = Command(f"force-leave {name}")
         self.layer.finish_after_broadcast(command, error="timed out broadcasting node removal")
         others = self._memberlist.table.anyone_else
-        self.layer.membership.send_leave_intent(name, prune=prune, ticket=command, is_sent=others)
+        self.layer.membership.send_leave_intent(name, prune=prune, handle=command, is_sent=others)
         return command
 
     def update_tags(

@@ -93,7 +93,7 @@ class Reconnector:
             self.settled(name)
             return
         self._context.log.info("attempting reconnect to %s %s", name, address)
-        self._memberlist.join((address,), ticket=None)
+        self._memberlist.join((address,), handle=None)
 
     def try_lost(self) -> None:
         """Try a few lost members now."""
@@ -112,7 +112,7 @@ class Reconnector:
         self._context.log.info(
             "attempting reconnect to %s %s%s", chosen[0], places[chosen[0]], more
         )
-        self._memberlist.join([places[name] for name in chosen], ticket=None)
+        self._memberlist.join([places[name] for name in chosen], handle=None)
 
     def _is_taken(self, address: Address) -> bool:
         """Whether a present member has this address."""

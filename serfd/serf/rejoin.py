@@ -12,7 +12,7 @@ SPARE_ATTEMPTS = 8
 
 
 class Rejoining(NamedTuple):
-    """The ticket of a join with one of these members."""
+    """The handle of a join with one of these members."""
 
     name: str
     address: Address
@@ -57,12 +57,12 @@ class Rejoin:
             return False
         name, address = self._places.pop()
         self._context.log.info("Attempting re-join to previously known node: %s: %s", name, address)
-        self._memberlist.join((address,), ticket=Rejoining(name, address))
+        self._memberlist.join((address,), handle=Rejoining(name, address))
         return True
 
-    def succeeded(self, ticket: Rejoining) -> None:
+    def succeeded(self, handle: Rejoining) -> None:
         """A member answered."""
-        self._context.log.info("Re-joined to previously known node: %s: %s", *ticket)
+        self._context.log.info("Re-joined to previously known node: %s: %s", *handle)
         if self._spare is None:
             self._spare = SPARE_ATTEMPTS
         self.try_next()

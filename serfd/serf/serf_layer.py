@@ -329,8 +329,8 @@ class SerfLayer:
         self.other_keys.stream_undecryptable(peer)
 
     def join_over(self, join: JoinRun) -> None:
-        """All addresses of a join were tried; a reconnect has no ticket."""
-        asked = join.ticket
+        """All addresses of a join were tried; a reconnect has no handle."""
+        asked = join.handle
         if isinstance(asked, Rejoining):
             if join.contacted:
                 self.rejoin.succeeded(asked)
@@ -340,16 +340,16 @@ class SerfLayer:
             self.joins.over(asked, join)
         self.memberlist.contact.count_joins(-1)
 
-    def broadcast_over(self, ticket: Hashable, *, in_time: bool) -> None:
-        """The broadcast of this ticket has ended; not `in_time`, it timed out or was dropped."""
-        if isinstance(ticket, LeaveStep):
-            self.leaving.step_over(ticket, in_time=in_time)
+    def broadcast_over(self, handle: Hashable, *, in_time: bool) -> None:
+        """The broadcast of this handle has ended; not `in_time`, it timed out or was dropped."""
+        if isinstance(handle, LeaveStep):
+            self.leaving.step_over(handle, in_time=in_time)
             return
-        assert isinstance(ticket, Command)
-        error = self._commands.pop(ticket)
+        assert isinstance(handle, Command)
+        error = self._commands.pop(handle)
         # Without another member, the outbox reports a timeout immediately; that is no error.
         lost = not in_time and self.memberlist.table.anyone_else
-        self._context.effects.append(Finish(ticket, CommandError(error) if lost else None))
+        self._context.effects.append(Finish(handle, CommandError(error) if lost else None))
 
     # What the membership reports (`serfd.serf.membership.MembershipListener`).
 

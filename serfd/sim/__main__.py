@@ -12,9 +12,9 @@ from multiprocessing import get_context
 
 from serfd.config.settings import PROFILES
 from serfd.sim.record import CheckFailed
-from serfd.sim.scenario import Outcome, draw_cluster, fewest_faults, play
-from serfd.sim.story import Story
-from serfd.sim.trials import TRIALS
+from serfd.sim.scenarios import SCENARIOS
+from serfd.sim.seeded_run import Outcome, draw_cluster, fewest_faults, play
+from serfd.sim.timeline import Timeline
 from serfd.sim.truth import SEEDS_MIN, Shares
 from serfd.standard_files import output_failed
 
@@ -31,13 +31,13 @@ def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = p
         logging.getLogger("serfd").setLevel(logging.CRITICAL + 1)
     else:
         logging.basicConfig(level=logging.DEBUG, format="%(name)s %(message)s", stream=sys.stdout)
-    if options.trial is not None:
+    if options.scenario is not None:
         seeds = options.seeds or [options.seed or SEED_DEFAULT]
-        return _try(options.trial, seeds, until_failure=options.until_failure)
+        return _try(options.scenario, seeds, until_failure=options.until_failure)
     if options.seeds is None:
         seed = SEED_DEFAULT if options.seed is None else options.seed
         outcome = _play(play, options, seed)
-        _print_story(outcome)
+        _print_timeline(outcome)
         return 1 if outcome[0].failure is not None else 0
     return _play_many(play, options)
 
@@ -65,7 +65,7 @@ def _play_one_of_many(
 ) -> tuple[str, bool, float, Shares]:
     """Return a line about the run, whether it has failed, its seconds of CPU, and its shares.
 
-    A run that fails is repeated with fewer and fewer faults, so that its story is short.
+    A run that fails is repeated with fewer and fewer faults, so that its timeline is short.
     """
     outcome, cpu = _play(play, options, seed)
     if outcome.failure is None or cpu > REDUCED_CPU_MAX:
@@ -93,7 +93,10 @@ def _options() -> argparse.ArgumentParser:
         "--seeds", type=parse_seeds, metavar="A-B|COUNT", help="one short run for each of these"
     )
     parser.add_argument(
-        "--trial", choices=sorted(TRIALS), help="one difficult moment instead of random faults"
+        "--scenario",
+        "--trial",
+        choices=sorted(SCENARIOS),
+        help="one difficult moment instead of random faults",
     )
     parser.add_argument(
         "--only",
@@ -124,22 +127,22 @@ def _options() -> argparse.ArgumentParser:
 
 
 def _try(name: str, seeds: Iterable[int], *, until_failure: bool) -> int:
-    """Run a trial with each seed; return 0 if all runs reached its goal."""
-    trial = TRIALS[name]
+    """Run a scenario with each seed; return 0 if all runs reached its goal."""
+    scenario = SCENARIOS[name]
     missed = 0
     for seed in seeds:
         if missed and until_failure:
             break
         try:
-            took, wrong, packets = trial.run(seed)
+            took, wrong, packets = scenario.run(seed)
         except CheckFailed as failure:
             missed += 1
             print(f"seed {seed} FAILED: {failure}", flush=True)
             continue
-        is_reached = took <= trial.goal and wrong == 0
+        is_reached = took <= scenario.goal and wrong == 0
         missed += not is_reached
         print(
-            f"seed {seed}{'' if is_reached else ' MISSED'}: {took:.2f} s of {trial.goal:g} s, "
+            f"seed {seed}{'' if is_reached else ' MISSED'}: {took:.2f} s of {scenario.goal:g} s, "
             f"{wrong} failed events about members that were up, {packets} packets",
             flush=True,
         )
@@ -171,19 +174,19 @@ def _play(
     return outcome, time.process_time() - started_at
 
 
-def _print_story(played: tuple[Outcome, float]) -> None:
-    """Print the whole story of a run."""
+def _print_timeline(played: tuple[Outcome, float]) -> None:
+    """Print the whole timeline of a run."""
     outcome, cpu = played
     cluster = outcome.cluster
-    story = Story.of(cluster.history)
-    for at, line in story.lines:
+    timeline = Timeline.of(cluster.history)
+    for at, line in timeline.lines:
         print(f"{at:9.3f}  {line}")
     print()
     for kind in ("suspicion", "failure"):
-        wrong = story.wrong.get(kind, 0)
-        print(f"{kind}: {story.accusations.get(kind, 0)} episodes, {wrong} of healthy members")
+        wrong = timeline.wrong.get(kind, 0)
+        print(f"{kind}: {timeline.accusations.get(kind, 0)} episodes, {wrong} of healthy members")
     print(outcome.shares)
-    print(f"incarnations raised: {story.refutations}")
+    print(f"incarnations raised: {timeline.refutations}")
     print(
         f"all listed all {outcome.joined_in:.2f} s after joining; all agreed again "
         f"{outcome.agreed_in:.1f} s after the last fault ({outcome.agreed_bound:.0f} s allowed)"
@@ -258,8 +261,10 @@ def _share(given: str) -> float:
 if __name__ == "__main__":
     logging.raiseExceptions = False  # or --log prints a traceback for each line that nobody reads
     try:
-        status = main()
-        sys.stdout.flush()
+        try:
+            status = main()
+        finally:
+            sys.stdout.flush()  # also after --help, which raises SystemExit
     except BrokenPipeError as error:
         status = output_failed("serfd.sim", error)
     sys.exit(status)

@@ -20,7 +20,7 @@ from serfd.wire.swim_messages import ENCRYPT
 NAME_SIZE_MIN = 6
 """Shorter names are not searched for in encrypted bytes, where they occur by chance."""
 EXCHANGE_SLACK = 2.0
-"""Seconds for round trips, retransmissions and turns, which the bounds do not count separately."""
+"""Seconds for round trips, retransmissions and merging, which the bounds do not count."""
 
 _plain = PacketCodec(Envelope())
 
@@ -57,14 +57,14 @@ def detection_bound(gossip: GossipConfig, members: int, *, score: int) -> float:
 
     The bound holds without any gossip, hence also with loss: each node probes each of the `members`
     once a round. In the worst case two rounds pass, because the member is first in one and last in
-    the next; the start of a round and the node itself cost a turn each (spec/gossip 6.1). A turn
-    takes a probe interval, stretched by the worst health `score`. Then the suspicion lasts as long
+    the next; the start of a round and the node itself cost an interval each (spec/gossip 6.1). That
+    is the probe interval, stretched by the worst health `score`. Then the suspicion lasts as long
     as it can.
     """
-    turns = 2 * (members + 2) + 1
+    intervals = 2 * (members + 2) + 1
     timeout = suspicion_timeout(gossip, members)
     return (
-        turns * gossip.probe_interval * (score + 1)
+        intervals * gossip.probe_interval * (score + 1)
         + timeout * gossip.suspicion_max_timeout_mult
         + EXCHANGE_SLACK
     )
@@ -77,9 +77,9 @@ def usual_detection_bound(gossip: GossipConfig, members: int) -> float:
     `members`: the probability that not enough of them did so in 25 intervals is below 10⁻⁷. Their
     accusations reduce the timeout to its minimum, and gossip spreads the result.
     """
-    turns = min(25, 2 * (members + 2)) + 1
+    intervals = min(25, 2 * (members + 2)) + 1
     timeout = suspicion_timeout(gossip, members)
-    return turns * gossip.probe_interval + timeout + spreading_bound(gossip, members)
+    return intervals * gossip.probe_interval + timeout + spreading_bound(gossip, members)
 
 
 def spreading_bound(gossip: GossipConfig, members: int) -> float:

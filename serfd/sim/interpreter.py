@@ -91,7 +91,7 @@ class Interpreter:
         self.unfinished.append(issued)
         self._issued[command] = issued
         self._record.changed()
-        # Effects are carried out in the next turn, so that the caller can wait for the result.
+        # Effects are carried out in the next step, so that the caller can wait for the result.
         self._agenda.after(0.0, self.settle, process)
         return issued
 

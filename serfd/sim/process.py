@@ -22,7 +22,9 @@ class End(Enum):
     """How a process ended."""
 
     CRASHED = "crashed"
+    """The process ended without leaving, so the others must find out that it has failed."""
     LEFT = "left"
+    """The process ended after its leave command had finished."""
     STOPPED = "stopped"
     """The process ended itself, because another node has its name."""
 

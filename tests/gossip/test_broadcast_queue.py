@@ -64,9 +64,9 @@ def test_at_most_count_messages_are_taken() -> None:
     assert len(take(queue(*[b"%d" % i for i in range(10)]), count=3)) == 3
 
 
-def test_a_message_leaves_the_queue_after_its_last_transmit_and_its_ticket_is_finished() -> None:
+def test_a_message_leaves_the_queue_after_its_last_transmit_and_its_handle_is_finished() -> None:
     q = BroadcastQueue(size_max=10, message_max=100)
-    q.add(b"m", ticket="t")
+    q.add(b"m", handle="t")
     for _ in range(3):
         assert take(q, transmits_max=4) == [b"m"]
         assert q.finished == []
@@ -128,7 +128,7 @@ def test_the_number_of_transmits_is_that_at_the_time_of_sending() -> None:
 
 def test_a_message_with_the_same_name_replaces_and_finishes_the_older_one() -> None:
     q = BroadcastQueue(size_max=10, message_max=100)
-    q.add(b"old", name="n1", ticket="t")
+    q.add(b"old", name="n1", handle="t")
     q.add(b"new", name="n1")
     q.add(b"other", name="n2")
     assert q.finished == [("t", True)]
@@ -145,21 +145,21 @@ def test_a_full_queue_drops_the_most_often_sent_then_the_shortest_then_the_oldes
     assert sorted(take(q)) == [b"aa", b"c", b"dd"]
 
 
-def test_the_ticket_of_a_dropped_message_says_whether_it_had_been_sent() -> None:
+def test_the_handle_of_a_dropped_message_says_whether_it_had_been_sent() -> None:
     q = BroadcastQueue(size_max=1, message_max=100)
-    q.add(b"a", ticket="never sent")
+    q.add(b"a", handle="never sent")
     q.add(b"longer")
     take(q)
-    q.add(b"the longest", ticket="sent once")
+    q.add(b"the longest", handle="sent once")
     take(q)
     take(q)
     q.add(b"newer")
     assert q.finished == [("never sent", False), ("sent once", True)]
 
 
-def test_a_message_that_fits_no_packet_is_dropped_and_its_ticket_finished() -> None:
+def test_a_message_that_fits_no_packet_is_dropped_and_its_handle_finished() -> None:
     q = BroadcastQueue(size_max=10, message_max=5)
-    q.add(b"123456", ticket="t")
+    q.add(b"123456", handle="t")
     assert (len(q), q.dropped, q.finished, q.has_news(9)) == (0, 1, [("t", False)], False)
 
 

@@ -6,7 +6,7 @@ from tests.one_node import address
 
 def test_a_join_contacts_a_few_addresses_at_a_time_until_all_were_contacted() -> None:
     addresses = [address(f"n{i}") for i in range(2, 22)]
-    run = JoinRun(addresses, ticket="t")
+    run = JoinRun(addresses, handle="t")
     asked = run.next_addresses()
     assert asked == addresses[:PARALLEL_MAX]
     assert run.next_addresses() == []
@@ -26,6 +26,6 @@ def test_a_join_contacts_a_few_addresses_at_a_time_until_all_were_contacted() ->
 
 
 def test_a_join_without_addresses_is_over_immediately() -> None:
-    run = JoinRun([], ticket=None)
+    run = JoinRun([], handle=None)
     assert run.next_addresses() == []
     assert run.is_over

@@ -76,8 +76,8 @@ class Owner:
         self.over: list[tuple[Hashable, bool]] = []
         self.packets = 0
 
-    def broadcast_over(self, ticket: Hashable, *, in_time: bool) -> None:
-        self.over.append((ticket, in_time))
+    def broadcast_over(self, handle: Hashable, *, in_time: bool) -> None:
+        self.over.append((handle, in_time))
 
     def messages_taken(self) -> None:
         self.packets += 1
@@ -211,33 +211,33 @@ def test_the_queues_of_the_serf_layer_take_turns() -> None:
     assert first[3:] == first[:3]
 
 
-def test_a_ticket_is_over_when_its_message_was_sent_often_enough() -> None:
+def test_a_handle_is_over_when_its_message_was_sent_often_enough() -> None:
     owner = Owner()
     box = outbox("n2", owner=owner)
-    box.add(Topic.INTENT, b"leave", "ticket")
-    box.await_broadcast("ticket")
+    box.add(Topic.INTENT, b"leave", "handle")
+    box.await_broadcast("handle")
     for _ in range(4):
         assert owner.over == []
         assert box.fill_round(address("n2")) == [b"\x08leave"]
-    assert owner.over == [("ticket", True)]
+    assert owner.over == [("handle", True)]
     assert (len(box), box.fill_round(address("n2")), owner.packets) == (0, [], 4)
 
 
-def test_a_ticket_that_nobody_waits_for_is_not_reported() -> None:
+def test_a_handle_that_nobody_waits_for_is_not_reported() -> None:
     owner = Owner()
     box = outbox("n2", owner=owner)
-    box.add_rumour(b"alive", "n1", "ticket")
+    box.add_rumour(b"alive", "n1", "handle")
     box.add_rumour(b"newer", "n1")
     assert owner.over == []
 
 
-def test_a_ticket_is_over_but_not_in_time_if_its_message_is_dropped() -> None:
+def test_a_handle_is_over_but_not_in_time_if_its_message_is_dropped() -> None:
     owner = Owner()
     box = outbox("n2", owner=owner, rumours_max=1)
-    box.add_rumour(b"a", "n1", "ticket")
-    box.await_broadcast("ticket")
+    box.add_rumour(b"a", "n1", "handle")
+    box.await_broadcast("handle")
     box.add_rumour(b"longer", "n2")
-    assert owner.over == [("ticket", False)]
+    assert owner.over == [("handle", False)]
 
 
 def test_rumours_and_events_take_turns_when_both_fill_packets() -> None:

@@ -169,7 +169,7 @@ def test_a_suspect_learns_of_the_suspicion_with_its_ping() -> None:
 
 
 def test_turns_missed_during_a_long_probe_become_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("serfd.gossip.contact.ROLL_CALL_INTERVALS", 100)
+    monkeypatch.setattr("serfd.gossip.contact.CHECK_AFTER_INTERVALS", 100)
     one = OneNode("n2", "n3")
     for incarnation in (1, 2, 3):
         one.hear(Suspect(incarnation, "n1", "n9"))

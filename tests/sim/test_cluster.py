@@ -12,7 +12,7 @@ from tests.sim.clusters import make
 
 ONE_RUN = """
 import logging
-from serfd.sim.scenario import play
+from serfd.sim.seeded_run import play
 logging.disable()
 print(play(16, nodes=8, seconds=30.0).cluster.trace)
 """

@@ -8,7 +8,7 @@ from serfd.events import Status
 from serfd.sim.cluster import Cluster
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
-from serfd.sim.scenario import KEYS
+from serfd.sim.seeded_run import KEYS
 from serfd.sim.traffic import Traffic
 
 pytestmark = pytest.mark.slow  # together they take several seconds

@@ -23,14 +23,20 @@ def test_a_mutant_whose_code_has_changed_is_an_error() -> None:
 
 
 @pytest.mark.slow
-def test_a_drill_catches_broken_protocols_and_passes_without_them(tmp_path: Path) -> None:
+def test_a_scripted_run_catches_broken_protocols_and_passes_without_them(tmp_path: Path) -> None:
     tree = Tree(tmp_path / "tree")
-    drill = {"drill": ("--trial", "drill", "--seeds", "1")}
-    caught = catch(tree, MUTANTS["sends-no-nacks"], drill)
+    runs = {"scripted run": ("--scenario", "scripted-run", "--seeds", "1")}
+    caught = catch(tree, MUTANTS["sends-no-nacks"], runs)
     assert caught is not None
     assert "doubts its own health" in caught
-    caught = catch(tree, MUTANTS["events-emitted-twice"], drill)
+    caught = catch(tree, MUTANTS["events-emitted-twice"], runs)
     assert caught is not None
     assert "a second time" in caught
-    same = Mutant("same", "none", Path("serfd/sim/drill.py"), "class Drill:", "class Drill: ")
-    assert catch(tree, same, drill) is None
+    same = Mutant(
+        "same",
+        "none",
+        Path("serfd/sim/scripted_run.py"),
+        "class ScriptedRun:",
+        "class ScriptedRun: ",
+    )
+    assert catch(tree, same, runs) is None

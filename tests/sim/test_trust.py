@@ -66,7 +66,8 @@ def test_packet_loss_does_not_isolate_the_two_survivors_of_a_mass_failure():
         for key in list(cluster.processes)[2:]:
             cluster.kill(key)
         cluster.run(80)
-        isolated += [seed] * (not all(trust for trust, _ in seen))
+        if not all(trust for trust, _ in seen):
+            isolated.append(seed)
     assert isolated == []
 
 

@@ -12,8 +12,8 @@ from functools import partial
 from multiprocessing import get_context
 
 from serfd.sim.__main__ import parse_numbers, parse_seeds
-from serfd.sim.scenario import fewest_faults
-from serfd.sim.story import Story
+from serfd.sim.seeded_run import fewest_faults
+from serfd.sim.timeline import Timeline
 from serfd.sim.truth import SEEDS_MIN, Shares
 from tests.sweep.plan import Plan
 from tests.sweep.run import Run
@@ -68,7 +68,7 @@ def tell(options):
         only = fewest_faults(len(plan.steps), lambda few: kind in _by_kind(Run(plan, few), options))
         run = Run(plan, only)
     complaints = _by_kind(run, options).values()
-    lines = Story.of(run.fleet.history).lines
+    lines = Timeline.of(run.fleet.history).lines
     if options.log:
         lines += [(at, f"    {one.name}: {one.getMessage()}") for at, one in run.fleet.log]
     lines += [(at, f"FAILED: {what}") for at, what in complaints]

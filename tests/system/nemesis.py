@@ -30,7 +30,7 @@ from serfd.client.errors import SerfError
 from serfd.events import MemberEventKind
 from serfd.sim.faults import Fault, Kind, Network, draw_faults
 from serfd.sim.process import STARTS, End, Happening
-from serfd.sim.story import Story
+from serfd.sim.timeline import Timeline
 from serfd.sim.truth import Shares, Truth
 from tests.programs import require
 from tests.sweep.audits import Audit, Complaint
@@ -404,7 +404,7 @@ class Nemesis:
     def events_of(self, node: Node) -> list[tuple[float, str]]:
         return [(seen.time, seen.about) for seen in self.seen(node) if seen.what == "user-event"]
 
-    def story(self) -> Story:
+    def timeline(self) -> Timeline:
         kinds = {kind.value for kind in MemberEventKind}
         seen = [
             happening
@@ -415,7 +415,7 @@ class Nemesis:
         for span in chain(*self.balancers.holdings()):
             seen.append(Happening(span.since, span.who, "takes", span.what))
             seen.append(Happening(span.until, span.who, "releases", span.what))
-        return Story.of(sorted([*self.history, *seen]))
+        return Timeline.of(sorted([*self.history, *seen]))
 
     def account(self, shares: Shares) -> tuple[Counter[str], list[Complaint]]:
         """Account for the deliveries to serfd nodes."""
@@ -483,20 +483,20 @@ def run(folder: Path, seconds: float, seed: int) -> Report:
     faults += nemesis.balancers.audit(audit)
     audit.truth.count_excuses(shares, nemesis.nodes, range(begin, begin + int(seconds)))
     faults += [Complaint(0.0, f"too few cases were judged: {check}") for check in shares.too_low]
-    story = nemesis.story()
-    (folder / "timeline.txt").write_text("".join(f"{t:8.1f} {x}\n" for t, x in story.lines))
-    wrong, hours = story.wrong.get("failure", 0), len(nemesis.nodes) * seconds / 3600
+    timeline = nemesis.timeline()
+    (folder / "timeline.txt").write_text("".join(f"{t:8.1f} {x}\n" for t, x in timeline.lines))
+    wrong, hours = timeline.wrong.get("failure", 0), len(nemesis.nodes) * seconds / 3600
     if wrong > max(1.0, WRONG_MAX * hours):
-        at = next(at for at, line in story.lines if "WRONGLY" in line)
+        at = next(at for at, line in timeline.lines if "WRONGLY" in line)
         faults.append(Complaint(at, f"{wrong} members were reported as failed, but were healthy"))
     summary = (
         f"all agreed {nemesis.agreed_in:.1f} s after the last fault, and had all events "
         f"{nemesis.complete_in:.1f} s later; failures reported: "
-        f"{story.accusations.get('failure', 0)}, of healthy members {wrong}; deliveries: "
+        f"{timeline.accusations.get('failure', 0)}, of healthy members {wrong}; deliveries: "
         + ", ".join(f"{number} {kind}" for kind, number in sorted(deliveries.items()))
         + f"; {nemesis.balancers}\n{shares}"
     )
-    return Report(seed, summary, story.lines, [*faults, *unaccounted, *nemesis.errors()])
+    return Report(seed, summary, timeline.lines, [*faults, *unaccounted, *nemesis.errors()])
 
 
 def main() -> None:

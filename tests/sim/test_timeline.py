@@ -1,4 +1,4 @@
-"""The story of a run, and the command `python -m serfd.sim`."""
+"""The timeline of a run, and the command `python -m serfd.sim`."""
 
 import dataclasses
 from typing import Any
@@ -8,12 +8,12 @@ import pytest
 from serfd.sim.__main__ import main
 from serfd.sim.process import MET, Happening
 from serfd.sim.record import CheckFailed
-from serfd.sim.scenario import Outcome, play
-from serfd.sim.story import Story
+from serfd.sim.seeded_run import Outcome, play
+from serfd.sim.timeline import Timeline
 
 
-def story(*happenings: tuple[float, str, str, str]) -> Story:
-    return Story.of([Happening(0.0, "all", MET, ""), *(Happening(*one) for one in happenings)])
+def timeline(*happenings: tuple[float, str, str, str]) -> Timeline:
+    return Timeline.of([Happening(0.0, "all", MET, ""), *(Happening(*one) for one in happenings)])
 
 
 @pytest.mark.parametrize(
@@ -38,21 +38,21 @@ def story(*happenings: tuple[float, str, str, str]) -> Story:
 def test_an_accusation_without_a_reason_is_wrong(
     before: list[tuple[float, str, str, str]], why: str
 ) -> None:
-    read = story(*before, (1.0, "n2", "suspects", "n1"))
+    read = timeline(*before, (1.0, "n2", "suspects", "n1"))
     assert read.lines[-1][1].endswith(why)
     assert read.wrong == ({"suspicion": 1} if why == "(WRONGLY)" else {})
 
 
 def test_a_healthy_node_that_repeats_an_excused_accusation_is_wrong() -> None:
     excused = (0.5, "n2", "is deaf", ""), (1.0, "n2", "member-failed", "n1")
-    assert story(*excused).wrong == {}
-    assert story(*excused, (1.1, "n3", "member-failed", "n1")).wrong == {"failure": 1}
+    assert timeline(*excused).wrong == {}
+    assert timeline(*excused, (1.1, "n3", "member-failed", "n1")).wrong == {"failure": 1}
 
 
 # The command
 
 
-def test_the_command_prints_the_story_of_one_run_and_succeeds(
+def test_the_command_prints_the_timeline_of_one_run_and_succeeds(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert main(["--nodes", "5", "--seed", "2", "--seconds", "20"]) == 0
@@ -117,3 +117,9 @@ def test_invalid_options_are_refused(
         main(arguments)
     assert ended.value.code == 2
     assert "python -m serfd.sim: error:" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("option", ["--scenario", "--trial"])
+def test_the_command_runs_a_scenario(option: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main([option, "leave", "--seed", "1"]) == 0
+    assert capsys.readouterr().out.endswith("leave: 0 missed the goal\n")

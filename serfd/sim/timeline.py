@@ -36,7 +36,7 @@ class Episode:
 
 
 @dataclass(slots=True)
-class Story:
+class Timeline:
     """The history of a run, read once from its start."""
 
     lines: list[tuple[float, str]] = field(default_factory=list)
@@ -51,16 +51,16 @@ class Story:
     _truth: Truth = field(default_factory=lambda: Truth(()))
 
     @classmethod
-    def of(cls, history: Iterable[Happening]) -> "Story":
+    def of(cls, history: Iterable[Happening]) -> "Timeline":
         """Read a whole history."""
         history = list(history)
-        story = cls(_truth=Truth(history))
+        timeline = cls(_truth=Truth(history))
         for happening in history:
-            story._read(happening)
-        for episode in story._open.values():
-            story._close(episode)
-        story.lines.sort()
-        return story
+            timeline._read(happening)
+        for episode in timeline._open.values():
+            timeline._close(episode)
+        timeline.lines.sort()
+        return timeline
 
     def _read(self, happening: Happening) -> None:
         time, who, what, about = happening
@@ -87,7 +87,9 @@ class Story:
 
     def _excuse(self, accusation: Happening) -> str:
         spell = self._truth.excuse(accusation.who, accusation.about, accusation.time)
-        return "" if spell is None else f"{spell}{' before' * (spell.until < accusation.time)}"
+        if spell is None:
+            return ""
+        return f"{spell} before" if spell.until < accusation.time else str(spell)
 
     def _close(self, episode: Episode) -> None:
         time, who, what, about = episode.first

@@ -43,7 +43,7 @@ KEYS = (bytes(range(32)), bytes(range(16)))
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of a scenario."""
+    """The result of a seeded run."""
 
     cluster: Cluster
     faults: list[Fault]
@@ -209,7 +209,8 @@ def _check_service(cluster: Cluster, traffic: Traffic, shares: Shares) -> None:
     cluster.run_until(lambda: asked.finished_at, limit=checks.command_bound(cluster.config))
     alive = asked.process.node.status_counts()[Status.ALIVE]
     is_promised = not cluster.network.loss
-    shares.count("members answer a query", judged=alive * is_promised, cases=alive * is_promised)
+    promised = alive if is_promised else 0
+    shares.count("members answer a query", judged=promised, cases=promised)
     if is_promised and len(asked.answers) != alive:
         raise cluster.record.failure(f"{len(asked.answers)} of {alive} members answer a query")
     cluster.record.fail_on(traffic.wrong_answer)

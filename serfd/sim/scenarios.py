@@ -1,7 +1,7 @@
-"""Trials: difficult moments in the life of a cluster, which a seed repeats, with their figures.
+"""Scenarios: difficult moments in the life of a cluster, which a seed repeats, with their figures.
 
-`python -m serfd.sim --trial NAME --seeds 1-1000` runs a trial many times; the tests run each a few
-times. A trial returns what it measured; `TRIALS` has its goal.
+`python -m serfd.sim --scenario NAME --seeds 1-1000` runs a scenario many times; the tests run each
+a few times. A scenario returns what it measured; `SCENARIOS` has its goal.
 """
 
 import math
@@ -13,27 +13,27 @@ from typing import NamedTuple
 from serfd.config.settings import Config
 from serfd.events import MemberEventKind, Status
 from serfd.sim.cluster import Cluster
-from serfd.sim.drill import DRILL_CONFIG, DRILL_NODES, PACKETS_MAX, Drill
 from serfd.sim.process import Happening, IssuedCommand
-from serfd.sim.scenario import KEYS
+from serfd.sim.scripted_run import PACKETS_MAX, SCRIPT_CONFIG, SCRIPT_NODES, ScriptedRun
+from serfd.sim.seeded_run import KEYS
 
 CONFIG = Config(enable_compression=False)
 NEVER = float("inf")
 
 
 class Figures(NamedTuple):
-    """The measurements of a trial."""
+    """The measurements of a scenario."""
 
     took: float
     """Seconds until the goal was reached; infinite if it was not."""
     wrong: int
     """Failed events about members that were up."""
     packets: int
-    """Packets sent in the trial."""
+    """Packets sent in the scenario."""
 
 
-class Trial(NamedTuple):
-    """A trial and the time in which its goal must be reached."""
+class Scenario(NamedTuple):
+    """A scenario and the time in which its goal must be reached."""
 
     run: Callable[[int], Figures]
     goal: float
@@ -143,23 +143,23 @@ def leave(seed: int, *, nodes: int = 10, loss: float = 0.05) -> Figures:
     return Figures(took, len(cluster.happened("member-failed")), cluster.packets - before)
 
 
-def drill(seed: int) -> Figures:
+def scripted_run(seed: int) -> Figures:
     """A healthy cluster tries the rules of the protocol. Raises CheckFailed if one is broken.
 
     With an even seed, it is encrypted.
     """
     sealed = seed % 2 == 0
     cluster = Cluster(
-        DRILL_NODES,
+        SCRIPT_NODES,
         seed,
-        config=DRILL_CONFIG,
+        config=SCRIPT_CONFIG,
         keys=KEYS if sealed else (),
         names="member-{}" if sealed else "n{}",
         snapshots=True,
         packets_max=PACKETS_MAX,
-        replay=f"python -m serfd.sim --trial drill --seed {seed}",
+        replay=f"python -m serfd.sim --scenario scripted-run --seed {seed}",
     )
-    Drill(cluster, seed).run()
+    ScriptedRun(cluster, seed).run()
     few_witnesses(seed)
     return Figures(cluster.now, 0, cluster.packets)
 
@@ -169,7 +169,7 @@ def few_witnesses(seed: int) -> None:
 
     Raises CheckFailed if it does not.
     """
-    cluster = Cluster(4, seed, config=DRILL_CONFIG)
+    cluster = Cluster(4, seed, config=SCRIPT_CONFIG)
     for crashed in ("n2", "n3"):
         cluster.kill(crashed)
     cluster.pass_time(30.0)
@@ -182,14 +182,15 @@ def few_witnesses(seed: int) -> None:
             raise cluster.record.failure(f"{crashed} had less than {due:.1f} s to refute")
 
 
-TRIALS: Mapping[str, Trial] = {
-    "mass-join": Trial(mass_join, 2.0),
-    "mass-restart": Trial(mass_restart, 15.0),
-    "mute": Trial(one_way, 60.0),
-    "deaf": Trial(partial(one_way, deaf=True), 60.0),
-    "survivor": Trial(survivor, 300.0),
-    "leave": Trial(leave, 1.0),
-    "drill": Trial(drill, 300.0),
+SCENARIOS: Mapping[str, Scenario] = {
+    "mass-join": Scenario(mass_join, 2.0),
+    "mass-restart": Scenario(mass_restart, 15.0),
+    "mute": Scenario(one_way, 60.0),
+    "deaf": Scenario(partial(one_way, deaf=True), 60.0),
+    "survivor": Scenario(survivor, 300.0),
+    "leave": Scenario(leave, 1.0),
+    "scripted-run": Scenario(scripted_run, 300.0),
+    "drill": Scenario(scripted_run, 300.0),  # its name up to 0.3.0
 }
 
 

@@ -1,7 +1,7 @@
-"""The drill: a healthy cluster tries the rules of the protocol one after the other.
+"""The scripted run: a healthy cluster tries the rules of the protocol one after the other.
 
-Random faults need wide limits, in which a broken rule can hide. In a drill it is known what happens
-when, so each exercise states exactly what every node must see, and how soon.
+Random faults need wide limits, in which a broken rule can hide. In a script it is known what
+happens when, so each exercise states exactly what every node must see, and how soon.
 """
 
 from base64 import b64encode
@@ -32,7 +32,7 @@ from serfd.wire.packet import PacketCodec
 from serfd.wire.sealing import NONCE_SIZE, Keyring
 from serfd.wire.swim_messages import Dead, Suspect, encode
 
-DRILL_NODES = 12
+SCRIPT_NODES = 12
 SPREAD = 0.3
 """Seconds in which a message reaches all nodes, in rare cases only by the next regular gossip."""
 BACK = 5.0
@@ -42,20 +42,20 @@ LEFT = 2.0
 ERROR_MAX = 0.5
 """How uncertain a coordinate may be in the end; it starts at 1.5 (spec/serf 14)."""
 PACKETS_MAX = 30_000
-"""Packets of a drill; usually it needs 13,000."""
+"""Packets of a scripted run; usually it needs 13,000."""
 REAP_INTERVAL = 15.0
 """Seconds between two looks for members that failed long ago (spec/serf 6.5)."""
-DRILL_CONFIG = Config(
+SCRIPT_CONFIG = Config(
     enable_compression=False, reconnect_interval=Seconds(10.0), reconnect_timeout=Seconds(60.0)
 )
-"""A drill has no time for the usual intervals."""
+"""A scripted run has no time for the usual intervals."""
 
 
-class Drill:
+class ScriptedRun:
     """The exercises; each raises CheckFailed if a node sees anything else than it must."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
-        """`cluster`: `DRILL_NODES` nodes that have met, with `DRILL_CONFIG` and snapshots."""
+        """`cluster`: `SCRIPT_NODES` nodes that have met, with `SCRIPT_CONFIG` and snapshots."""
         self._cluster = cluster
         self._rng = Random(f"{seed} drill")
         self._keys = list(cluster.processes)

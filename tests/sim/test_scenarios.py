@@ -1,10 +1,10 @@
-"""The trials, with a few seeds; `python -m serfd.sim --trial NAME --seeds 1-1000` runs many."""
+"""The scenarios, with a few seeds; `python -m serfd.sim --scenario NAME --seeds 100` runs many."""
 
 from statistics import median
 
 import pytest
 
-from serfd.sim.trials import leave, mass_join, mass_restart, one_way, survivor
+from serfd.sim.scenarios import leave, mass_join, mass_restart, one_way, survivor
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.sim.scenario import fewest_faults, play
+from serfd.sim.seeded_run import fewest_faults, play
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
