@@ -20,7 +20,7 @@ from serfd.wire import service_messages as wire
 from serfd.wire.service_messages import DEFINITIONS_MAX, INSTANCES_MAX, Announcement
 
 SLICE = 32
-"""Members that get their fetched services in one turn of the reactor."""
+"""Members that get their fetched services in one iteration of the reactor."""
 
 
 class Services:

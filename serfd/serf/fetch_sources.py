@@ -1,0 +1,79 @@
+"""Whom to ask for the definitions of a member's services.
+
+Say n1 changes its services, n2 hears the rumour from n1, and n3 hears it from n2. The rumour is
+faster than the definitions, so n2 usually lacks them when n3 first asks. If n3 and all others then
+turned to n1, one change would bring n1 a connection from every member. So in a large cluster n3
+asks n2 again, then random members, and n1 only after all that has failed.
+"""
+
+from serfd.bounded import BoundedMap
+from serfd.effects import Address
+from serfd.events import SERVICES_TAG
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer
+from serfd.serf.deadlines import SerfContext
+from serfd.serf.members import tags_of
+
+DIRECT_MAX = 32
+"""Members up to which everybody asks the owner first."""
+SENDER_TRIES = 3
+"""Tries that go to the member that sent the rumour: it may still be fetching itself."""
+OWNER_AFTER = 16
+"""Tries after which every other one goes to the owner in a cluster of any size."""
+DRAWS = 3
+"""Random members among which one with services is preferred, because it is no Serf agent."""
+AVOIDED_FOR = 30.0
+"""Seconds for which a member that gave no answer is avoided."""
+AVOIDED_MAX = 256
+"""Members that are avoided at the same time."""
+
+
+class FetchSources:
+    """Chooses the member for each try of a fetch."""
+
+    def __init__(self, context: SerfContext, table: MemberTable) -> None:
+        self._context = context
+        self._table = table
+        self._sender: Peer | None = None
+        """The last sender of a rumour, because finding a member by its address is slow."""
+        self._avoided_until: BoundedMap[Address, float] = context.sizes.mapping(
+            "members avoided by fetches", AVOIDED_MAX
+        )
+
+    def choose(self, owner: Peer, tries: int) -> Peer:
+        """Return whom to ask for the definitions of `owner`, after so many tries in vain."""
+        if not self.spares_owner(tries):
+            return owner if tries % 2 == 0 else self._random_member(default=owner)
+        if tries < SENDER_TRIES and self._may_answer(sender := self._sender_of_rumour(owner)):
+            return sender
+        return self._random_member(default=owner)
+
+    def spares_owner(self, tries: int) -> bool:
+        """Whether other members are asked instead of the owner, after so many tries."""
+        return self._table.present > DIRECT_MAX and tries < OWNER_AFTER
+
+    def answered(self, source: Address) -> None:
+        """A member sent a valid answer, with or without the definitions."""
+        self._avoided_until.pop(source, None)
+
+    def failed(self, source: Address) -> None:
+        """A member sent no valid answer."""
+        self._avoided_until.renew(source, self._context.time.now + AVOIDED_FOR)
+
+    def _sender_of_rumour(self, owner: Peer) -> Peer:
+        sender = self._sender
+        if not (sender and sender.is_present and sender.address == owner.told_by):
+            # A state that a peer has pushed comes from a port at which no member lives.
+            sender = self._sender = (owner.told_by and self._table.at(owner.told_by)) or owner
+        return sender
+
+    def _random_member(self, *, default: Peer) -> Peer:
+        return max(
+            self._table.choose_alive(DRAWS, self._context.rng),
+            key=lambda peer: (self._may_answer(peer), SERVICES_TAG in tags_of(peer.meta)),
+            default=default,
+        )
+
+    def _may_answer(self, peer: Peer) -> bool:
+        now = self._context.time.now
+        return self._avoided_until.get(peer.address, now) <= now
