@@ -18,7 +18,7 @@ ECHO_TIME = 5.0
 PAST_WINDOW = 1.0
 """Seconds from the first answer to a join in which the events of further answers are past, too. A
 later answer may bring events that were sent when this node had already joined. So may one in this
-time, which is why a state has no marks for events that are younger than this."""
+time, which is why a state has no digests for events that are younger than this."""
 
 
 class Joined(NamedTuple):

@@ -129,7 +129,7 @@ class PushPullMerger:
             self._events.start_at(past)
             self._events.handled.joined(remote.handled_events, clock=past, guess=first)
             if is_further and is_encoding(remote.handled_events):
-                past = 0  # those without a mark may have been sent since the previous answer
+                past = 0  # those without a digest may have been sent since the previous answer
         taken = 0
         late = False
 

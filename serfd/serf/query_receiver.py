@@ -13,7 +13,7 @@ from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.peer import socket_address
 from serfd.limits import Bucket, Rates
 from serfd.serf.deadlines import HeardOver, SerfContext
-from serfd.serf.handled import Handled, mark
+from serfd.serf.handled import Handled, digest_of
 from serfd.serf.heard_queries import HEARD_MAX, HeardQueries, QueryKey
 from serfd.serf.lamport import LamportClock
 from serfd.serf.members import Members
@@ -120,9 +120,9 @@ class QueryReceiver:
         self._context.metrics.count_one_of("serf.queries", message.name)
         is_internal = message.name.startswith(INTERNAL)
         if not is_internal:
-            if (its_mark := mark(message.ltime, b"%d" % message.id)) in self.handled:
+            if (digest := digest_of(message.ltime, b"%d" % message.id)) in self.handled:
                 return True
-            self.handled.add(its_mark)
+            self.handled.add(digest)
         # A stranger can make up any name, so all names that are not members' share one budget.
         known = self._members.get(message.source_node) is not None
         asker = message.source_node if known else None

@@ -107,9 +107,8 @@ def _atom(text: str, *, folds: bool) -> tuple[str, float]:
     letter = text[1:2]
     if letter.lower() in _PERL:
         negated = letter.isupper()
-        return _bracketed(
-            _PERL[letter.lower()], negated=negated
-        ), _WIDE if negated or folds else _SIMPLE
+        weight = _WIDE if negated or folds else _SIMPLE
+        return _bracketed(_PERL[letter.lower()], negated=negated), weight
     if letter in ("p", "P"):
         name = text[2:].strip("{}")
         negated = (letter == "P") != name.startswith("^")
@@ -118,7 +117,7 @@ def _atom(text: str, *, folds: bool) -> tuple[str, float]:
             raise ValueError(f"invalid character class range: {text}")
         # Of Rust's many properties, Go has only categories and scripts.
         kind = "gc" if name == "Any" or (len(name) <= 2 and name != "Yi") else "sc"
-        weight = _PROPERTY + _ALL_FOLDED * (folds and name == "Any")
+        weight = _PROPERTY + _ALL_FOLDED if folds and name == "Any" else _PROPERTY
         return rf"\{'P' if negated else 'p'}{{{kind}={name}}}", weight
     code = _code(text)
     return _literal(code), _SIMPLE if code < 128 else _WIDE
@@ -138,7 +137,9 @@ def _set(text: str, *, folds: bool) -> tuple[str, float]:
         else:
             low, high = _code(first), _code(last or first)
             item = f"{_literal(low)}-{_literal(high)}"
-            more = (1.0 if high < 128 else _WIDE) + folds * _FOLDED * abs(high - low)
+            more = 1.0 if high < 128 else _WIDE
+            if folds:
+                more += _FOLDED * abs(high - low)
         # In brackets of its own each item is folded alone, and not their union, which may be vast.
         items.append(f"[{item}]")
         weight += more

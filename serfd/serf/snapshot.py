@@ -59,7 +59,7 @@ class Remembered(NamedTuple):
     warnings: list[str]
     """Log lines about invalid lines."""
     handled: Mapping[str, Sequence[bytes]] = {}
-    """Encoded marks, by `event-clock` and `query-clock`; none if that clock ran on without them."""
+    """Encoded digests, by `event-clock` and `query-clock`; none if the clock ran on without any."""
 
 
 def replay(
@@ -74,7 +74,7 @@ def replay(
     lost: dict[str, str] = {}
     clocks = dict.fromkeys(_CLOCKS, 0)
     incarnation = 0
-    marks = _Marks()
+    digests = _Digests()
     leave_ignored = False
     size = 0
     warnings = _Warnings()
@@ -112,7 +112,7 @@ def replay(
                 else:
                     warnings.add("Failed to convert incarnation", line)
             case "#handled1" if colon:
-                marks.add(rest)
+                digests.add(rest)
             case "leave" if not colon and rejoin_after_leave:
                 leave_ignored = True
             case "leave" if not colon:
@@ -120,7 +120,7 @@ def replay(
                 nodes.clear()
                 lost.clear()
                 clocks = dict.fromkeys(_CLOCKS, 0)
-                marks = _Marks()
+                digests = _Digests()
             case "coordinate" if colon:
                 # Very old agents wrote these.
                 continue
@@ -138,7 +138,7 @@ def replay(
         leave_ignored,
         size,
         warnings.lines(),
-        marks.covering(clocks),
+        digests.covering(clocks),
     )
 
 
@@ -234,12 +234,12 @@ class Snapshot:
                 lines.append(f"{word}: {time}")
         return self._written(lines)
 
-    def handled(self, word: str, time: int, marks: bytes) -> list[str]:
-        """With these encoded marks, those of a clock are complete up to its Lamport `time`."""
+    def handled(self, word: str, time: int, digests: bytes) -> list[str]:
+        """With these encoded digests, those of a clock are complete up to its Lamport `time`."""
         if self._has_left and not self._keeps_nodes:
             return []
         time = max(time, self._clocks[word])
-        return self._written([f"#handled1: {word} {time} {b64encode(marks).decode()}"])
+        return self._written([f"#handled1: {word} {time} {b64encode(digests).decode()}"])
 
     def incarnation(self, incarnation: int) -> list[str]:
         """This node's incarnation. With a higher one, a restarted node is believed immediately."""
@@ -294,11 +294,11 @@ def _keep_lost(lost: dict[str, str], name: str, address: str, lost_max: int) -> 
         del lost[next(iter(lost))]
 
 
-class _Marks:
-    """The marks in a snapshot. Serf and older versions move its clocks on without adding any."""
+class _Digests:
+    """The digests in a snapshot. Serf and older versions move its clocks on without adding any."""
 
     def __init__(self) -> None:
-        self._marks: dict[str, list[bytes]] = {}
+        self._digests: dict[str, list[bytes]] = {}
         self._times: dict[str, int] = {}
         self._is_damaged = False
 
@@ -310,12 +310,12 @@ class _Marks:
             self._is_damaged = True
             return
         self._is_damaged |= word not in _CLOCKS or not is_encoding(encoded)
-        self._marks.setdefault(word, []).append(encoded)
+        self._digests.setdefault(word, []).append(encoded)
 
     def covering(self, clocks: Mapping[str, int]) -> dict[str, list[bytes]]:
         if self._is_damaged:
             return {}
-        return {word: self._marks[word] for word, to in self._times.items() if to >= clocks[word]}
+        return {word: self._digests[word] for word, to in self._times.items() if to >= clocks[word]}
 
 
 class _Warnings:

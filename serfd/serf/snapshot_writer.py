@@ -25,21 +25,21 @@ class SnapshotWriter:
         self._clocks = (0, 0, 0, 0)
         """The arguments of the last `note`."""
         self._handled: dict[str, Handled] = {}
-        self._marked_to: dict[str, int] = {}
+        self._saved_to: dict[str, int] = {}
         if self.past.leave_ignored:
             context.log.info("Ignoring previous leave in snapshot")
         for warning in self.past.warnings:
             context.log.warning("%s", warning)
 
     def keep(self, *, events: Handled, queries: Handled) -> None:
-        """Restore these marks, and write their changes from now on."""
+        """Restore these digests, and write their changes from now on."""
         self._handled = {"event-clock": events, "query-clock": queries}
-        self._marked_to = {
+        self._saved_to = {
             "event-clock": self.past.event_clock,
             "query-clock": self.past.query_clock,
         }
         for word, handled in self._handled.items():
-            handled.restore(self.past.handled.get(word, ()), clock=self._marked_to[word] + 1)
+            handled.restore(self.past.handled.get(word, ()), clock=self._saved_to[word] + 1)
 
     def places_to_rejoin(self, own: Address) -> list[tuple[str, Address]]:
         """Return the members that had failed, then those that were alive, each in random order.
@@ -71,10 +71,10 @@ class SnapshotWriter:
     def note(self, *, member: int, event: int, query: int, incarnation: int) -> Effect | None:
         """Return what must be written before anything else is done, given the current clocks."""
         for word, time in (("event-clock", event - 1), ("query-clock", query - 1)):
-            if self._handled[word].unsaved or time > self._marked_to[word]:
-                self._marked_to[word] = time
-                marks = self._handled[word].take_unsaved()
-                self._lines += self._snapshot.handled(word, time, marks)
+            if self._handled[word].unsaved or time > self._saved_to[word]:
+                self._saved_to[word] = time
+                digests = self._handled[word].take_unsaved()
+                self._lines += self._snapshot.handled(word, time, digests)
         clocks = (member, event, query, incarnation)
         if clocks != self._clocks:
             self._clocks = clocks

@@ -12,7 +12,7 @@ from serfd.gossip.outbox import Outbox
 from serfd.limits import Bucket
 from serfd.serf.coalesce import UserCoalescer
 from serfd.serf.deadlines import Due, SerfContext
-from serfd.serf.handled import MARKS_MAX, Handled, mark
+from serfd.serf.handled import DIGESTS_MAX, Handled, digest_of
 from serfd.serf.lamport import LamportClock
 from serfd.serf.recent_ring import RecentRing
 from serfd.wire.gomsgpack import as_bytes
@@ -128,8 +128,8 @@ class EventReceiver:
         self.seen: RecentRing[tuple[str, bytes]] = RecentRing()
         """Name and payload of the latest events."""
         self.handled = Handled()
-        self._coalescing: deque[bytes] = deque(maxlen=MARKS_MAX + 1)
-        """Marks of events that count as handled only when the coalescer is flushed."""
+        self._coalescing: deque[bytes] = deque(maxlen=DIGESTS_MAX + 1)
+        """Digests of events that count as handled only when the coalescer is flushed."""
         self._missing: int | None = None
         """The missing event for which a timer is set."""
         self._asked = 0
@@ -160,7 +160,7 @@ class EventReceiver:
     def ignore(self, event: UserEvent) -> None:
         """Regard an event as seen, without emitting it."""
         if self._is_new(event):
-            self.handled.add(_mark(event))
+            self.handled.add(_event_digest(event))
 
     def heard(self, event: UserEvent) -> bool:
         """A user event arrived. Return whether it is new.
@@ -169,7 +169,7 @@ class EventReceiver:
         """
         if not self._is_new(event):
             return False
-        is_new = _mark(event) not in self.handled
+        is_new = _event_digest(event) not in self.handled
         if is_new:
             self._context.metrics.count_one_of("serf.events", event.name)
         # An event that was handled before a restart still closes its gap in the order.
@@ -244,21 +244,21 @@ class EventReceiver:
     def _deliver(self, events: list[UserEvent]) -> None:
         """Emit events, or hold them back in order to coalesce them."""
         for event in events:
-            if (its_mark := _mark(event)) in self.handled:
+            if (digest := _event_digest(event)) in self.handled:
                 continue
             if self._coalescer.take(event, self._context.time.now):
-                self._coalescing.append(its_mark)
+                self._coalescing.append(digest)
                 due = self._coalescer.window.due
                 assert due is not None
                 self._context.timers.set(Due.USER_EVENTS, due)
             else:
-                self.handled.add(its_mark, at=self._context.time.now)
+                self.handled.add(digest, at=self._context.time.now)
                 self._context.effects.append(Emit(event))
 
 
-def _mark(event: UserEvent) -> bytes:
+def _event_digest(event: UserEvent) -> bytes:
     name = as_bytes(event.name)
-    return mark(event.ltime, b"%d:%b%b" % (len(name), name, event.payload))
+    return digest_of(event.ltime, b"%d:%b%b" % (len(name), name, event.payload))
 
 
 class _Waiting(NamedTuple):

@@ -54,7 +54,7 @@ class PushPullState(NamedTuple):
     query_ltime: int
     handled_events: bytes = b""
     handled_queries: bytes = b""
-    """Marks (`serfd.serf.handled`), in fields that real agents lack and skip."""
+    """Digests (`serfd.serf.handled`), in fields that real agents lack and skip."""
 
 
 def encode_state(state: PushPullState) -> bytes:
@@ -65,12 +65,12 @@ def encode_state(state: PushPullState) -> bytes:
             "Events": [{"Name": name, "Payload": payload or None} for name, payload in events],
             "LTime": ltime,
         }
-    marks = {"HandledEvents1": state.handled_events, "HandledQueries1": state.handled_queries}
+    digests = {"HandledEvents1": state.handled_events, "HandledQueries1": state.handled_queries}
     return _HEAD + pack(
         {
             "EventLTime": state.event_ltime,
             "Events": slots,
-            **{key: value for key, value in marks.items() if value},
+            **{key: value for key, value in digests.items() if value},
             "LTime": state.ltime,
             "LeftMembers": state.left_members,
             "QueryLTime": state.query_ltime,
@@ -105,7 +105,7 @@ def _decode_in_steps(body: bytes) -> Generator[None, None, PushPullState]:
     # The lists can be long, so they are read element by element, each with a limit.
     parts = split(body, what)
     clocks = singles(parts, (b"LTime", b"EventLTime", b"QueryLTime"), what)
-    marks = singles(parts, (b"HandledEvents1", b"HandledQueries1"), what)
+    digests = singles(parts, (b"HandledEvents1", b"HandledQueries1"), what)
     statuses: dict[str, int] = {}
     key = b"StatusLTimes"
     for name, ltime in scalar_pairs(parts.get(key, b""), what, limit=_MEMBERS_MAX):
@@ -126,8 +126,8 @@ def _decode_in_steps(body: bytes) -> Generator[None, None, PushPullState]:
         lamport_time(clocks, what, b"EventLTime"),
         events,
         lamport_time(clocks, what, b"QueryLTime"),
-        raw(marks, what, b"HandledEvents1"),
-        raw(marks, what, b"HandledQueries1"),
+        raw(digests, what, b"HandledEvents1"),
+        raw(digests, what, b"HandledQueries1"),
     )
 
 

@@ -86,21 +86,30 @@ def test_lines_tell_the_clocks(lines: list[str], times: tuple[int, ...]) -> None
 LIFE = ["alive: n1 10.0.0.1:1", "clock: 5", "event-clock: 6", "query-clock: 7", "#incarnation: 8"]
 
 
-@pytest.mark.parametrize(
-    ("rejoin_after_leave", "lines", "expected"),
-    [
-        (False, [*LIFE, "leave"], ({}, {}, 0, 0, 0, 8, False)),
-        (False, [*LIFE, "leave", "clock: 9"], ({}, {}, 9, 0, 0, 8, False)),
-        (False, [*LIFE, "leave", *LIFE], ({"n1": "10.0.0.1:1"}, {}, 5, 6, 7, 8, False)),
-        (True, [*LIFE, "leave", "clock: 9"], ({"n1": "10.0.0.1:1"}, {}, 9, 6, 7, 8, True)),
-        (True, LIFE, ({"n1": "10.0.0.1:1"}, {}, 5, 6, 7, 8, False)),
-    ],
-)
-def test_after_a_leave_no_member_is_remembered_unless_the_node_is_to_rejoin(
-    rejoin_after_leave: bool, lines: list[str], expected: tuple[object, ...]
-) -> None:
-    remembered = replay(lines, rejoin_after_leave=rejoin_after_leave)
-    assert remembered[:7] == expected
+def test_a_leave_erases_members_and_clocks_but_not_the_incarnation() -> None:
+    remembered = replay([*LIFE, "leave"], rejoin_after_leave=False)
+    assert (remembered.nodes, remembered.lost) == ({}, {})
+    assert (remembered.clock, remembered.event_clock, remembered.query_clock) == (0, 0, 0)
+    assert remembered.incarnation == 8
+    assert not remembered.leave_ignored
+    assert remembered.warnings == []
+
+
+def test_lines_after_a_leave_count() -> None:
+    remembered = replay(
+        [*LIFE, "leave", "alive: n2 10.0.0.2:1", "clock: 9"], rejoin_after_leave=False
+    )
+    assert remembered.nodes == {"n2": "10.0.0.2:1"}
+    assert (remembered.clock, remembered.event_clock) == (9, 0)
+
+
+@pytest.mark.parametrize("has_left", [True, False])
+def test_a_node_that_is_to_rejoin_remembers_everything_even_after_a_leave(has_left: bool) -> None:
+    remembered = replay([*LIFE, "leave"] if has_left else LIFE, rejoin_after_leave=True)
+    assert remembered.nodes == {"n1": "10.0.0.1:1"}
+    assert (remembered.clock, remembered.event_clock, remembered.query_clock) == (5, 6, 7)
+    assert remembered.incarnation == 8
+    assert remembered.leave_ignored is has_left
     assert remembered.warnings == []
 
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from serfd.events import Query, UserEvent
-from serfd.serf.handled import MARKS_MAX, Handled, mark
+from serfd.serf.handled import DIGESTS_MAX, Handled, digest_of
 from tests.one_node import OneNode
 from tests.serf.messages import query, user_event
 from tests.serf.test_snapshot_writer import written
@@ -76,13 +76,13 @@ def test_a_snapshot_tells_what_was_handled(appended, new):
 
 def test_messages_whose_marks_were_dropped_are_old_after_a_restart():
     before, after = Handled(), Handled()
-    marks = [mark(5 + number // 100, b"%d" % number) for number in range(MARKS_MAX + 150)]
-    for one in marks:
+    digests = [digest_of(5 + number // 100, b"%d" % number) for number in range(DIGESTS_MAX + 150)]
+    for one in digests:
         before.add(one)
     after.restore([before.encoded()], clock=100)
-    assert all(one in after for one in marks)
-    assert mark(7, b"new") not in after
-    assert mark(5, b"new") not in before
+    assert all(one in after for one in digests)
+    assert digest_of(7, b"new") not in after
+    assert digest_of(5, b"new") not in before
 
 
 def test_an_address_that_answers_a_join_late_brings_new_events():
