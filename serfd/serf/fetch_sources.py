@@ -42,11 +42,14 @@ class FetchSources:
 
     def choose(self, owner: Peer, tries: int) -> Peer:
         """Return whom to ask for the definitions of `owner`, after so many tries in vain."""
-        if not self.spares_owner(tries):
-            return owner if tries % 2 == 0 else self._random_member(default=owner)
-        if tries < SENDER_TRIES and self._may_answer(sender := self._sender_of_rumour(owner)):
-            return sender
-        return self._random_member(default=owner)
+        if self.spares_owner(tries):
+            if tries < SENDER_TRIES and self._may_answer(sender := self._sender_of_rumour(owner)):
+                return sender
+            return max(self._draw(), key=self._promise, default=owner)
+        if tries % 2 == 0:
+            return owner
+        others = (peer for peer in self._draw() if peer.name != owner.name)
+        return max(others, key=self._promise, default=owner)
 
     def spares_owner(self, tries: int) -> bool:
         """Whether other members are asked instead of the owner, after so many tries."""
@@ -67,12 +70,12 @@ class FetchSources:
             sender = self._sender = (owner.told_by and self._table.at(owner.told_by)) or owner
         return sender
 
-    def _random_member(self, *, default: Peer) -> Peer:
-        return max(
-            self._table.choose_alive(DRAWS, self._context.rng),
-            key=lambda peer: (self._may_answer(peer), SERVICES_TAG in tags_of(peer.meta)),
-            default=default,
-        )
+    def _draw(self) -> list[Peer]:
+        return self._table.choose_alive(DRAWS, self._context.rng)
+
+    def _promise(self, peer: Peer) -> tuple[bool, bool]:
+        """Rank a member by how likely it is to answer a fetch."""
+        return self._may_answer(peer), SERVICES_TAG in tags_of(peer.meta)
 
     def _may_answer(self, peer: Peer) -> bool:
         now = self._context.time.now

@@ -10,7 +10,7 @@ from serfd.errors import WireError
 from serfd.gossip.exchange import Fetch
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.peer import Peer
-from serfd.limits import Bucket
+from serfd.limits import Backoff, Bucket
 from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.fetch_sources import OWNER_AFTER, FetchSources
 from serfd.text import shown
@@ -22,7 +22,7 @@ FETCHES_MAX = 3
 BATCH = 32
 """Digests in one fetch; its answer is decoded in one iteration of the reactor."""
 PATIENCE = 21
-"""Tries, in about five seconds, after which definitions count as unavailable."""
+"""Tries, in four to five seconds, after which definitions count as unavailable."""
 ACKS_FREE = 24
 """Requests to agents that merely ack which do not count as tries, in a large cluster."""
 PAUSE_MAX = 30.0
@@ -74,6 +74,10 @@ class ServiceFetches:
         """When to ask for each digest; those being asked for are missing."""
         self._running = 0
         self._sources = FetchSources(context, memberlist.table)
+        interval = config.gossip_interval
+        self._while_spreading = Backoff(first=interval / 10, longest=min(interval / 2, PAUSE_MAX))
+        """The pauses of the first tries, in which other members may get the definitions."""
+        self._when_overdue = Backoff(first=interval, longest=PAUSE_MAX)
         self._fruitless = Bucket(FRUITLESS_RATE, FRUITLESS_RATE)
         context.sizes.add("fetches", lambda: self._running, FETCHES_MAX)
         context.sizes.add("wanted definitions", self._wants, lambda: len(memberlist.table))
@@ -175,6 +179,8 @@ class ServiceFetches:
                 shown(owner.name),
                 owner.address,
             )
-        steps = min(want.tries, 6) << min(max(want.tries - OWNER_AFTER, 0), 16)
-        pause = min(PAUSE_MAX, steps * self._config.gossip_interval / 10)
+        if want.tries <= OWNER_AFTER:
+            pause = self._while_spreading.pause(want.tries)
+        else:
+            pause = self._when_overdue.pause(want.tries - OWNER_AFTER)
         self._next_tries.set(digest, self._context.time.now + pause)

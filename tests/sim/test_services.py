@@ -139,13 +139,14 @@ def test_the_previous_services_stay_until_the_new_ones_arrive(monkeypatch, caplo
     spread(cluster, "n0", API, limit=service_fetches.PAUSE_MAX)
 
 
-def test_a_newcomer_distrusts_its_view_until_any_member_has_sent_the_services(monkeypatch):
+@pytest.mark.parametrize("outage", [20, 100])
+def test_a_newcomer_distrusts_its_view_until_any_member_has_sent_the_services(outage, monkeypatch):
     cluster = make(2, 1)
     spread(cluster, "n0", WEB)
     for process in cluster.running:
         hangs_up(process, monkeypatch)
     node = newcomer(cluster)
-    cluster.pass_time(20)
+    cluster.pass_time(outage)
     assert node.trust is Trust.FETCHING
     monkeypatch.undo()
     hangs_up(cluster.processes["n0"], monkeypatch)
