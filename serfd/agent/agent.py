@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.threads import deferToThreadPool
 
 from serfd import __version__
 from serfd.agent.history import History
@@ -36,6 +35,7 @@ from serfd.limits import event_lines
 from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics
 from serfd.net.resolve import resolve
+from serfd.net.threads import FILES, ThreadPools, Threads
 from serfd.problems import Diagnosis, NodeProblem
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
@@ -148,6 +148,7 @@ class Agent:
         self.reactor = reactor
         """Twisted's. It is `Any` because plugins pass it to functions of Twisted, each of which
         asks for another interface."""
+        self.threads: Threads = ThreadPools(reactor)
         self._port = port
         self._shut_down = shut_down
         self.started_at = reactor.seconds()
@@ -428,9 +429,8 @@ class Agent:
     def in_thread(
         self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> "Deferred[T]":
-        """Run blocking code in a thread; fires with its result."""
-        pool = self.reactor.getThreadPool()
-        return deferToThreadPool(self.reactor, pool, function, *args, **kwargs)
+        """Run blocking code in one of the threads for serfd's own files; fires with its result."""
+        return self.threads.run(FILES, function, *args, **kwargs)
 
     def run(
         self,

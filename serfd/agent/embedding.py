@@ -21,7 +21,7 @@ from serfd.config.settings import Config
 from serfd.errors import CommandError, ConfigError, SerfdError
 from serfd.events import Event, MemberEvent, Query, UserEvent
 from serfd.metrics import Metrics
-from serfd.net.reactor import with_steady_clock
+from serfd.net.reactor import BorrowedReactor
 
 QUERIES_MAX = 64
 """Queries that may wait to be read; after that the oldest is dropped."""
@@ -108,7 +108,8 @@ class EmbeddedNode:
         """Become a member of a cluster of one. Raises ConfigError; see `serfd.aio.Cluster`."""
         given = {"node_name": name, "bind": bind, "tags": dict(tags), "encrypt_key": key}
         config = _checked({**given, **settings})
-        self._reactor = reactor = with_steady_clock(reactor)
+        reactor = BorrowedReactor(reactor)
+        self._reactor: Any = reactor
         self._ended: Exception | None = None
         self._streams: WeakSet[Events] = WeakSet()
         self._node = LocalNode(config, reactor, Metrics(), stop=self._give_up)

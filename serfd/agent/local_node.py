@@ -13,7 +13,6 @@ from random import Random
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.threads import deferToThreadPool
 
 from serfd.agent.agent import Agent
 from serfd.agent.own_address import CHECK_INTERVAL, advertised_address, as_gossiped, bind_address
@@ -184,7 +183,7 @@ class LocalNode:
             await self.driver.run(self.core.move, self.advertised[0])
 
     def _in_thread(self, function: Callable[..., Any], *args: Any) -> "Deferred[Any]":
-        return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), function, *args)
+        return self.agent.in_thread(function, *args)
 
 
 def _build_node(

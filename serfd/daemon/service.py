@@ -32,6 +32,7 @@ from serfd.daemon.setup import (
     warn_of_settings,
 )
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
+from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.doctor.doctor import Doctor
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, CommandError, SerfdError
 from serfd.host.host import PluginHost
@@ -90,6 +91,8 @@ class Service:
         self._read_config = read_again
         self._phase = _Phase.RUNNING
         self._status = EXIT_DONE
+        self._threads_until = 0.0
+        """When a stop abandons the threads that are still working, on the reactor's clock."""
         self._failure: SerfdError | None = None
         """Why the daemon could not start or continue."""
         self._reactor = install()
@@ -309,6 +312,8 @@ class Service:
             return
         self._phase = _Phase.STOPPING
         self._status = status
+        self._threads_until = self._reactor.seconds() + self._config.hook_timeout
+        self._end_within(self._config.hook_timeout + STOP_MARGIN_MAX)
         self._join.stop()
         systemd.notify("STOPPING=1")
         _log.info("requesting serf shutdown")
@@ -333,6 +338,10 @@ class Service:
                 _log.debug("The last metrics are lost: statsite does not read them")
         self._stop_now()
 
+    def _end_within(self, seconds: float) -> None:
+        end_within(seconds, lambda: self._status)
+        self._signals.end_within(seconds + STOP_MARGIN_MAX)  # in case that thread cannot run
+
     def _cannot_end(self, failure: Any) -> None:
         _log.error("Graceful stop failed", extra={"details": failure})
         self._stop_now()
@@ -343,6 +352,7 @@ class Service:
         self._phase = _Phase.OVER
         self._node.stop()
         _log.info("shutdown complete")
+        self._end_within(max(self._threads_until - self._reactor.seconds(), EXIT_TIME))
         if self._reactor.running:
             self._reactor.stop()
 

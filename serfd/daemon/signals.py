@@ -74,6 +74,11 @@ class Signals:
         for number in (*STOPPING, signal.SIGHUP, signal.SIGUSR1):
             signal.signal(number, self._caught)
 
+    def end_within(self, seconds: float) -> None:
+        """End the process after this time, even if C code holds the interpreter by then."""
+        if self._state is not _State.HURRIED:
+            self._deadline.set(seconds)
+
     def _caught(self, number: int, frame: object) -> None:
         if self._state is _State.HURRIED:
             return

@@ -19,6 +19,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from serfd.net import nested_loops
+from serfd.net.threads import Executors
 
 T = TypeVar("T")
 
@@ -71,6 +72,7 @@ class GuestLoop(asyncio.SelectorEventLoop):
         super().__init__(self._sockets)
         self._is_stock = False
         self.set_exception_handler(_log_error)
+        self.set_default_executor(Executors())
 
     def at_once(self, act: Callable[[], T]) -> T:
         """Call `act`, and then what it has scheduled: a coroutine resumes as soon as in Twisted."""

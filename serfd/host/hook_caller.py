@@ -22,6 +22,7 @@ from serfd.host.plugin_tasks import PluginTasks
 from serfd.host.stall import Interrupted, StallWatch
 from serfd.limits import LimitedLog
 from serfd.net.ports import Opener
+from serfd.net.threads import CURRENT_POOL, pool_of
 
 if TYPE_CHECKING:
     from serfd.host.building import LoadedPlugin
@@ -55,6 +56,7 @@ class HookCaller:
     ) -> None:
         """`changed` is called when a function that runs like a hook has paused or ended."""
         self._name = plugin.name
+        self._pool = pool_of(plugin.name)
         self._hooks = plugin.hooks
         self._agent = plugin.agent
         self._settings = plugin.settings
@@ -161,13 +163,17 @@ class HookCaller:
         self, call: HookCall, limit: float, function: Callable[[], object]
     ) -> HookResult | Deferred[HookResult]:
         self._tally.called()
+        outer_pool = CURRENT_POOL.set(self._pool)  # tasks inherit it
         try:
             result = self._measured(call, function)
             if result is None or not isinstance(result, Awaitable):
                 return _done(call, result)
         except _ERRORS as error:
             return self._raised(call, error)
-        return self._wait_for(result, call, limit)
+        else:
+            return self._wait_for(result, call, limit)
+        finally:
+            CURRENT_POOL.reset(outer_pool)
 
     def _wait_for(
         self, awaitable: Awaitable[object], call: HookCall, limit: float

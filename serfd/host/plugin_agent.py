@@ -25,6 +25,7 @@ from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
 from serfd.logs.formats import level_number
 from serfd.metrics import Metrics, Unit
 from serfd.net.ports import OpenPort, Received
+from serfd.net.threads import pool_of
 from serfd.problems import HistoryEntry, NodeProblem
 from serfd.subprocesses.process import ProcessResult, inherited_environment
 from serfd.telemetry.process_figures import measure_process
@@ -41,8 +42,7 @@ OUTPUT_MAX = 65_536
 
 
 THREADS_MAX = 4
-"""Threads that a plugin may use at the same time, of the ten that all plugins and the daemon share.
-"""
+"""Calls of a plugin's `in_thread` that run at the same time; further ones wait."""
 
 
 class PluginAgent(ClusterAgent):
@@ -57,7 +57,7 @@ class PluginAgent(ClusterAgent):
         super().__init__(agent)
         self._state_root = state_root
         self._subscriptions = Subscriptions()
-        self._threads = PluginThreads(agent)
+        self._threads = PluginThreads(agent, plugin)
         self._ports: PluginPorts
         self.plugin = plugin
         """The plugin's name in the configuration: `notebook` for `[plugins.notebook]`."""
@@ -375,8 +375,9 @@ class PluginMetrics:
 class PluginThreads:
     """Runs blocking functions of one plugin in threads; if too many are running, others wait."""
 
-    def __init__(self, agent: Agent) -> None:
+    def __init__(self, agent: Agent, plugin: str) -> None:
         self._agent = agent
+        self._pool = pool_of(plugin)
         self._free = DeferredSemaphore(THREADS_MAX)
 
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> "Deferred[T]":
@@ -388,7 +389,7 @@ class PluginThreads:
 
         def start(_: object) -> "Deferred[T]":
             result: Deferred[T] = Deferred()
-            running = self._agent.in_thread(function, *args, **kwargs)
+            running = self._agent.threads.run(self._pool, function, *args, **kwargs)
             _ = running.addBoth(release).chainDeferred(result)
             return result
 

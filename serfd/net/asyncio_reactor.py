@@ -2,14 +2,13 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 
 from serfd.net.reactor import seconds_since_boot
-from serfd.net.resolve import install_resolver
+from serfd.net.system_resolver import SystemResolver
 
 
 class AsyncioReactor(AsyncioSelectorReactor):
@@ -29,14 +28,10 @@ class AsyncioReactor(AsyncioSelectorReactor):
         self.seconds = seconds
         super().__init__(loop)
         self._loop = loop
-        install_resolver(self)
+        self.installNameResolver(SystemResolver(self))
 
     def installWaker(self) -> None:
         """Do nothing: threads wake the loop themselves."""
-
-    def getThreadPool(self) -> Any:
-        """Return the loop's own threads, in the form that Twisted expects."""
-        return _Executor(self._loop)
 
     def _onTimer(self) -> None:
         # uvloop runs due timers, and what these schedule, before it reads sockets again. Then the
@@ -53,29 +48,3 @@ class AsyncioReactor(AsyncioSelectorReactor):
         timer: asyncio.TimerHandle | None = getattr(self, "_timerHandle", None)
         if timer is not None:
             timer.cancel()
-
-
-class _Executor:
-    """The part of Twisted's `ThreadPool` that `deferToThreadPool` uses."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-
-    def callInThreadWithCallback(
-        self,
-        done: Callable[..., None],
-        function: Callable[..., Any],
-        *args: Any,
-        **kwargs: Any,
-    ) -> None:
-        """Call `function` in a thread, then `done` with whether it succeeded and the result."""
-
-        def call() -> None:
-            try:
-                result = function(*args, **kwargs)
-            except BaseException:  # noqa: BLE001 - passed on, as by Twisted's pool
-                done(success=False, result=Failure())
-            else:
-                done(success=True, result=result)
-
-        _ = self._loop.run_in_executor(None, call)

@@ -8,12 +8,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
-from twisted.internet.defer import Deferred, DeferredQueue, ensureDeferred
+from twisted.internet.defer import Deferred, DeferredQueue
 from twisted.internet.error import ConnectError
 from twisted.internet.protocol import ClientCreator, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from serfd.effects import Address
 from serfd.net.resolve import resolve
 
 if TYPE_CHECKING:
@@ -23,9 +22,6 @@ T = TypeVar("T")
 
 ATTEMPT_DELAY = 0.25
 """Seconds after which the next address is tried as well: RFC 8305, 5."""
-
-_lookups: dict[tuple[object, str], list[Deferred[list[Address]]]] = {}
-"""Those who wait for each lookup under way, by reactor and name."""
 
 
 class Stream(Protocol):
@@ -105,7 +101,7 @@ async def dial(reactor: Any, host: str, port: int) -> Stream:
     """
     untried = [host]
     if not (isIPAddress(host) or isIPv6Address(host)):
-        found = await _look_up(reactor, host)
+        found = await resolve(reactor, host, default_port=port)
         untried = sorted((each.host for each in found), key=lambda ip: ":" in ip)
     outcomes: DeferredQueue[Stream | None] = DeferredQueue()
     attempts: list[Deferred[None]] = []
@@ -129,22 +125,3 @@ async def dial(reactor: Any, host: str, port: int) -> Stream:
     finally:
         for attempt in attempts:
             attempt.cancel()
-
-
-def _look_up(reactor: Any, host: str) -> Deferred[list[Address]]:
-    """Share a lookup under way: it keeps its thread when cancelled, so repeats would take all."""
-
-    def ended(outcome: list[Address] | Failure) -> None:
-        del _lookups[reactor, host]
-        while waiting:
-            if isinstance(outcome, Failure):
-                waiting.pop().errback(ValueError(outcome.getErrorMessage()))
-            else:
-                waiting.pop().callback(outcome)
-
-    is_new = (reactor, host) not in _lookups
-    waiting = _lookups.setdefault((reactor, host), [])
-    waiting.append(found := Deferred[list[Address]](waiting.remove))
-    if is_new:
-        _ = ensureDeferred(resolve(reactor, host, default_port=0)).addBoth(ended)
-    return found

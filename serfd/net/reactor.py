@@ -8,8 +8,10 @@ from typing import Any
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.main import installReactor
 from twisted.python import log, runtime
+from twisted.python.threadpool import ThreadPool
 
-from serfd.net.resolve import install_resolver
+from serfd.net.system_resolver import SystemResolver
+from serfd.net.threads import CURRENT_POOL, POOL_SIZE
 
 seconds_since_boot = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 """Return monotonic seconds. Unlike `time.monotonic`, this clock also runs during a suspend."""
@@ -35,9 +37,21 @@ class MonotonicReactor(EPollReactor):
     def __init__(self, *args: Any) -> None:
         self._to_write: dict[Any, None] = {}
         """Transports that got something to write in this turn."""
+        self._plugin_pools: dict[str, ThreadPool] = {}
         super().__init__(*args)  # type: ignore[no-untyped-call]
-        install_resolver(self)
+        self.installNameResolver(SystemResolver(self))
         self._takes_shortcuts = all(hasattr(self, name) for name in PRIVATE_NAMES)
+
+    def getThreadPool(self) -> ThreadPool:
+        """Return the pool for `deferToThread`; each plugin has its own."""
+        name = CURRENT_POOL.get()
+        if not name:
+            return super().getThreadPool()
+        if name not in self._plugin_pools:
+            self._plugin_pools[name] = pool = ThreadPool(0, POOL_SIZE, name)
+            self.callWhenRunning(pool.start)
+            self.addSystemEventTrigger("during", "shutdown", pool.stop)
+        return self._plugin_pools[name]
 
     def addWriter(self, writer: Any) -> None:
         """Let a transport write at the end of this turn.
@@ -104,19 +118,19 @@ def install() -> MonotonicReactor:
     return reactor
 
 
-def with_steady_clock(reactor: Any) -> Any:
-    """Return a running reactor with this module's clock, if its own follows the wall clock.
-
-    A step of the wall clock still moves its timers, but what they call then sees the right time.
-    """
-    return _SteadyReactor(reactor) if reactor.seconds is runtime.seconds else reactor
-
-
-class _SteadyReactor:
-    seconds = staticmethod(seconds_since_boot)
+class BorrowedReactor:
+    """An application's running reactor, as an embedded node uses it; the reactor is not changed."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
+        if reactor.seconds is runtime.seconds:
+            # A step of the wall clock still moves the timers, but what they call sees the right
+            # time.
+            self.seconds = seconds_since_boot
+        # Twisted's own resolver would fill the application's threads. One that the application has
+        # installed may know other names than the system does.
+        if type(getattr(reactor, "nameResolver", None)).__name__ == "GAIResolver":
+            self.nameResolver = SystemResolver(reactor)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._reactor, name)

@@ -3,8 +3,7 @@
 import logging
 import re
 import socket
-from collections.abc import Callable, Sequence
-from inspect import signature
+from collections.abc import Sequence
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,6 @@ from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.error import CannotListenError, ConnectError, ConnectionClosed
 from twisted.internet.interfaces import (
     IAddress,
-    IHostnameResolver,
     IHostResolution,
     IReactorPluggableNameResolver,
     IResolutionReceiver,
@@ -22,6 +20,7 @@ from zope.interface import implementer
 
 from serfd.address import split_address
 from serfd.effects import Address
+from serfd.net.system_resolver import SystemResolver
 
 ADDRESSES_MAX = 256
 """At most this many addresses are used for one name; further ones are ignored."""
@@ -78,19 +77,26 @@ async def resolve(
 
 
 async def _addresses_of(reactor: IReactorPluggableNameResolver, host: str) -> list[str]:
-    """Look a host up with the system's resolver. Raises ValueError if there is no address."""
-    receiver = _Receiver()
+    """Look a host up with the reactor's resolver. Raises ValueError if there is no address."""
+    resolver, why = reactor.nameResolver, "no such host"
+    found: Sequence[Any] = ()
     try:
         host.encode("idna")
-    except UnicodeError:
-        # The name is invalid, and Twisted's resolver would never answer.
-        receiver.resolutionComplete()
-    else:
-        reactor.nameResolver.resolveHostName(receiver, host)
-    found = await receiver.done
+        if isinstance(resolver, SystemResolver):
+            found = await resolver.look_up(host)
+        else:
+            resolver.resolveHostName(receiver := _Receiver(), host)
+            found = await receiver.done
+    except socket.gaierror as error:
+        if error.errno == socket.EAI_AGAIN:  # no name server answered: the name may exist
+            why = (error.strerror or "").lower()
+    except ValueError:
+        pass  # the name is malformed
+    except (OSError, RuntimeError) as error:  # too many open files, or threads
+        why = str(error)
     if not found:
-        raise ValueError(f"lookup {host}: {receiver.why}")
-    return found[:ADDRESSES_MAX]
+        raise ValueError(f"lookup {host}: {why}")
+    return list(dict.fromkeys(address.host for address in found))[:ADDRESSES_MAX]
 
 
 async def _targets_of(
@@ -166,63 +172,19 @@ def _system_servers() -> list[tuple[str, int]]:
 
 @implementer(IResolutionReceiver)
 class _Receiver:
-    def __init__(self) -> None:
-        self.done: Deferred[list[str]] = Deferred()
-        self.why = "no such host"
-        """The reason to report if no address is found."""
-        self._hosts: dict[str, None] = {}
+    """Collects the answer of a resolver other than ours: an application's, or a simulated one."""
 
-    def failed(self, error: OSError) -> None:
-        """Store the reason of a failure. `SystemResolver` calls it before `resolutionComplete`."""
-        if error.errno == socket.EAI_AGAIN:
-            # No name server answered: the name may exist.
-            self.why = (error.strerror or "").lower()
+    def __init__(self) -> None:
+        self.done: Deferred[list[IAddress]] = Deferred()
+        self._addresses: list[IAddress] = []
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
         """Do nothing; Twisted's interface requires this method."""
 
     def addressResolved(self, address: IAddress) -> None:
         """Add an address."""
-        found: Any = address
-        self._hosts[found.host] = None
+        self._addresses.append(address)
 
     def resolutionComplete(self) -> None:
         """Return all addresses to the caller."""
-        self.done.callback(list(self._hosts))
-
-
-def install_resolver(reactor: Any) -> None:
-    """Let failed lookups say why, if the reactor's resolver, a private class, still allows it."""
-    stock = type(reactor.nameResolver)
-    if "getaddrinfo" in signature(stock).parameters:
-        reactor.installNameResolver(SystemResolver(reactor, stock))
-
-
-@implementer(IHostnameResolver)
-class SystemResolver:
-    """Twisted's resolver, which also reports to a `_Receiver` why no address was found."""
-
-    def __init__(self, reactor: Any, stock: Callable[..., IHostnameResolver]) -> None:
-        self._stock = stock
-        self._reactor = reactor
-
-    def resolveHostName(
-        self, resolutionReceiver: IResolutionReceiver, *args: Any, **kwargs: Any
-    ) -> IHostResolution:
-        """Look a name up, as Twisted's interface specifies."""
-
-        def look_up(*asked: Any, **more: Any) -> Any:
-            try:
-                return socket.getaddrinfo(*asked, **more)
-            except socket.gaierror as error:
-                # This runs in a thread, but before the reactor's thread gets the error.
-                if isinstance(resolutionReceiver, _Receiver):
-                    resolutionReceiver.failed(error)
-                raise
-            except (OSError, ValueError) as error:
-                # The process has too many open files, or the name is malformed. Twisted handles
-                # only gaierror; after any other exception it would never answer.
-                raise socket.gaierror(socket.EAI_FAIL, str(error)) from error
-
-        asking = self._stock(self._reactor, getaddrinfo=look_up)
-        return asking.resolveHostName(resolutionReceiver, *args, **kwargs)
+        self.done.callback(self._addresses)

@@ -207,6 +207,36 @@ class VirtualDriver:
             deferred.callback(issued.result)
 
 
+class VirtualThreads:
+    """Threads for which virtual time stands still."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        """The real time that they have taken."""
+        # The threads stay alive: a new thread may get the identity of one that has ended.
+        self._threads = [ThreadPoolExecutor(1) for _ in range(THREADS)]
+        self._turns = cycle(self._threads)
+
+    def run(
+        self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run the function to its end, in another thread than the call before.
+
+        So objects that must stay in one thread, such as SQLite's connections, fail as they do in
+        the daemon.
+        """
+        started = monotonic()
+        running = next(self._turns).submit(function, *args, **kwargs)
+        result = execute(running.result)
+        self.seconds += monotonic() - started
+        return result
+
+    def end(self) -> None:
+        """End the threads."""
+        for thread in self._threads:
+            thread.shutdown()
+
+
 class VirtualAgent(Agent):
     """An agent that stops virtual time while it waits for a thread or a program."""
 
@@ -230,14 +260,7 @@ class VirtualAgent(Agent):
         self.started_at = process.started_at
         self.random.seed(f"{cluster.seed} {process.key} {process.number} plugins")
         self._away = 0.0
-        # The threads stay alive: a new thread may get the identity of one that has ended.
-        self._threads = [ThreadPoolExecutor(1) for _ in range(THREADS)]
-        self._turns = cycle(self._threads)
-
-    def end_threads(self) -> None:
-        """End the threads that `in_thread` uses."""
-        for thread in self._threads:
-            thread.shutdown()
+        self.threads: VirtualThreads = VirtualThreads()
 
     def wall_clock(self) -> float:
         """Return the virtual seconds since 1970, which are the same on all nodes."""
@@ -245,21 +268,7 @@ class VirtualAgent(Agent):
 
     def own_seconds(self) -> float:
         """Real seconds, without the time that threads and programs took."""
-        return monotonic() - self._away
-
-    def in_thread(
-        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
-    ) -> "Deferred[T]":
-        """Run the function to its end, in another thread than the call before.
-
-        So objects that must stay in one thread, such as SQLite's connections, fail as they do in
-        the daemon.
-        """
-        started = monotonic()
-        running = next(self._turns).submit(function, *args, **kwargs)
-        result = execute(running.result)
-        self._away += monotonic() - started
-        return result
+        return monotonic() - self._away - self.threads.seconds
 
     def run(
         self,
@@ -334,7 +343,7 @@ class VirtualDaemon:
         logging.getLogger("serfd").removeHandler(self.agent.log)
         self.reactor.end()
         self._driver.stop()
-        self.agent.end_threads()
+        self.agent.threads.end()
         self._loop.close()
         for journal in self._journals:
             journal.close()
@@ -342,7 +351,7 @@ class VirtualDaemon:
             as_built(plugin).forget()
 
     def _spawn(self, name: str, root: object, ended: Ended) -> VirtualChild:
-        local = {each: getattr(self.agent, each) for each in ("in_thread", "log", "random")}
+        local = {each: getattr(self.agent, each) for each in ("threads", "log", "random")}
         return VirtualChild(self.host.runtime, local, root, ended)
 
     def _read_again(self) -> None:

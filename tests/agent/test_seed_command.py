@@ -17,7 +17,6 @@ __all__ = ["reactor", "run_until"]
 
 @pytest.fixture
 def nodes(reactor):
-    reactor.getThreadPool().start()
     configs = [Config(node_name=name, bind="127.0.0.1:0") for name in "abc"]
     nodes = [LocalNode(config, reactor, Metrics(), stop=pytest.fail) for config in configs]
     for node in nodes:
@@ -26,7 +25,6 @@ def nodes(reactor):
     for node in nodes:
         node.stop()
     reactor.iterate(0)
-    reactor.getThreadPool().stop()
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from time import monotonic
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, execute, fail, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.process import reapAllProcesses
 
 from serfd.checks.check import Check
@@ -24,6 +24,7 @@ from serfd.config.checks import CheckSettings
 from serfd.effects import Address
 from serfd.host.plugin_agent import PluginAgent
 from serfd.http.client import HttpTarget
+from serfd.net.threads import ThreadPools
 from serfd.subprocesses.process import run_process
 from tests.certificates import Authority
 from tests.plugins.generated_files import Node
@@ -41,12 +42,10 @@ class RealNode(Node):
         super().__init__()
         self.reactor = reactor
         self.random = Random(1)
+        self.threads = ThreadPools(reactor)
 
     def run(self, argv, **options):
         return run_process(self.reactor, argv, **options)
-
-    def in_thread(self, function, *args, **kwargs):
-        return execute(function, *args, **kwargs)
 
 
 @pytest.fixture
@@ -184,15 +183,6 @@ def test_a_name_is_reached_behind_an_address_that_refuses_and_one_that_is_silent
         monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: found)
         assert run(http=f"http://localhost:{port}/200") == (PASSING, "200 OK")
         assert HttpTarget(f"http://localhost:{port}/200").post(1.5).run(b"").status == 200
-
-
-def test_a_lookup_that_hangs_is_not_started_again(run, monkeypatch):
-    lookups = [fail(ValueError("no such host")), hanging := Deferred()]
-    monkeypatch.setattr("serfd.net.dial.resolve", lambda *_, **__: lookups.pop())
-    for _ in range(3):
-        assert run(timeout=0.01, tcp="db:1") == (CRITICAL, "no answer within 0.01 s")
-    hanging.callback([])
-    assert run(tcp="db:1") == (CRITICAL, "no such host")
 
 
 def test_a_server_that_answers_byte_by_byte_or_not_at_all_has_failed_in_time(run):

@@ -7,6 +7,7 @@ import textwrap
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -99,7 +100,7 @@ def test_the_examples_in_the_docs_are_the_tested_files(example):
 
 def test_the_first_example_works(agent, clock, host, plugins, tmp_path):
     (plugins.own / "notebook.py").write_text(EXAMPLE.read_text())
-    agent.in_thread = execute  # no threads here: it runs immediately
+    agent.threads = SimpleNamespace(run=lambda pool, *call: execute(*call))  # runs at once
     file = tmp_path / "failed.txt"
     host.attach(plugins.load(notebook={"file": str(file)}))
     host.start()

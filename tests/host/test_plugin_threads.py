@@ -16,8 +16,9 @@ class Pool(StandInNode):
     def __init__(self) -> None:
         super().__init__()
         self.running: dict[object, Deferred[Any]] = {}
+        self.threads = self
 
-    def in_thread(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> "Deferred[Any]":
+    def run(self, pool: str, function: Callable[..., Any], *args: Any) -> "Deferred[Any]":
         self.running[args[0]] = ended = Deferred[Any]()
         return ended
 
@@ -29,7 +30,7 @@ def pool() -> Pool:
 
 @pytest.fixture
 def threads(pool: Pool) -> PluginThreads:
-    return PluginThreads(pool)
+    return PluginThreads(pool, "notebook")
 
 
 def outcomes(deferred: "Deferred[Any]") -> list[Any]:

@@ -10,11 +10,11 @@ import pytest
 import uvloop
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import DatagramProtocol
-from twisted.internet.threads import deferToThreadPool
 
 from serfd.net.alarm import Alarm
 from serfd.net.asyncio_reactor import AsyncioReactor
 from serfd.net.resolve import resolve
+from serfd.net.threads import FILES, ThreadPools
 from serfd.net.transport import UdpPort
 
 LOOPS = pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
@@ -65,14 +65,13 @@ def test_after_a_stall_packets_are_read_before_the_nodes_timers_run(new_loop) ->
 
 
 @LOOPS
-def test_names_are_resolved_and_functions_run_in_the_threads_of_the_loop(new_loop) -> None:
+def test_names_are_resolved_and_functions_run_in_threads(new_loop) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         reactor = AsyncioReactor(loop)
 
         def call(function, *args):
-            pool = reactor.getThreadPool()
-            return deferToThreadPool(reactor, pool, function, *args).asFuture(loop)
+            return ThreadPools(reactor).run(FILES, function, *args).asFuture(loop)
 
         assert await call(divmod, 7, 2) == (3, 1)
         with pytest.raises(ZeroDivisionError):

@@ -3,20 +3,17 @@
 import os
 import signal
 import socket
-from types import SimpleNamespace
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.process import Process, reapAllProcesses
 from twisted.internet.protocol import Factory, Protocol
 
 from serfd.net.reactor import PRIVATE_NAMES
-from serfd.net.resolve import SystemResolver, install_resolver
 from serfd.subprocesses.process import run_process
 
 
 def test_the_installed_twisted_has_them_all(reactor):
     assert set(PRIVATE_NAMES) <= set(dir(reactor))
-    assert isinstance(reactor.nameResolver, SystemResolver)
     assert hasattr(Process, "_fork")
     assert hasattr(AsyncioSelectorReactor, "_onTimer")
     assert "_timerHandle" in AsyncioSelectorReactor.__init__.__code__.co_names
@@ -35,12 +32,6 @@ def test_the_reactor_acts_like_twisteds_if_a_name_is_gone(monkeypatch, request):
         assert peer.recv(9) == b"reply"
     reactor.callLater(5, print)
     assert 0 < reactor.timeout() <= 5
-
-
-def test_an_unknown_resolver_stays():
-    installed = []
-    install_resolver(SimpleNamespace(nameResolver=Protocol(), installNameResolver=installed.append))
-    assert installed == []
 
 
 def test_a_program_without_a_group_of_its_own_still_times_out(monkeypatch, reactor, run_until):

@@ -10,7 +10,8 @@ from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 
-from serfd.net.reactor import seconds_since_boot, with_steady_clock
+from serfd.net.reactor import BorrowedReactor, seconds_since_boot
+from serfd.net.system_resolver import SystemResolver
 
 
 @pytest.fixture
@@ -64,7 +65,7 @@ def test_a_cancelled_or_postponed_call_does_not_wake_the_reactor(reactor):
 
 def test_a_reactor_that_follows_the_wall_clock_is_given_the_steady_one(reactor, monkeypatch):
     followed = EPollReactor()
-    steady = with_steady_clock(followed)
+    steady = BorrowedReactor(followed)
     called: list[int] = []
     steady.callLater(0, called.append, 1)
     monkeypatch.setattr(time, "time", lambda: 2e9 + 1e6)
@@ -73,8 +74,14 @@ def test_a_reactor_that_follows_the_wall_clock_is_given_the_steady_one(reactor, 
     assert called == [1]
     followed.waker.connectionLost(None)
     followed._poller.close()
-    for already_steady in (reactor, Clock()):
-        assert with_steady_clock(already_steady) is already_steady
+    assert BorrowedReactor(Clock()).seconds() == 0
+
+
+def test_an_embedded_node_uses_only_a_resolver_that_the_application_has_installed(hand_turned):
+    assert isinstance(BorrowedReactor(hand_turned).nameResolver, SystemResolver)
+    assert not isinstance(hand_turned.nameResolver, SystemResolver)
+    hand_turned.installNameResolver(own := object())
+    assert BorrowedReactor(hand_turned).nameResolver is own
 
 
 def test_what_is_written_is_sent_in_the_same_turn(reactor, connected):

@@ -21,9 +21,6 @@ from serfd.net.resolve import ADDRESSES_MAX, SRV_TARGETS_MAX, SRV_WAITS, resolve
 @pytest.fixture
 def resolved(reactor, run_until):
     """Resolves a string: returns the addresses, or raises."""
-    # The resolver works in threads, which a reactor starts when it runs.
-    pool = reactor.getThreadPool()
-    pool.start()
 
     def resolved(target: str, default_port: int = 7946, servers: Any = ()) -> list[Address]:
         found: list[Any] = []
@@ -36,8 +33,7 @@ def resolved(reactor, run_until):
             return found[0]
         raise found[0].value
 
-    yield resolved
-    pool.stop()
+    return resolved
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any, ClassVar
 
 from twisted.internet.defer import Deferred, execute, succeed
@@ -129,6 +129,10 @@ class Node(Agent):
     def put(self, *members: Member) -> None:
         self.changes += 1
         self.known.update((each.name, each) for each in members)
+
+    @property
+    def threads(self) -> Any:
+        return SimpleNamespace(run=lambda pool, *call, **kwargs: self.in_thread(*call, **kwargs))
 
     def in_thread(self, function: Any, *args: Any, **kwargs: Any) -> "Deferred[Any]":
         if not self.holds_threads:

@@ -14,7 +14,7 @@ from serfd.host.loader import LoadedPlugin
 from serfd.host.plugin_agent import PluginAgent
 from serfd.http.client import HttpPost, HttpReply
 from serfd.sim.record import Record
-from serfd.testing.virtual_daemon import VirtualAgent, VirtualDriver, VirtualReactor
+from serfd.testing.virtual_daemon import VirtualAgent, VirtualDriver, VirtualReactor, VirtualThreads
 
 TICK = 1e-6
 """Seconds that a turn of the reactor takes: a real clock does not stand still."""
@@ -67,7 +67,7 @@ def stand_ins(fleet):
         # The load of this machine must not change a run.
         (VirtualAgent, "own_seconds", lambda _: 0.0),
         # The rest only saves time.
-        (VirtualAgent, "in_thread", staticmethod(execute)),
+        (VirtualThreads, "run", lambda _, pool, *call, **kwargs: execute(*call, **kwargs)),
         (Places, "find", _find_once),
         (LoadedPlugin, "forget", _nothing),
         (Record, "effect", _nothing),

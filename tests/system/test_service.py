@@ -246,6 +246,50 @@ def test_a_plugin_that_does_not_stop_delays_the_end_only_until_its_timeout(agent
     assert agent.exit_code() == 0
 
 
+WAYS_TO_A_THREAD = """
+@hookimpl
+async def start(self):
+    import asyncio, threading
+    from twisted.internet.threads import deferToThread
+
+    ways = self.agent.in_thread, asyncio.to_thread, deferToThread
+    if self.agent.plugin == "hangs":
+        threading.Thread(target=self.hang, name="its own").start()
+        async def wait(way):
+            await way(self.hang)
+        self.tasks = [asyncio.create_task(wait(way)) for way in ways for _ in range(40)]
+    else:
+        await self.agent.sleep(0.01)  # the other's tasks come first
+        for way in ways:
+            await way(self.write, "worked")
+
+def hang(self):
+    import threading
+    threading.Event().wait()
+
+@hookimpl
+def stop(self):
+    import time
+    self.agent.in_thread(lambda: (time.sleep(0.2), self.write("finished")))
+"""
+
+
+def test_threads_that_hang_delay_no_other_plugin_and_are_abandoned_at_the_stop(agents, tmp_path):
+    plugin(tmp_path / "plugins", "hangs", WAYS_TO_A_THREAD)
+    diary = plugin(tmp_path / "plugins", "works", WAYS_TO_A_THREAD)
+    config = {"hook_timeout": "3s", **enabled(diary.parent, "hangs", "works")}
+    agent = agents.start("serfd", "busy", config=config)
+    until("the other plugin has used threads", lambda: lines(diary) == ["worked"] * 3)
+    agent.signal(signal.SIGUSR2)
+    assert agent.exit_code() == 0
+    assert lines(diary)[3:] == ["finished"]
+    abandoned = " ".join(re.findall("abandoning the thread (.*)", agent.log()))
+    assert "plugin hangs" in abandoned
+    assert "its own" in abandoned
+    assert "works" not in abandoned
+    assert re.search(r'hangs.py", line \d+, in hang\n', agent.log())
+
+
 def is_closed(client):
     try:
         client.members()

@@ -51,13 +51,13 @@ def test_datagrams_reach_statsd_as_soon_as_its_name_is_resolved(
     family: socket.AddressFamily,
     host: str,
     metrics: Metrics,
-    resolving: MonotonicReactor,
+    reactor: MonotonicReactor,
     run_until: Callable[[Callable[[], object]], None],
 ) -> None:
     with socket.socket(family, socket.SOCK_DGRAM) as bound:
         bound.bind(("::1" if family == socket.AF_INET6 else "127.0.0.1", 0))
         bound.settimeout(0)
-        statsd = Statsd(f"{host}:{bound.getsockname()[1]}", metrics, resolving)
+        statsd = Statsd(f"{host}:{bound.getsockname()[1]}", metrics, reactor)
         received: list[bytes] = []
 
         def arrived() -> bool:

@@ -72,9 +72,9 @@ def server() -> Iterator[Server]:
 
 
 def test_lines_reach_statsite_over_one_connection(
-    server: Server, metrics: Metrics, resolving: MonotonicReactor, run_until: RunUntil
+    server: Server, metrics: Metrics, reactor: MonotonicReactor, run_until: RunUntil
 ) -> None:
-    statsite = Statsite(f"127.0.0.1:{server.port}", metrics, resolving)
+    statsite = Statsite(f"127.0.0.1:{server.port}", metrics, reactor)
     statsite.send([b"a:1|c\n"])
     statsite.send([b"b:1|c\n", b"c:1|c\n"])
     run_until(lambda: server.has(b"a:1|c\nb:1|c\nc:1|c\n"))
@@ -89,13 +89,13 @@ def test_lines_reach_statsite_over_one_connection(
 
 def test_a_statsite_that_starts_later_receives_the_lines_that_waited(
     metrics: Metrics,
-    resolving: MonotonicReactor,
+    reactor: MonotonicReactor,
     port: int,
     run_until: RunUntil,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level("INFO")
-    statsite = Statsite(f"127.0.0.1:{port}", metrics, resolving)
+    statsite = Statsite(f"127.0.0.1:{port}", metrics, reactor)
     for number in range(WAITING_MAX + 3):
         statsite.send([b"%d:1|c\n" % number])
     run_until(lambda: caplog.records)
@@ -114,11 +114,11 @@ def test_a_statsite_that_starts_later_receives_the_lines_that_waited(
 def test_a_lost_connection_is_opened_again(
     server: Server,
     metrics: Metrics,
-    resolving: MonotonicReactor,
+    reactor: MonotonicReactor,
     run_until: RunUntil,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    statsite = Statsite(f"127.0.0.1:{server.port}", metrics, resolving)
+    statsite = Statsite(f"127.0.0.1:{server.port}", metrics, reactor)
     statsite.send([b"a:1|c\n"])
     run_until(lambda: server.has(b"a:1|c\n"))
     server.hang_up()
@@ -129,9 +129,9 @@ def test_a_lost_connection_is_opened_again(
 
 
 def test_a_statsite_that_does_not_read_costs_bounded_memory(
-    server: Server, metrics: Metrics, resolving: MonotonicReactor, run_until: RunUntil
+    server: Server, metrics: Metrics, reactor: MonotonicReactor, run_until: RunUntil
 ) -> None:
-    statsite = Statsite(f"127.0.0.1:{server.port}", metrics, resolving)
+    statsite = Statsite(f"127.0.0.1:{server.port}", metrics, reactor)
     line = b"x" * 999 + b"\n"
     statsite.send([line])
     run_until(lambda: server.has(line))

@@ -23,6 +23,7 @@ from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import SLICE, HookCall, Outcome, Tally, call_for
 from serfd.host.plugin_agent import PluginAgent, PluginMetrics
 from serfd.metrics import Metrics
+from serfd.net.threads import ThreadPools
 from serfd.package_files import bundled_plugins
 
 _AHEAD_TIME = 0.1
@@ -39,8 +40,6 @@ class RemoteAgent:
         self.metrics = _ToldMetrics(bridge)
         self.replica = Replica(partial(bridge.call, bridge.other, "fetch_members"))
         self.members, self.member = self.replica.members, self.replica.member
-
-    in_thread = Agent.in_thread
 
     @cached_property
     def name(self) -> str:
@@ -90,7 +89,8 @@ class PluginServer:
         """`end` ends the process; the other arguments are for `Bridge` and `RemoteAgent`."""
         self.bridge = Bridge(self, send, exchange)
         self._runtime = runtime
-        self._node = RemoteAgent(self.bridge, {"reactor": runtime.clock, **local})
+        own = {"reactor": runtime.clock, "threads": ThreadPools(runtime.clock), **local}
+        self._node = RemoteAgent(self.bridge, own)
         self._end = end
         self._prepared: Prepared
         self.plugin: LoadedPlugin

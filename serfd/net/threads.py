@@ -1,0 +1,94 @@
+"""Threads for work that blocks, in separate pools, so that what hangs in one delays no other.
+
+serfd's own files have one pool, and each plugin has its own. Lookups of names use none of them:
+see `serfd.net.system_resolver`.
+"""
+
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any, ParamSpec, Protocol, TypeVar
+
+from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+POOL_SIZE = 32
+"""The most threads in one pool. They are started when needed; further calls wait."""
+FILES = "files"
+"""The name of the pool for serfd's own files."""
+
+CURRENT_POOL: ContextVar[str] = ContextVar("pool", default="")
+"""The pool of the plugin whose code is running, for `asyncio.to_thread` and `deferToThread`, which
+cannot be told. Empty outside of plugins."""
+
+
+def pool_of(plugin: str) -> str:
+    """Return the name of a plugin's pool, which is also part of the names of its threads."""
+    return f"plugin {plugin}"
+
+
+class Threads(Protocol):
+    """`ThreadPools`, or its substitute in a simulated cluster."""
+
+    def run(
+        self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run a function in a thread of the named pool; fires with its result."""
+
+
+class ThreadPools:
+    """Pools by name. Their threads end when this object is collected, or with the process."""
+
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
+        self._executors = Executors()
+
+    def run(
+        self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run a function in a thread of the named pool; fires with its result."""
+        result, work = for_a_thread(self._reactor, lambda: function(*args, **kwargs))
+        try:
+            _ = self._executors.named(pool).submit(work)
+        except RuntimeError:  # the system allows no more threads, or the process is ending
+            return fail()
+        return result
+
+
+class Executors(ThreadPoolExecutor):
+    """A default executor for asyncio, which passes each call to the `CURRENT_POOL`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._by_name: dict[str, ThreadPoolExecutor] = {}
+
+    def named(self, pool: str) -> ThreadPoolExecutor:
+        """Return the pool of this name, which is created at its first use."""
+        if pool not in self._by_name:
+            self._by_name[pool] = ThreadPoolExecutor(POOL_SIZE, thread_name_prefix=pool)
+        return self._by_name[pool]
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> "Future[T]":
+        return self.named(CURRENT_POOL.get()).submit(fn, *args, **kwargs)
+
+
+def for_a_thread(
+    reactor: Any, function: Callable[[], T]
+) -> "tuple[Deferred[T], Callable[[], None]]":
+    """Return the later result of a function, and what a thread must call to produce it."""
+    result: Deferred[T] = Deferred()
+
+    def work() -> None:
+        outcome: T | Failure
+        try:
+            outcome = function()
+        except BaseException:  # noqa: BLE001 - passed on
+            outcome = Failure()
+        with suppress(RuntimeError):  # an application has closed its asyncio loop meanwhile
+            reactor.callFromThread(result.callback, outcome)
+
+    return result, work
