@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from enum import Enum, auto
 
+from serfd.bounded import BoundedMap
 from serfd.effects import Address, Stop
 from serfd.errors import CommandError, WireError
 from serfd.events import Member, QueryAnswer, QueryDone, Status
@@ -132,7 +133,9 @@ class NameConflicts:
         self._sender = sender
         self._receiver = receiver
         self._is_voting_enabled = is_voting_enabled
-        self._logged_at: dict[str, float] = {}
+        self._logged_at: BoundedMap[str, float] = context.sizes.mapping(
+            "logged name conflicts", LOGGED_MAX
+        )
         self._is_voting = False
 
     def seen(self, held: Peer, rumour: Alive) -> None:
@@ -140,9 +143,7 @@ class NameConflicts:
         now, logged_at = self._context.time.now, self._logged_at
         if now - logged_at.get(held.name, float("-inf")) < LOG_INTERVAL:
             return
-        if len(logged_at) >= LOGGED_MAX:
-            logged_at.clear()
-        logged_at[held.name] = now
+        logged_at.renew(held.name, now)
         claimant = Member(rumour.node, rumour.addr, rumour.port, {}, Status.NONE, rumour.vsn)
         if held is self._local:
             self._context.log.error_limited(
