@@ -49,8 +49,7 @@ from tests.http.test_connection import THREE
 from tests.http.test_connection import Client as HttpClient
 from tests.one_node import OneNode
 from tests.plugins import dns_queries, http_clients
-from tests.plugins.generated_files import Node, agent_of
-from tests.plugins.generated_files import member as node_member
+from tests.plugins.agents import agent_in
 from tests.rpc.stand_in import Client as RpcClient
 from tests.rpc.stand_in import StandInAgent, member
 from tests.wire.test_service_messages import DEFINITIONS
@@ -181,9 +180,16 @@ def _rpc_replies(data: bytes) -> None:
 
 
 def _http_request(data: bytes) -> None:
-    client = HttpClient()
+    client = HttpClient(_idle_node())
     client.send(data)
-    client.node.pass_time(100)
+    client.cluster.run(100)
+
+
+@cache
+def _idle_node() -> SerfCluster:
+    cluster = SerfCluster(1)
+    agent_in(cluster)
+    return cluster
 
 
 @cache
@@ -202,16 +208,20 @@ def _http_api(data: bytes) -> None:
     client.close()
 
 
-def _dns_query(data: bytes) -> None:
-    """Ask the plugin `dns`; its answer must be readable, and fit into a packet."""
-    node = Node()
-    node.put(node_member("web1", tags={"role": "web", "port": "80"}))
+@cache
+def _responder() -> Responder:
+    cluster = SerfCluster(1)
+    cluster.join("web1", tags={"role": "web", "port": "80"})
     chosen = Dns.Settings(services={"web": ServiceSettings(tags={"role": "web"})})
-    responder = Responder(
-        agent_of(node, "dns"), rules(chosen), options(chosen),
+    return Responder(
+        agent_in(cluster), rules(chosen), options(chosen),
         is_sorted=False, fails_if_isolated=False, rng=Random(1),
     )  # fmt: skip
-    answer = responder.respond(data, NETWORK)
+
+
+def _dns_query(data: bytes) -> None:
+    """Ask the plugin `dns`; its answer must be readable, and fit into a packet."""
+    answer = _responder().respond(data, NETWORK)
     assert len(answer) <= NETWORK.most
     if len(answer) > 12:
         dns_queries.decode(answer)

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.hooks import NOT_WELL, lacks_tags
-from tests.plugins.generated_files import member
+from tests.plugins.values import member
 
 
 @pytest.mark.parametrize(

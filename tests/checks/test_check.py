@@ -1,5 +1,6 @@
 """Health checks, against real programs and servers on loopback."""
 
+import os
 import ssl
 import struct
 import threading
@@ -22,12 +23,9 @@ from serfd.checks.pace import Pace
 from serfd.checks.verdict import Finding, Health, Verdict
 from serfd.config.checks import CheckSettings
 from serfd.effects import Address
-from serfd.host.plugin_agent import PluginAgent
 from serfd.http.client import HttpTarget
-from serfd.net.threads import ThreadPools
 from serfd.subprocesses.process import run_process
 from tests.certificates import Authority
-from tests.plugins.generated_files import Node
 from tests.reactors import LIMIT
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nfine"
@@ -35,17 +33,17 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nfine"
 PASSING, WARNING, CRITICAL = Health
 
 
-class RealNode(Node):
-    """A node whose plugins reach real programs and servers."""
+class Machine:
+    """What a check needs of the world: a real reactor, real programs, and chance."""
 
     def __init__(self, reactor) -> None:
-        super().__init__()
         self.reactor = reactor
         self.random = Random(1)
-        self.threads = ThreadPools(reactor)
 
     def run(self, argv, **options):
-        return run_process(self.reactor, argv, **options)
+        return run_process(self.reactor, argv, env=os.environ, **options)
+
+    in_thread = staticmethod(execute)
 
 
 @pytest.fixture
@@ -59,7 +57,7 @@ def run(reactor, run_until):
 
     def run(timeout=30.0, **settings):
         found.clear()
-        agent = PluginAgent(RealNode(reactor), "health", None)
+        agent = Machine(reactor)
         check = Check(agent, CheckSettings(**settings), timeout, {})
         _ = Deferred.fromCoroutine(check.run()).addBoth(found.append)
         run_until(is_over)

@@ -24,7 +24,7 @@ from serfd.hooks import FileSettings, Owners, Status, hookimpl
 from serfd.host import specs
 from serfd.host.plugin_agent import PluginAgent
 from serfd.subprocesses.process import KILL_AFTER, ProcessResult
-from tests.plugins.generated_files import bundled
+from tests.plugins.values import bundled
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/plugins.md").read_text()

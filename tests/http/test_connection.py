@@ -6,7 +6,7 @@ import time
 from itertools import pairwise
 
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
@@ -24,20 +24,27 @@ from serfd.http.server import (
     HttpLimits,
     HttpServer,
 )
-from tests.plugins.generated_files import Node, agent_of
+from serfd.testing import SerfCluster
+from tests.plugins.agents import Idle
 
 BODY_MAX = 1000
+
+
+@pytest.fixture
+def cluster(serf_cluster):
+    cluster = serf_cluster(1)
+    cluster.load(Idle)
+    return cluster
 
 
 class Client:
     """A client of a server that echoes requests."""
 
-    def __init__(self, answer=None) -> None:
-        self.node = Node()
+    def __init__(self, cluster: SerfCluster, answer=None) -> None:
+        """`cluster` has the plugin `Idle`, whose agent the server uses."""
+        self.cluster = cluster
         self.requests: list[HttpRequest] = []
-        server = HttpServer(
-            agent_of(self.node, "web"), answer or self._echo, HttpLimits(body=BODY_MAX)
-        )
+        server = HttpServer(cluster.plugin().agent, answer or self._echo, HttpLimits(body=BODY_MAX))
         self.transport = StringTransport()
         connection = server.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
         assert connection is not None
@@ -50,7 +57,7 @@ class Client:
 
     def send(self, data: bytes) -> None:
         self.connection.dataReceived(data)
-        self.node.pass_time(0)
+        self.cluster.run(0)
 
     def bodies(self) -> list[bytes]:
         """The bodies of all answers, which are shorter than a line."""
@@ -68,17 +75,18 @@ HELLO = b"2;x=y\r\nhe\r\n03\r\nllo\r\n0\r\nSum: 1\r\n\r\n"
 THREE = CHUNKED + HELLO + b"GET /b HTTP/1.1\r\n\r\n" + post(b"/c", b"x" * BODY_MAX)
 
 
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.integers(0, len(THREE)), max_size=5))
-def test_requests_are_the_same_however_their_bytes_arrive(cuts):
-    client = Client()
+def test_requests_are_the_same_however_their_bytes_arrive(cluster, cuts):
+    client = Client(cluster)
     places = [0, *sorted(cuts), len(THREE)]
     for start, end in pairwise(places):
         client.send(THREE[start:end])
     assert client.bodies() == [b"/a hello", b"/b ", b"/c " + b"x" * BODY_MAX]
 
 
-def test_chunks_may_arrive_byte_by_byte():
-    client = Client()
+def test_chunks_may_arrive_byte_by_byte(cluster):
+    client = Client(cluster)
     for byte in (CHUNKED + HELLO) * 2:
         client.send(bytes([byte]))
     assert client.bodies() == [b"/a hello"] * 2
@@ -93,38 +101,38 @@ def test_chunks_may_arrive_byte_by_byte():
     ],
     ids=lambda value: str(value)[:20],
 )  # fmt: skip
-def test_malformed_or_endless_chunks_are_refused(chunks, status):
-    client = Client()
+def test_malformed_or_endless_chunks_are_refused(cluster, chunks, status):
+    client = Client(cluster)
     client.send(CHUNKED + chunks)
     assert client.transport.value().startswith(b"HTTP/1.1 %d " % status)
     assert client.transport.disconnecting
 
 
-def test_an_answer_has_a_date_and_204_has_neither_length_nor_body(monkeypatch):
+def test_an_answer_has_a_date_and_204_has_neither_length_nor_body(cluster, monkeypatch):
     monkeypatch.setattr(time, "time", lambda: 784111777.5)
-    client = Client(lambda request: HttpAnswer(204, "", b"stray"))
+    client = Client(cluster, lambda request: HttpAnswer(204, "", b"stray"))
     client.send(b"GET / HTTP/1.1\r\n\r\n")
     assert client.transport.value() == (
         b"HTTP/1.1 204 No Content\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\n\r\n"
     )
 
 
-def test_the_next_request_waits_for_the_answer():
+def test_the_next_request_waits_for_the_answer(cluster):
     answers: list[Deferred[HttpAnswer]] = [Deferred(), Deferred()]
     waiting = iter(answers)
-    client = Client(lambda request: next(waiting))
+    client = Client(cluster, lambda request: next(waiting))
     client.send(post(b"/a", b"") * 2)
     answers[1].callback(HttpAnswer(200, "text/plain", b"second"))
     assert client.bodies() == []
-    client.node.pass_time(10 * IDLE_TIME_MAX)
+    client.cluster.run(10 * IDLE_TIME_MAX)
     assert not client.transport.disconnected, "it is not the client that is slow"
     answers[0].callback(HttpAnswer(200, "text/plain", b"first"))
-    client.node.pass_time(0)
+    client.cluster.run(0)
     assert client.bodies() == [b"first", b"second"]
 
 
-def test_a_client_that_sends_on_and_on_without_waiting_is_disconnected():
-    client = Client(lambda request: Deferred())
+def test_a_client_that_sends_on_and_on_without_waiting_is_disconnected(cluster):
+    client = Client(cluster, lambda request: Deferred())
     client.send(post(b"/a", b""))
     client.send(b"x" * (HEAD_MAX + BODY_MAX))
     assert not client.transport.disconnected
@@ -132,22 +140,22 @@ def test_a_client_that_sends_on_and_on_without_waiting_is_disconnected():
     assert client.transport.disconnected
 
 
-def test_a_client_that_does_not_read_gets_no_further_answers():
-    client = Client()
+def test_a_client_that_does_not_read_gets_no_further_answers(cluster):
+    client = Client(cluster)
     client.connection.pauseProducing()
     client.send(post(b"/a", b"") * 3)
     assert client.bodies() == [b"/a "]
     client.connection.resumeProducing()
-    client.node.pass_time(0)
+    client.cluster.run(0)
     assert client.bodies() == [b"/a "] * 3
     client.connection.pauseProducing()
     client.send(post(b"/b", b""))
-    client.node.pass_time(IDLE_TIME_MAX)
+    client.cluster.run(IDLE_TIME_MAX)
     assert client.transport.disconnected
 
 
-def test_a_client_that_expects_100_continue_gets_it():
-    client = Client()
+def test_a_client_that_expects_100_continue_gets_it(cluster):
+    client = Client(cluster)
     request = post(b"/a", b"hello", b"Expect: 100-continue")
     client.send(request[:-5])
     assert client.transport.value() == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -156,25 +164,27 @@ def test_a_client_that_expects_100_continue_gets_it():
 
 
 @pytest.mark.parametrize("request_text", [b"GET / HTTP/1.0\r\n\r\n", b"nonsense\r\n"])
-def test_after_the_last_answer_the_connection_closes_even_if_the_client_does_not_read(request_text):
-    client = Client()
+def test_after_the_last_answer_the_connection_closes_even_if_the_client_does_not_read(
+    cluster, request_text
+):
+    client = Client(cluster)
     client.send(request_text)
     assert b"\r\nConnection: close\r\n" in client.transport.value()
     assert client.transport.disconnecting
-    client.node.pass_time(CLOSE_TIME_MAX - 1)
+    client.cluster.run(CLOSE_TIME_MAX - 1)
     assert not client.transport.disconnected
-    client.node.pass_time(1)
+    client.cluster.run(1)
     assert client.transport.disconnected
 
 
-def test_a_failed_answer_is_an_error_of_the_plugin():
+def test_a_failed_answer_is_an_error_of_the_plugin(cluster):
     def fail(request):
         raise ZeroDivisionError("requested")
 
-    client = Client(fail)
+    client = Client(cluster, fail)
     client.send(b"GET /x HTTP/1.1\r\n\r\n")
     assert client.transport.value().startswith(b"HTTP/1.1 500 ")
-    assert client.node.failures == ["answering /x: requested"]
+    assert cluster.stats().last_error == "answering /x: requested"
 
 
 # Streams
@@ -183,8 +193,10 @@ def test_a_failed_answer_is_an_error_of_the_plugin():
 class Streaming(Client):
     """A client whose answer is a stream."""
 
-    def __init__(self) -> None:
-        super().__init__(lambda request: HttpAnswer(200, "text/plain", b"first ", {}, self._begin))
+    def __init__(self, cluster) -> None:
+        super().__init__(
+            cluster, lambda request: HttpAnswer(200, "text/plain", b"first ", {}, self._begin)
+        )
         self.gone = 0
 
     def _begin(self, stream):
@@ -196,10 +208,10 @@ class Streaming(Client):
         return gone
 
 
-def test_a_stream_is_written_until_it_is_closed():
-    client = Streaming()
+def test_a_stream_is_written_until_it_is_closed(cluster):
+    client = Streaming(cluster)
     client.send(b"GET / HTTP/1.1\r\n\r\n")
-    client.node.pass_time(10 * IDLE_TIME_MAX)
+    client.cluster.run(10 * IDLE_TIME_MAX)
     client.stream.write(b"second")
     assert client.bodies() == [b"first second"]
     assert not client.transport.disconnected
@@ -211,23 +223,23 @@ def test_a_stream_is_written_until_it_is_closed():
     assert client.gone == 1
 
 
-def test_the_writer_of_a_stream_is_notified_when_its_client_disconnects():
-    client = Streaming()
+def test_the_writer_of_a_stream_is_notified_when_its_client_disconnects(cluster):
+    client = Streaming(cluster)
     client.send(b"GET / HTTP/1.1\r\n\r\n")
     client.connection.connectionLost()
     assert client.gone == 1
 
 
-def test_head_does_not_begin_a_stream():
-    client = Streaming()
+def test_head_does_not_begin_a_stream(cluster):
+    client = Streaming(cluster)
     client.send(b"HEAD / HTTP/1.1\r\n\r\n")
     assert client.bodies() == [b""]
     assert client.transport.disconnecting
     assert not hasattr(client, "stream")
 
 
-def test_a_slow_reader_is_disconnected_but_may_take_its_time_for_one_long_record():
-    client = Streaming()
+def test_a_slow_reader_is_disconnected_but_may_take_its_time_for_one_long_record(cluster):
+    client = Streaming(cluster)
     client.send(b"GET / HTTP/1.1\r\n\r\n")
     client.stream.write(b"x" * (10 * UNSENT_MAX))
     client.connection.pauseProducing()  # as the transport does within `write`
@@ -240,7 +252,7 @@ def test_a_slow_reader_is_disconnected_but_may_take_its_time_for_one_long_record
     assert client.transport.disconnected
 
 
-def test_data_that_waits_for_all_clients_together_has_a_limit():
+def test_data_that_waits_for_all_clients_together_has_a_limit(cluster):
     size = UNSENT_IN_ALL_MAX // 4
 
     class Full(StringTransport):
@@ -250,10 +262,9 @@ def test_data_that_waits_for_all_clients_together_has_a_limit():
             assert self.producer is not None
             self.producer.pauseProducing()
 
-    node = Node()
     answers = iter([size, 2 * size, size - 1000, 1000])
     server = HttpServer(
-        agent_of(node, "web"), lambda _: HttpAnswer(200, "text/plain", b"x" * next(answers))
+        cluster.plugin().agent, lambda _: HttpAnswer(200, "text/plain", b"x" * next(answers))
     )
     clients = []
     for number in range(4):
@@ -275,8 +286,8 @@ class UnixTransport(StringTransport):  # type: ignore[misc]  # the methods that 
         return self._end
 
 
-def test_the_system_identifies_the_user_of_a_unix_socket():
-    client = Client()
+def test_the_system_identifies_the_user_of_a_unix_socket(cluster):
+    client = Client(cluster)
     ours, theirs = socket.socketpair()
     with ours, theirs:
         connection = client.connection

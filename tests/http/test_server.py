@@ -10,7 +10,7 @@ from twisted.internet.testing import StringTransport
 
 from serfd.http.messages import HttpAnswer
 from serfd.http.server import HttpConnection, HttpServer, pages
-from tests.plugins.generated_files import Node, agent_of
+from tests.plugins.agents import agent_in
 
 
 def connect(server: HttpServer) -> tuple[HttpConnection, StringTransport]:
@@ -21,12 +21,12 @@ def connect(server: HttpServer) -> tuple[HttpConnection, StringTransport]:
     return connection, transport
 
 
-def test_a_page_is_answered_with_its_code_type_and_headers_and_no_others() -> None:
+def test_a_page_is_answered_with_its_code_type_and_headers_and_no_others(serf_cluster) -> None:
     async def page() -> HttpAnswer:
         return HttpAnswer(202, "text/x-test", b"well", {"X-More": "1"})
 
-    node = Node()
-    connection, transport = connect(HttpServer(agent_of(node, "web"), pages({"/x": page})))
+    cluster = serf_cluster(1)
+    connection, transport = connect(HttpServer(agent_in(cluster), pages({"/x": page})))
     connection.dataReceived(b"GET /x HTTP/1.1\r\n\r\n")
     head, _, body = transport.value().partition(b"\r\n\r\n")
     status, *headers = head.split(b"\r\n")
@@ -36,7 +36,7 @@ def test_a_page_is_answered_with_its_code_type_and_headers_and_no_others() -> No
     assert body == b"well"
 
 
-def test_a_page_is_cancelled_when_its_client_disconnects() -> None:
+def test_a_page_is_cancelled_when_its_client_disconnects(serf_cluster) -> None:
     waiting: Deferred[HttpAnswer] = Deferred()
     cancelled: list[str] = []
 
@@ -47,20 +47,22 @@ def test_a_page_is_cancelled_when_its_client_disconnects() -> None:
             cancelled.append("/x")
             raise
 
-    node = Node()
-    connection, _ = connect(HttpServer(agent_of(node, "web"), pages({"/x": page})))
+    cluster = serf_cluster(1)
+    connection, _ = connect(HttpServer(agent_in(cluster), pages({"/x": page})))
     connection.dataReceived(b"GET /x HTTP/1.1\r\n\r\n")
     assert not cancelled
     connection.connectionLost()
     assert cancelled == ["/x"]
-    assert node.failures == []
+    assert cluster.stats().errors == 0
 
 
-def test_an_idle_server_has_no_timer() -> None:
-    node = Node()
-    server = HttpServer(agent_of(node, "web"), pages({}))
+def test_an_idle_server_has_no_timer(serf_cluster) -> None:
+    cluster = serf_cluster(1)
+    agent = agent_in(cluster)
+    timers = agent.reactor.getDelayedCalls()
+    server = HttpServer(agent, pages({}))
     server.doStart()
-    assert node.reactor.getDelayedCalls() == []
+    assert agent.reactor.getDelayedCalls() == timers
     server.doStop()
 
 

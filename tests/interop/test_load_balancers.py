@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.load_balancers import Answer, Backends, Balancer, Traffic, haproxy, nginx
-from tests.plugins.generated_files import bundled, member
+from tests.plugins.values import bundled, member
 from tests.system.processes import AgentProcess, Agents, run, until, until_is
 
 pytestmark = pytest.mark.interop("haproxy", "nginx")

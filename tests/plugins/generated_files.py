@@ -3,14 +3,11 @@
 Functions for threads run immediately, or when the test calls them.
 """
 
-import importlib.util
-import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from random import Random
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 from twisted.internet.defer import Deferred, execute, succeed
@@ -25,32 +22,10 @@ from serfd.config.durations import Seconds
 from serfd.events import Event, Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.metrics import Metrics
-from serfd.package_files import bundled_plugins
 from serfd.subprocesses.process import ProcessResult
+from tests.plugins.values import bundled, member
 
-
-def bundled(name: str) -> ModuleType:
-    """Import the file or folder of a bundled plugin as a module."""
-    path = Path(bundled_plugins()) / name
-    spec = importlib.util.spec_from_file_location(
-        f"{name}_under_test", path / "__init__.py" if path.is_dir() else f"{path}.py"
-    )
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = module  # dataclasses look it up there; the loader does the same
-    spec.loader.exec_module(module)
-    return module
-
-
-def member(
-    name: str,
-    number: int = 7,
-    tags: Mapping[str, str] | None = None,
-    status: Status = Status.ALIVE,
-) -> Member:
-    """Return a member at 10.0.0.NUMBER, port 7946."""
-    return Member(name, bytes((10, 0, 0, number)), 7946, tags or {}, status, bytes(6))
+__all__ = ["DirectCaller", "Node", "agent_of", "bundled", "member"]
 
 
 def exited(status: int = 0, output: bytes = b"", *, timed_out: bool = False) -> ProcessResult:

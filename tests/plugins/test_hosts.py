@@ -5,12 +5,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import Member, Status
 from serfd.hooks import RenderError
-from serfd.host.loader import load
-from tests.plugins.generated_files import Node, agent_of, bundled, member
+from tests.plugins.agents import built
+from tests.plugins.values import bundled, member
 
 hosts = bundled("hosts")
 ME = member("me", 1)
@@ -172,41 +171,35 @@ def test_an_empty_block_is_written_only_with_allow_empty():
     assert text == b"x\n# BEGIN serfd hosts\n# END serfd hosts\n"
 
 
-def test_the_file_follows_the_members_under_the_plugins_name(tmp_path):
+def test_the_file_follows_the_members_under_the_plugins_name(serf_cluster, tmp_path):
     target = tmp_path / "hosts"
     target.write_text("127.0.0.1 localhost\n")
-    node = Node()
-    settings = hosts.Plugin.Settings(target=str(target), domain="c")
-    plugin = hosts.Plugin(agent_of(node, "inner"), settings)
-    plugin.start()
-    node.pass_time(0)
-    before = "127.0.0.1 localhost\n# BEGIN serfd inner\n10.0.0.1 me.c me\n"
+    cluster = serf_cluster(1)
+    cluster.load("hosts", "inner", target=target, domain="c")
+    before = "127.0.0.1 localhost\n# BEGIN serfd inner\n10.0.0.1 n1.c n1\n"
     assert target.read_text() == before + "# END serfd inner\n"
-    node.put(member("n2", 2))
-    node.pass_time(0.5)
+    cluster.join("n2")
+    cluster.run(0.5)
     assert target.read_text() == before + "10.0.0.2 n2.c n2\n# END serfd inner\n"
-    plugin.reload(hosts.Plugin.Settings(target=str(target)))
-    node.pass_time(0)
-    assert "10.0.0.1 me\n10.0.0.2 n2\n" in target.read_text()
+    cluster.reload(target=target)
+    assert "10.0.0.1 n1\n10.0.0.2 n2\n" in target.read_text()
 
 
-def test_two_hosts_plugins_can_share_a_file(tmp_path):
+def test_two_hosts_plugins_can_share_a_file(serf_cluster, tmp_path):
     target = tmp_path / "hosts"
-    node = Node()
-    node.put(member("db", 2, {"role": "db"}))
+    cluster = serf_cluster(1)
+    cluster.join("db", tags={"role": "db"})
     for name, tags in (("all", {}), ("dbs", {"role": "db"})):
-        settings = hosts.Plugin.Settings(target=str(target), domain=name, tags=tags)
-        hosts.Plugin(agent_of(node, name), settings).start()
-        node.pass_time(0)
+        cluster.load("hosts", name, target=target, domain=name, tags=tags)
     assert target.read_text() == (
-        "# BEGIN serfd all\n10.0.0.2 db.all db\n10.0.0.1 me.all me\n# END serfd all\n"
+        "# BEGIN serfd all\n10.0.0.2 db.all db\n10.0.0.1 n1.all n1\n# END serfd all\n"
         "# BEGIN serfd dbs\n10.0.0.2 db.dbs\n# END serfd dbs\n"
     )
 
 
 def test_all_settings_have_defaults_and_the_domain_is_checked():
-    (loaded,) = load(Config(plugins={"hosts": {}}), Node())
+    (loaded,) = built({"hosts": {}})
     settings: Any = loaded.settings
     assert settings.target == "/etc/hosts"
     with pytest.raises(ConfigError, match="domain is 'a b'"):
-        load(Config(plugins={"hosts": {"domain": "a b"}}), Node())
+        built({"hosts": {"domain": "a b"}})

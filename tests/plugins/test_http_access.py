@@ -10,13 +10,11 @@ import pytest
 
 from plugins import http
 from plugins.http.access import Access
-from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.hooks import HttpPeer, HttpRequest
-from serfd.host.loader import load
 from serfd.testing import SerfCluster
 from tests.certificates import Authority
-from tests.plugins.generated_files import Node
+from tests.plugins.agents import built
 from tests.plugins.http_clients import TOKENS, WHERE, Client, ask, get
 
 pytestmark = pytest.mark.slow  # together they take several seconds
@@ -339,7 +337,7 @@ def test_a_client_has_the_rights_of_its_certificate(cluster, tmp_path):
 )
 def test_wrong_settings_are_reported_before_anything_starts(table, said):
     with pytest.raises(ConfigError) as failed:
-        load(Config(plugins={"http": table}), Node())
+        built({"http": table})
     assert said in str(failed.value)
     assert "secret" not in str(failed.value)
 

@@ -5,8 +5,8 @@ from msgspec.structs import astuple, replace
 
 from plugins.http.check_output import PERIOD, REQUESTS_MAX
 from serfd.hooks import SERVICES_TAG, Service, differences
-from tests.plugins.generated_files import member
 from tests.plugins.http_clients import ask, get
+from tests.plugins.values import member
 
 
 @pytest.mark.slow

@@ -17,13 +17,12 @@ from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
 import serfd
-from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.hooks import HttpAnswer, HttpLimits, HttpServer, NodeProblem, hookimpl, pages
-from serfd.host.loader import load
 from serfd.http import server as http_connection
 from serfd.metrics import BOUNDS, METRICS, NAMES_MAX
-from tests.plugins.generated_files import Node, bundled
+from tests.plugins.agents import built
+from tests.plugins.values import bundled
 
 metrics = bundled("metrics")
 LIMITS = HttpLimits()
@@ -538,14 +537,14 @@ def test_a_port_in_use_is_an_error_that_names_it(cluster):
 )
 def test_invalid_settings_are_reported_before_the_plugin_starts(table, error):
     with pytest.raises(ConfigError) as caught:
-        load(Config(plugins={"metrics": table}), Node())
+        built({"metrics": table})
     assert error in str(caught.value)
 
 
 def test_without_prometheus_client_the_error_says_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     with pytest.raises(ConfigError, match=r"install .*prometheus-client"):
-        load(Config(plugins={"metrics": {}}), Node())
+        built({"metrics": {}})
 
 
 # The documentation

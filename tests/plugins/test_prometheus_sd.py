@@ -1,27 +1,25 @@
 import json
+import logging
 import shutil
 import subprocess
 from typing import Any
 
 import pytest
 
-from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import Member, Status
 from serfd.hooks import RenderError
-from serfd.host.loader import load
-from tests.plugins.generated_files import Node, agent_of, bundled, member
+from tests.plugins.agents import built
+from tests.plugins.values import bundled, member
 
 prometheus_sd = bundled("prometheus_sd")
+LOG = logging.getLogger("serfd.plugins.prometheus_sd")
 ME = member("me", 1)
 SIX = Member("six", bytes(15) + b"\7", 7946, {}, Status.FAILED, bytes(6))
 
 
 def groups(*members: Member, **settings) -> list[dict[str, Any]]:
-    agent = agent_of(Node(), "prometheus_sd")
-    targets = prometheus_sd.Targets(
-        prometheus_sd.Plugin.Settings(target="/x", **settings), agent.logger
-    )
+    targets = prometheus_sd.Targets(prometheus_sd.Plugin.Settings(target="/x", **settings), LOG)
     found: list[dict[str, Any]] = json.loads(targets(members, ME, None))
     return found
 
@@ -69,9 +67,8 @@ def test_the_port_comes_from_the_tag_or_else_from_the_settings(settings, tag, po
     "tag", ["", "0", "65536", "x", "1,", "-1", "1.5", "٣", ",".join(["1"] * 17)]
 )
 def test_a_member_with_an_invalid_port_is_left_out_and_logged_once(tag, caplog):
-    agent = agent_of(Node(), "prometheus_sd")
     settings = prometheus_sd.Plugin.Settings(target="/x", port_tag="m", port=5)
-    targets = prometheus_sd.Targets(settings, agent.logger)
+    targets = prometheus_sd.Targets(settings, LOG)
     members = [member("bad", 1, {"m": tag}), member("good", 2, {"m": "1"})]
     for _ in range(3):
         (group,) = json.loads(targets(members, ME, None))
@@ -96,20 +93,16 @@ def test_labels_are_valid_and_the_first_of_two_tags_with_the_same_label_wins():
     }
 
 
-def test_the_file_follows_the_members_and_prometheus_accepts_it(tmp_path):
+def test_the_file_follows_the_members_and_prometheus_accepts_it(serf_cluster, tmp_path):
     target = tmp_path / "serf.json"
-    node = Node()
-    settings = prometheus_sd.Plugin.Settings(target=str(target), port=9100, statuses=("alive",))
-    plugin = prometheus_sd.Plugin(agent_of(node, "prometheus_sd"), settings)
-    plugin.start()
-    node.pass_time(0)
-    node.put(member("n2", 2, {"weird tag!": "a\nb\0\udc80"}), SIX)
-    node.pass_time(0.5)
+    cluster = serf_cluster(1)
+    cluster.load("prometheus_sd", target=target, port=9100, statuses=["alive"])
+    cluster.join("n2", tags={"weird tag!": "a\nb\0\udc80"})
+    cluster.run(0.5)
     assert [g["targets"] for g in json.loads(target.read_text())] == [
         ["10.0.0.1:9100"], ["10.0.0.2:9100"],
     ]  # fmt: skip
-    plugin.reload(prometheus_sd.Plugin.Settings(target=str(target), port=9200))
-    node.pass_time(0)
+    cluster.reload(target=target, port=9200)
     assert "10.0.0.2:9200" in target.read_text()
     if promtool := shutil.which("promtool"):
         config = tmp_path / "prometheus.yml"
@@ -136,5 +129,5 @@ def test_the_file_follows_the_members_and_prometheus_accepts_it(tmp_path):
 )
 def test_invalid_settings_are_reported_before_the_plugin_starts(table, error):
     with pytest.raises(ConfigError) as caught:
-        load(Config(plugins={"prometheus_sd": table}), Node())
+        built({"prometheus_sd": table})
     assert error in str(caught.value)

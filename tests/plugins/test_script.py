@@ -20,7 +20,7 @@ from serfd.host.host import PluginHost
 from serfd.host.loader import load
 from serfd.metrics import Metrics
 from serfd.subprocesses.process import ProcessResult
-from tests.plugins.generated_files import bundled
+from tests.plugins.values import bundled
 
 script = bundled("script")
 

@@ -6,16 +6,14 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from serfd.config.durations import Seconds
-from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import Member, Status
 from serfd.hooks import RenderError, Service
-from serfd.host.loader import load
 from serfd.package_files import bundled_plugins
-from tests.plugins.generated_files import Node, agent_of, bundled, exited, member
+from tests.plugins.agents import built
+from tests.plugins.values import bundled, member
 
 template = bundled("template")
 ME = member("me", 1, {"role": "lb"})
@@ -39,19 +37,14 @@ def render(tmp_path):
 
 
 class Running:
-    """The plugin with its hooks, on virtual time."""
+    """The plugin on the first node of a cluster."""
 
-    def __init__(self, folder: Path, text: str, **settings) -> None:
+    def __init__(self, cluster, folder: Path, text: str, **settings) -> None:
+        self.cluster = cluster
         self.path, self.target = folder / "t.j2", folder / "out"
         self.path.write_text(text)
-        self.node = Node()
-        self.table = {"template": str(self.path), "target": str(self.target), **settings}
-        self.plugin = template.Plugin(agent_of(self.node, "template"), self.settings())
-        self.plugin.start()
-        self.node.pass_time(0)
-
-    def settings(self, **changed):
-        return template.Plugin.Settings(**{**self.table, **changed})
+        self.table = {"template": self.path, "target": self.target, **settings}
+        cluster.load("template", **self.table)
 
     @property
     def content(self) -> str | None:
@@ -184,48 +177,45 @@ def test_the_time_to_render_is_limited(render, monkeypatch):
         render("{% for a in range(100000) %}x{% endfor %}")
 
 
-def test_the_file_follows_the_members(tmp_path):
-    one = Running(tmp_path, "{{ members | map(attribute='name') | join(' ') }}")
-    assert one.content == "me"
-    one.node.put(member("n2"))
-    one.node.pass_time(0.5)
-    assert one.content == "me n2"
+def test_the_file_follows_the_members(serf_cluster, tmp_path):
+    one = Running(serf_cluster(1), tmp_path, "{{ members | map(attribute='name') | join(' ') }}")
+    assert one.content == "n1"
+    one.cluster.join("n2")
+    one.cluster.run(0.5)
+    assert one.content == "n1 n2"
 
 
-def test_an_error_keeps_the_old_file_and_is_logged(tmp_path, caplog):
-    one = Running(tmp_path, "good")
+def test_an_error_keeps_the_old_file_and_is_logged(serf_cluster, tmp_path):
+    one = Running(serf_cluster(1), tmp_path, "good")
     one.path.write_text("line\n{{ wrong }}")
-    one.node.put(member("n2"))
-    one.node.pass_time(0.5)
+    one.cluster.join("n2")
+    one.cluster.run(0.5)
     assert one.content == "good"
-    assert f"{one.path}:2: UndefinedError: 'wrong' is undefined" in caplog.text
+    assert f"{one.path}:2: UndefinedError: 'wrong' is undefined" in one.cluster.log
 
 
-def test_a_change_of_the_template_is_noticed(tmp_path):
-    one = Running(tmp_path, "old")
+def test_a_change_of_the_template_is_noticed(serf_cluster, tmp_path):
+    one = Running(serf_cluster(1), tmp_path, "old")
     one.path.write_text("newer")
-    one.node.pass_time(template.POLL_INTERVAL + 0.5)
+    one.cluster.run(template.POLL_INTERVAL + 0.5)
     assert one.content == "newer"
     one.path.unlink()
-    one.node.pass_time(template.POLL_INTERVAL + 0.5)
+    one.cluster.run(template.POLL_INTERVAL + 0.5)
     assert one.content == "newer"
     one.path.write_text("newest")
-    one.node.pass_time(template.POLL_INTERVAL + 0.5)
+    one.cluster.run(template.POLL_INTERVAL + 0.5)
     assert one.content == "newest"
 
 
-def test_new_settings_take_effect_immediately(tmp_path):
-    one = Running(tmp_path, "old", reload=("reload",))
-    one.node.program().done.callback(exited())
+def test_new_settings_take_effect_immediately(serf_cluster, tmp_path):
+    reloads = tmp_path / "reloads"
+    one = Running(serf_cluster(1), tmp_path, "old", reload=f"echo >> {reloads}")
     (tmp_path / "other.j2").write_text("other")
-    one.plugin.reload(one.settings(template=str(tmp_path / "other.j2")))
-    one.node.pass_time(0)
-    assert one.content == "other"
-    assert one.node.program().argv == ["reload"]
+    one.cluster.reload(**one.table | {"template": tmp_path / "other.j2"})
+    assert (one.content, reloads.read_text()) == ("other", "\n\n")
     (tmp_path / "other.j2").write_text("changed")
-    one.node.pass_time(template.POLL_INTERVAL + 0.5)
-    assert one.content == "other"  # the previous reload still runs
-    assert Deferred.fromCoroutine(one.plugin.stop()).called is False
+    one.cluster.run(template.POLL_INTERVAL + 0.5)
+    assert one.content == "changed"
 
 
 def test_the_plugin_can_be_loaded_under_several_names(tmp_path):
@@ -242,7 +232,7 @@ def test_the_plugin_can_be_loaded_under_several_names(tmp_path):
         }
         for name in ("web", "api")
     }
-    loaded = load(Config(plugins=tables), Node())
+    loaded = built(tables)
     assert [each.name for each in loaded] == ["web", "api"]
     settings: Any = loaded[0].settings
     assert (settings.wait, settings.reload) == (Seconds(1), ("nginx", "-s", "reload"))
@@ -261,7 +251,7 @@ def test_the_plugin_can_be_loaded_under_several_names(tmp_path):
 )
 def test_invalid_settings_are_reported_before_the_plugin_starts(table, error):
     with pytest.raises(ConfigError) as caught:
-        load(Config(plugins={"template": table}), Node())
+        built({"template": table})
     assert error in str(caught.value)
 
 
@@ -270,7 +260,7 @@ def test_without_jinja2_the_error_says_what_to_install(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "jinja2", None)
     table = {"template": {"target": "/x", "template": "/t"}}
     with pytest.raises(ConfigError, match=r"install .*jinja2"):
-        load(Config(plugins=table), Node(), bundled=tmp_path)
+        built(table, bundled=tmp_path)
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=[path.stem for path in EXAMPLES])

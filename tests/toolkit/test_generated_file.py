@@ -5,18 +5,20 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from serfd.config.durations import Seconds
-from serfd.events import Status
 from serfd.hooks import FileSettings, GeneratedFile, RenderError
 from serfd.logs.formats import details_of
+from serfd.subprocesses.process import ProcessResult
+from serfd.testing import SerfCluster
 from serfd.toolkit.generated_file import RENDER_TIME_MAX, RETRY, _beside
 from tests.disk import recorded
-from tests.plugins.generated_files import Node, agent_of, exited, member
+from tests.plugins.agents import agent_in
 
 CHECK = ("check", "{}")
 RELOAD = ("reload", "now")
@@ -26,39 +28,78 @@ def names(members, me, old) -> bytes:
     return "".join(f"{each.name}\n" for each in members).encode()
 
 
-class Generated:
-    """A generated file of member names, on a node with virtual time."""
+def exited(status: int = 0, output: bytes = b"", *, timed_out: bool = False) -> ProcessResult:
+    return ProcessResult(status, output, b"", timed_out, Seconds(0.1))
 
-    def __init__(self, folder: Path, render=names, **settings) -> None:
+
+class Started(NamedTuple):
+    argv: list[str]
+    timeout: float
+    done: Deferred[ProcessResult]
+
+
+class Programs:
+    """Stands in for checks and reloads, so that a test decides when and how each of them ends."""
+
+    def __init__(self) -> None:
+        self.started: list[Started] = []
+        self.result: ProcessResult | None = None
+        """The result of every program; if None, the test fires the Deferred of each."""
+
+    def run(self, argv, *, timeout):
+        if self.result is not None:
+            return succeed(self.result)
+        self.started.append(Started(list(argv), timeout, Deferred()))
+        return self.started[-1].done
+
+    def all(self) -> list[Started]:
+        """Return the programs started since the last call."""
+        started, self.started = self.started, []
+        return started
+
+    def one(self) -> Started:
+        """Return the only program started since the last call."""
+        (one,) = self.all()
+        return one
+
+
+class Generated:
+    """A file on n1, with the names of the members and then the lines that the test adds."""
+
+    def __init__(self, cluster: SerfCluster, folder: Path, render=names, **settings) -> None:
         self.target = folder / "file.conf"
-        self.node = Node()
+        self.cluster = cluster
+        self.programs = Programs()
+        self.agent = agent_in(cluster, "web")
+        self.agent.run = self.programs.run
         self.renders = 0
         self.render = render
+        self.lines: list[str] = []
         self.settings = {"target": str(self.target), **settings}
         self.file = self.another()
 
     def another(self) -> GeneratedFile:
-        return GeneratedFile(agent_of(self.node, "web"), self.new_settings(), self._render)
+        return GeneratedFile(self.agent, self.new_settings(), self._render)
 
     def _render(self, members, me, old) -> bytes:
         self.renders += 1
         content: bytes = self.render(members, me, old)
-        return content
+        return content + "".join(f"{line}\n" for line in self.lines).encode()
 
     def new_settings(self, **changed) -> FileSettings:
         return FileSettings(**{**self.settings, **changed})
 
     def start(self) -> None:
         self.file.start()
-        self.node.pass_time(0)
+        self.cluster.run(0)
 
-    def change(self, *members) -> None:
-        self.node.put(*members)
+    def change(self, *lines: str) -> None:
+        self.lines += lines
         self.file.changed()
 
-    def settle(self, *members) -> None:
-        self.change(*members)
-        self.node.pass_time(0.5)
+    def settle(self, *lines: str) -> None:
+        self.change(*lines)
+        self.cluster.run(0.5)
 
     @property
     def content(self) -> str | None:
@@ -71,8 +112,17 @@ class Generated:
 
 
 @pytest.fixture
-def generated(tmp_path):
-    return lambda render=names, **settings: Generated(tmp_path, render, **settings)
+def generated(serf_cluster, tmp_path):
+    def generated(render=names, *, cluster=None, **settings):
+        return Generated(cluster or serf_cluster(1), tmp_path, render, **settings)
+
+    return generated
+
+
+@pytest.fixture
+def joining(serf_cluster):
+    """A cluster whose only node is meant to join others."""
+    return serf_cluster(1, retry_join=["10.0.0.2"])
 
 
 # When it is written
@@ -81,18 +131,18 @@ def generated(tmp_path):
 def test_a_start_writes_the_file_immediately(generated):
     one = generated()
     one.start()
-    assert (one.content, one.renders) == ("me\n", 1)
+    assert (one.content, one.renders) == ("n1\n", 1)
 
 
 def test_the_file_is_written_once_changes_have_paused(generated):
     one = generated()
     one.start()
     for number in range(5):
-        one.change(member(f"n{number}"))
-        one.node.pass_time(0.4)
-    assert (one.content, one.renders) == ("me\n", 1)
-    one.node.pass_time(0.1)
-    assert (one.content, one.renders) == ("me\nn0\nn1\nn2\nn3\nn4\n", 2)
+        one.change(f"n{number}")
+        one.cluster.run(0.4)
+    assert (one.content, one.renders) == ("n1\n", 1)
+    one.cluster.run(0.1)
+    assert (one.content, one.renders) == ("n1\nn0\nn1\nn2\nn3\nn4\n", 2)
 
 
 def test_continuous_changes_delay_the_file_by_at_most_wait_max(generated):
@@ -100,137 +150,134 @@ def test_continuous_changes_delay_the_file_by_at_most_wait_max(generated):
     one.start()
     for number in range(24):
         assert one.renders == 1
-        one.change(member(f"n{number:02}"))
-        one.node.pass_time(0.125)
+        one.change(f"n{number:02}")
+        one.cluster.run(0.125)
     assert one.renders == 2
     # The next wait begins with the next change.
-    one.node.pass_time(10)
+    one.cluster.run(10)
     renders = one.renders
-    one.change(member("later"))
-    one.node.pass_time(0.875)
+    one.change("later")
+    one.cluster.run(0.875)
     assert one.renders == renders
-    one.node.pass_time(0.125)
+    one.cluster.run(0.125)
     assert one.renders == renders + 1
 
 
 def test_unchanged_content_is_neither_written_nor_reloaded(generated):
     one = generated(check=CHECK, reload=RELOAD)
-    one.target.write_text("me\n")
+    one.target.write_text("n1\n")
     before = one.target.stat()
     one.start()
-    one.settle(member("gone", status=Status.LEFT))
-    assert one.node.programs() == []
+    one.settle()
+    assert one.programs.all() == []
     assert one.target.stat() == before
     assert one.others == set()
 
 
 def test_members_are_filtered_by_status_and_tags_and_sorted_by_name(generated):
     one = generated(statuses=("alive", "failed"), tags={"role": "web|api"})
-    one.node.put(
-        member("b", tags={"role": "web"}, status=Status.FAILED),
-        member("a", tags={"role": "api"}),
-        member("c", tags={"role": "web"}, status=Status.LEFT),
-        member("d", tags={"role": "db"}),
-    )
+    for name, role in {"b": "web", "a": "api", "c": "web", "d": "db"}.items():
+        one.cluster.join(name, tags={"role": role})
+    one.cluster.fail("b")
+    one.cluster.leave("c")
     one.start()
     assert one.content == "a\nb\n"
 
 
-def test_a_failed_member_is_left_out_until_it_returns(generated):
-    one = generated()
+def test_a_failed_member_is_left_out_until_it_returns(generated, serf_cluster):
+    one = generated(cluster=serf_cluster(3))
     one.start()
-    one.settle(member("n2"))
-    assert one.content == "me\nn2\n"
-    one.settle(member("n2", status=Status.FAILED))
-    assert one.content == "me\n"
-    one.settle(member("n2"))
-    assert one.content == "me\nn2\n"
+    one.cluster.fail("n2")
+    one.cluster.run(0.5)
+    assert one.content == "n1\nn3\n"
+    one.cluster.restart("n2")
+    one.cluster.run(0.5)
+    assert one.content == "n1\nn2\nn3\n"
 
 
 def test_without_selected_members_the_old_file_stays_and_that_is_logged_once(generated, caplog):
-    one = generated(tags={"role": "web"}, reload=RELOAD)
-    one.node.program_result = exited()
-    web = {"role": "web"}
+    one = generated(tags={"role": "web"})
     one.target.write_text("old\n")
     one.start()
-    one.settle(member("n3"))
+    one.cluster.join("n2")
+    one.settle()
     assert one.content == "old\n"
     assert caplog.text.count("no member is selected") == 1
-    one.settle(member("n2", tags=web))
+    one.cluster.update_tags("n2", role="web")
+    one.settle()
     assert one.content == "n2\n"
-    one.settle(member("n2", tags=web, status=Status.FAILED))
-    one.settle(member("n4"))
+    one.cluster.update_tags("n2", role="db")
+    one.settle()
+    one.settle()
     assert one.content == "n2\n"
     assert caplog.text.count("no member is selected") == 2
 
 
-def test_a_file_with_content_stays_until_another_member_is_met(generated, caplog):
-    caplog.set_level("INFO")
-    one = generated(allow_empty=True)
-    one.target.write_text("me\nn2\nn3\n")
-    one.node.waiting = True
+def test_a_file_with_content_stays_until_another_member_is_met(generated, joining):
+    one = generated(cluster=joining, allow_empty=True)
+    one.target.write_text("n1\nn2\nn3\n")
     one.start()
-    one.settle(member("me", 1, {"role": "web"}))
-    assert one.content == "me\nn2\nn3\n"
-    assert caplog.text.count("no other member has been met yet, leaving it unchanged") == 1
-    one.node.waiting = False
-    one.settle(member("n2"), member("n3"), member("n4"))
-    assert one.content == "me\nn2\nn3\nn4\n"
+    one.settle()
+    assert one.content == "n1\nn2\nn3\n"
+    assert joining.log.count("no other member has been met yet, leaving it unchanged") == 1
+    joining.join("n2")
+    joining.run(5)
+    assert one.content == "n1\nn2\n"
 
 
 @pytest.mark.parametrize("before", [None, ""])
-def test_a_missing_or_empty_file_is_written_before_another_member_is_met(before, generated):
-    one = generated()
+def test_a_missing_or_empty_file_is_written_before_another_member_is_met(
+    before, generated, joining
+):
+    one = generated(cluster=joining)
     if before is not None:
         one.target.write_text(before)
-    one.node.waiting = True
     one.start()
-    assert one.content == "me\n"
+    assert one.agent.awaits_others
+    assert one.content == "n1\n"
 
 
-def test_the_file_is_written_after_a_join_that_finds_no_other_member(generated):
-    one = generated()
-    one.target.write_text("me\nold\n")
-    one.node.waiting = True
+def test_the_file_is_written_after_a_join_that_finds_no_other_member(generated, joining):
+    one = generated(cluster=joining)
+    one.target.write_text("n1\nold\n")
     one.start()
-    one.node.waiting = False
-    one.node.pass_time(RETRY)
-    assert one.content == "me\n"
+    one.agent._agent.bootstrap()
+    joining.run(1)
+    assert one.content == "n1\n"
 
 
-def test_the_file_stays_while_no_other_member_is_alive(generated, caplog):
-    one = generated()
+def test_the_file_stays_while_no_other_member_is_alive(generated, serf_cluster, caplog):
+    one = generated(cluster=serf_cluster(2))
     one.start()
-    one.settle(member("n2"))
-    one.node.isolated = True
-    one.settle(member("n2", status=Status.FAILED))
-    one.settle(member("n3", status=Status.FAILED))
-    assert one.content == "me\nn2\n"
+    one.cluster.fail("n2")
+    one.settle()
+    one.settle()
+    assert one.content == "n1\nn2\n"
     assert caplog.text.count("no other member answers, leaving it unchanged") == 1
-    one.node.isolated = False
-    one.settle(member("n3"))
-    assert one.content == "me\nn3\n"
+    one.cluster.join("n3")
+    one.cluster.run(30)
+    assert one.content == "n1\nn3\n"
 
 
-def test_with_allow_empty_a_file_is_written_while_no_other_member_is_alive(generated):
-    one = generated(allow_empty=True)
+def test_with_allow_empty_a_file_is_written_while_no_other_member_is_alive(generated, serf_cluster):
+    one = generated(cluster=serf_cluster(2), allow_empty=True)
     one.start()
-    one.settle(member("n2"))
-    one.node.isolated = True
-    one.settle(member("n2", status=Status.FAILED))
-    assert one.content == "me\n"
+    one.cluster.fail("n2")
+    one.cluster.run(0.5)
+    assert one.content == "n1\n"
 
 
 @pytest.mark.parametrize("check", [(), CHECK])
 def test_with_in_place_the_file_keeps_its_inode(check, generated):
     one = generated(in_place=True, check=check)
-    one.node.program_result = exited()
+    one.programs.result = exited()
     one.start()
     inode = one.target.stat().st_ino
-    one.settle(member("n2"))
-    assert one.content == "me\nn2\n"
-    one.settle(member("n2", status=Status.FAILED))
-    assert one.content == "me\n"
+    one.settle("n2")
+    assert one.content == "n1\nn2\n"
+    one.lines.clear()
+    one.settle()
+    assert one.content == "n1\n"
     assert one.target.stat().st_ino == inode
     assert one.others == set()
 
@@ -241,7 +288,7 @@ def test_a_render_error_is_reported_as_a_failure_of_the_plugin(generated):
 
     one = generated(cannot)
     one.start()
-    assert one.node.failures == [f"{one.target}: no such luck"]
+    assert one.cluster.stats().last_error == f"{one.target}: no such luck"
 
 
 def test_with_allow_empty_a_file_without_members_is_written(generated):
@@ -255,7 +302,7 @@ def test_new_settings_take_effect_immediately(generated, tmp_path):
     one = generated()
     one.start()
     one.file.take(one.new_settings(target=str(tmp_path / "new")), lambda *_: b"new")
-    one.node.pass_time(0)
+    one.cluster.run(0)
     assert (tmp_path / "new").read_bytes() == b"new"
 
 
@@ -283,47 +330,53 @@ def test_a_failed_render_keeps_the_old_file_and_is_retried(generated, caplog, er
     one.start()
     assert one.content == "old\n"
     assert logged in caplog.text + "".join(map(details_of, caplog.records))
-    one.node.pass_time(RETRY - 1)
+    one.cluster.run(RETRY - 1)
     assert one.renders == 1
-    one.node.pass_time(1)
+    one.cluster.run(1)
     assert one.renders == 2
     broken = False
     one.settle()
     assert one.content == "good\n"
-    one.node.pass_time(10 * RETRY)
+    one.cluster.run(10 * RETRY)
     assert one.renders == 3
 
 
 def test_a_slow_render_is_abandoned_and_not_started_again_while_it_runs(generated, caplog):
     one = generated()
-    one.node.holds_threads = True
+    in_thread, held = one.agent.in_thread, []
+
+    def hang_in_rendering(function, *args):
+        if function.__name__ != "read_and_render":
+            return in_thread(function, *args)
+        held.append(function)
+        return Deferred()
+
+    one.agent.in_thread = hang_in_rendering
     one.start()
-    ((path, find_path),) = one.node.held
-    path.callback(find_path())
-    one.node.pass_time(RENDER_TIME_MAX)
+    one.cluster.run(RENDER_TIME_MAX)
     assert "longer than 20 s" in caplog.text
-    (_, (_, render)) = one.node.held
-    one.node.holds_threads = False
+    (render,) = held
+    one.agent.in_thread = in_thread
     one.settle()
     assert "still running" in caplog.text
     assert (one.renders, one.content) == (0, None)
     render()  # the thread ends after all
     one.settle()
-    assert (one.renders, one.content) == (2, "me\n")
+    assert (one.renders, one.content) == (2, "n1\n")
 
 
 def test_the_check_reads_the_new_file_before_it_replaces_the_old_one(generated):
     one = generated(check=("haproxy", "-c", "-f{}"), check_timeout=Seconds(3))
     one.target.write_text("old\n")
     one.start()
-    program = one.node.program()
+    program = one.programs.one()
     path = Path(program.argv[2].removeprefix("-f"))
     assert program.argv[:2] == ["haproxy", "-c"]
-    assert (path.parent, path.read_text()) == (one.target.parent, "me\n")
+    assert (path.parent, path.read_text()) == (one.target.parent, "n1\n")
     assert program.timeout == 3
     assert one.content == "old\n"
     program.done.callback(exited())
-    assert one.content == "me\n"
+    assert one.content == "n1\n"
     assert one.others == set()
 
 
@@ -351,7 +404,7 @@ def test_a_file_that_fails_its_check_is_removed_and_the_old_one_stays(
     one = generated(check=CHECK, reload=RELOAD)
     one.target.write_text("old\n")
     one.start()
-    one.node.program().done.callback(result)
+    one.programs.one().done.callback(result)
     assert (one.content, one.others) == ("old\n", set())
     assert logged in caplog.text
     if result.stdout:
@@ -359,18 +412,18 @@ def test_a_file_that_fails_its_check_is_removed_and_the_old_one_stays(
         assert "check: line 24" in caplog.text
         assert "line 4\n" not in caplog.text
     # The check runs again after a while, and at the next change.
-    one.node.pass_time(RETRY)
-    one.node.program().done.callback(result)
-    one.settle(member("n2"))
-    one.node.program().done.callback(exited())
-    assert one.content == "me\nn2\n"
-    assert one.node.program().argv == list(RELOAD)
+    one.cluster.run(RETRY)
+    one.programs.one().done.callback(result)
+    one.settle("n2")
+    one.programs.one().done.callback(exited())
+    assert one.content == "n1\nn2\n"
+    assert one.programs.one().argv == list(RELOAD)
 
 
 def test_a_check_that_cannot_be_started_is_logged(generated, caplog):
     one = generated(check=CHECK)
     one.start()
-    one.node.program().done.errback(OSError(2, "No such file or directory"))
+    one.programs.one().done.errback(OSError(2, "No such file or directory"))
     assert "No such file or directory" in caplog.text
     assert (one.content, one.others) == (None, set())
 
@@ -379,12 +432,12 @@ def test_after_a_change_the_program_is_reloaded_once(generated, caplog):
     caplog.set_level("INFO")
     one = generated(reload=RELOAD, reload_timeout=Seconds(7))
     one.start()
-    program = one.node.program()
+    program = one.programs.one()
     assert (program.argv, program.timeout) == (list(RELOAD), 7)
-    assert one.content == "me\n"
+    assert one.content == "n1\n"
     program.done.callback(exited())
-    one.node.pass_time(1000)
-    assert one.node.programs() == []
+    one.cluster.run(200)
+    assert one.programs.all() == []
     assert one.others == set()
     assert "reloaded" in caplog.text
 
@@ -394,19 +447,19 @@ def test_what_a_reload_does_to_the_file_stays_but_what_others_do_is_undone(edit,
     one = generated(reload=RELOAD)
     one.start()
     edit(one.target)
-    one.node.program().done.callback(exited())
+    one.programs.one().done.callback(exited())
     edited = one.content
-    one.settle(member("me", 1, {"not": "in the file"}))
-    one.node.pass_time(100)
-    assert (one.node.programs(), one.content) == ([], edited)
+    one.cluster.update_tags("n1", tag="not in the file")
+    one.cluster.run(100)
+    assert (one.programs.all(), one.content) == ([], edited)
     one.target.write_text("overwritten\n")
-    one.node.pass_time(31)
-    assert one.content == "me\n"
-    one.node.program().done.callback(exited())
+    one.cluster.run(31)
+    assert one.content == "n1\n"
+    one.programs.one().done.callback(exited())
     # This reload has left the file alone, so the same edit is now another program's.
     edit(one.target)
-    one.node.pass_time(31)
-    assert one.content == "me\n"
+    one.cluster.run(31)
+    assert one.content == "n1\n"
 
 
 def test_a_reload_that_moves_the_file_and_fails_gets_it_again_after_growing_pauses(generated):
@@ -414,26 +467,26 @@ def test_a_reload_that_moves_the_file_and_fails_gets_it_again_after_growing_paus
     one.start()
     for pause in (1, 2, 4):
         one.target.unlink()
-        one.node.program().done.callback(exited(1))
-        one.node.pass_time(pause - 0.1)
+        one.programs.one().done.callback(exited(1))
+        one.cluster.run(pause - 0.1)
         assert one.content is None
-        one.node.pass_time(0.1)
-        assert one.content == "me\n"
+        one.cluster.run(0.1)
+        assert one.content == "n1\n"
 
 
 def test_changes_during_a_reload_cause_one_more_reload(generated):
     one = generated(reload=RELOAD)
     one.start()
-    first = one.node.program()
+    first = one.programs.one()
     for number in range(3):
-        one.settle(member(f"n{number}"))
-    assert (one.node.programs(), one.content) == ([], "me\n")
+        one.settle(f"n{number}")
+    assert (one.programs.all(), one.content) == ([], "n1\n")
     first.done.callback(exited())
-    one.node.pass_time(0)
-    assert one.content == "me\nn0\nn1\nn2\n"
-    one.node.program().done.callback(exited())
-    one.node.pass_time(1000)
-    assert one.node.programs() == []
+    one.cluster.run(0)
+    assert one.content == "n1\nn0\nn1\nn2\n"
+    one.programs.one().done.callback(exited())
+    one.cluster.run(200)
+    assert one.programs.all() == []
 
 
 def test_a_failing_reload_is_retried_with_increasing_delays(generated, caplog):
@@ -441,67 +494,69 @@ def test_a_failing_reload_is_retried_with_increasing_delays(generated, caplog):
     one.start()
     waits = []
     for _ in range(9):
-        one.node.program().done.callback(exited(1, b"unit is broken\n"))
-        start = one.node.reactor.seconds()
-        while not one.node.started:
-            one.node.pass_time(1)
-        waits.append(one.node.reactor.seconds() - start)
+        one.programs.one().done.callback(exited(1, b"unit is broken\n"))
+        start = one.cluster.now
+        while not one.programs.started:
+            one.cluster.run(1)
+        waits.append(one.cluster.now - start)
     assert waits == [1, 2, 4, 8, 16, 32, 60, 60, 60]
     assert "reload: unit is broken" in caplog.text
-    one.node.program().done.callback(exited())
-    one.node.pass_time(1000)
-    assert one.node.programs() == []
+    one.programs.one().done.callback(exited())
+    one.cluster.run(200)
+    assert one.programs.all() == []
     # The next failure starts with a short delay again.
-    one.settle(member("n2"))
-    one.node.program().done.callback(exited(1))
-    one.node.pass_time(1)
-    assert one.node.program().argv == list(RELOAD)
+    one.settle("n2")
+    one.programs.one().done.callback(exited(1))
+    one.cluster.run(1)
+    assert one.programs.one().argv == list(RELOAD)
 
 
 def test_a_failed_reload_is_retried_even_if_the_next_file_fails_its_check(generated):
     one = generated(check=CHECK, reload=RELOAD)
     one.start()
-    one.node.program().done.callback(exited())
-    one.node.program().done.callback(exited(1))
-    one.settle(member("n2"))
-    one.node.program().done.callback(exited(1))  # the check
-    assert one.node.program().argv == list(RELOAD)
+    one.programs.one().done.callback(exited())
+    one.programs.one().done.callback(exited(1))
+    one.settle("n2")
+    one.programs.one().done.callback(exited(1))  # the check
+    assert one.programs.one().argv == list(RELOAD)
 
 
 def test_a_reload_interrupted_by_a_crash_is_repeated_after_the_restart(generated):
     one = generated(reload=RELOAD)
     one.start()
-    one.node.program()  # serfd ends before it does
+    one.programs.one()  # serfd ends before it does
     later = one.another()
     later.start()
-    one.node.pass_time(0)
-    one.node.program().done.callback(exited())
+    one.cluster.run(0)
+    one.programs.one().done.callback(exited())
     assert one.others == set()
     last = one.another()
     last.start()
-    one.node.pass_time(0)
-    assert one.node.programs() == []
+    one.cluster.run(0)
+    assert one.programs.all() == []
 
 
 def test_new_settings_without_a_reload_end_its_retries(generated):
     one = generated(reload=RELOAD)
     one.start()
-    one.node.program().done.callback(exited(1))
+    one.programs.one().done.callback(exited(1))
     one.file.take(one.new_settings(reload=()), names)
-    one.node.pass_time(1000)
-    assert one.node.programs() == []
+    one.cluster.run(200)
+    assert one.programs.all() == []
 
 
-def test_a_command_as_a_string_runs_in_a_shell_with_the_path_quoted(tmp_path):
+def test_a_command_as_a_string_runs_in_a_shell_with_the_path_quoted(serf_cluster, tmp_path):
     folder = tmp_path / "with space"
     folder.mkdir()
-    one = Generated(folder, check="test -s {} && true", reload="kill -HUP $(cat pid)")
+    one = Generated(
+        serf_cluster(1), folder, check="test -s {} && true", reload="kill -HUP $(cat pid)"
+    )
     one.start()
-    check = one.node.program()
+    check = one.programs.one()
     assert check.argv[:2] == ["/bin/sh", "-c"]
     assert check.argv[2].startswith(f"test -s '{folder}/.file.conf.")
     check.done.callback(exited())
-    assert one.node.program().argv == ["/bin/sh", "-c", "kill -HUP $(cat pid)"]
+    assert one.programs.one().argv == ["/bin/sh", "-c", "kill -HUP $(cat pid)"]
 
 
 # Stopping
@@ -510,22 +565,22 @@ def test_a_command_as_a_string_runs_in_a_shell_with_the_path_quoted(tmp_path):
 def test_a_stop_waits_for_the_running_program_and_starts_no_other(generated):
     one = generated(reload=RELOAD)
     one.start()
-    one.settle(member("n2"))
+    one.settle("n2")
     stopped = Deferred.fromCoroutine(one.file.stop())
     assert not stopped.called
-    one.node.program().done.callback(exited(1))
+    one.programs.one().done.callback(exited(1))
     assert stopped.called
-    one.node.pass_time(1000)
-    assert (one.node.programs(), one.content) == ([], "me\n")
+    one.cluster.run(200)
+    assert (one.programs.all(), one.content) == ([], "n1\n")
 
 
 def test_a_stop_without_running_programs_finishes_immediately(generated):
     one = generated()
     one.start()
-    one.change(member("n2"))
+    one.change("n2")
     assert Deferred.fromCoroutine(one.file.stop()).called
-    one.node.pass_time(1000)
-    assert one.content == "me\n"
+    one.cluster.run(200)
+    assert one.content == "n1\n"
 
 
 def test_a_cancelled_stop_ends_the_check_and_removes_the_new_file(generated, caplog):
@@ -533,13 +588,13 @@ def test_a_cancelled_stop_ends_the_check_and_removes_the_new_file(generated, cap
     one.start()
     stopped = Deferred.fromCoroutine(one.file.stop())
     _ = stopped.addErrback(lambda _: None)
-    check = one.node.program()
+    check = one.programs.one()
     stopped.cancel()
     assert isinstance(check.done.result, Failure | None)
     assert check.done.called
-    one.node.pass_time(1000)
+    one.cluster.run(200)
     assert (one.content, one.others) == (None, set())
-    assert caplog.text == ""
+    assert not [record for record in caplog.records if record.levelname != "INFO"]
 
 
 # The file
@@ -560,7 +615,7 @@ def test_an_existing_file_keeps_its_mode_and_owner(generated):
     before = one.target.stat()
     one.start()
     after = one.target.stat()
-    assert one.content == "me\n"
+    assert one.content == "n1\n"
     for name in ("st_mode", "st_uid", "st_gid"):
         assert getattr(after, name) == getattr(before, name)
     assert after.st_ino != before.st_ino
@@ -574,34 +629,36 @@ def test_a_symbolic_link_stays_and_its_target_is_replaced(generated, tmp_path):
     one.target.symlink_to("real/file")
     one.start()
     assert one.target.is_symlink()
-    assert (tmp_path / "real" / "file").read_text() == "me\n"
+    assert (tmp_path / "real" / "file").read_text() == "n1\n"
     assert [path.name for path in (tmp_path / "real").iterdir()] == ["file"]
 
 
-def test_after_a_crash_at_any_step_the_file_is_whole_and_after_a_kill_it_is_reloaded(tmp_path):
+def test_after_a_crash_at_any_step_the_file_is_whole_and_after_a_kill_it_is_reloaded(
+    serf_cluster, tmp_path
+):
     before, after = tmp_path / "before", tmp_path / "after"
     before.mkdir()
     after.mkdir()
     with recorded(before) as disk:
-        one = Generated(before, reload=RELOAD)
+        one = Generated(serf_cluster(1), before, reload=RELOAD)
         one.start()
         disk.promise("reloaded")
-        one.node.program().done.callback(exited())
-        one.settle(member("n2"))
+        one.programs.one().done.callback(exited())
+        one.settle("n2")
         disk.promise("written")
-        one.node.program()
+        one.programs.one()
     for crash in disk.power_failures():
-        assert crash.files.get("file.conf") in (None, b"me\n", b"me\nn2\n"), crash
+        assert crash.files.get("file.conf") in (None, b"n1\n", b"n1\nn2\n"), crash
     for crash in disk.kills():
         for path in after.iterdir():
             path.unlink()
         for name, content in crash.files.items():
             (after / name).write_bytes(content)
-        two = Generated(after, reload=RELOAD)
-        two.node.put(member("n2"))
+        two = Generated(serf_cluster(1), after, reload=RELOAD)
+        two.lines = ["n2"]
         two.start()
-        assert two.content == "me\nn2\n"
-        assert two.node.programs(), crash  # it was not reloaded since "n2" came
+        assert two.content == "n1\nn2\n"
+        assert two.programs.all(), crash  # it was not reloaded since "n2" came
 
 
 def test_a_temporary_file_left_by_a_killed_serfd_is_removed(generated):
@@ -609,7 +666,7 @@ def test_a_temporary_file_left_by_a_killed_serfd_is_removed(generated):
     left = Path(_beside(str(one.target), "web", "tmp"))
     left.write_text("half")
     one.start()
-    assert (one.content, one.others) == ("me\n", set())
+    assert (one.content, one.others) == ("n1\n", set())
 
 
 def test_a_file_changed_by_others_during_the_check_is_rendered_again(generated):
@@ -617,10 +674,10 @@ def test_a_file_changed_by_others_during_the_check_is_rendered_again(generated):
     one.target.write_text("old\n")
     one.start()
     one.target.write_text("new\n")
-    one.node.program().done.callback(exited())
+    one.programs.one().done.callback(exited())
     assert (one.content, one.others) == ("new\n", set())
-    one.node.pass_time(5)
-    one.node.program().done.callback(exited())
+    one.cluster.run(5)
+    one.programs.one().done.callback(exited())
     assert one.content == "new\nmore\n"
 
 
@@ -637,11 +694,11 @@ IN_A_READ_ONLY_DIRECTORY = (
 )
 CHILD = """
 import os, sys, pathlib
-from tests.toolkit.test_generated_file import Generated, exited
+from tests.toolkit.test_generated_file import Generated, SerfCluster, exited
 settings = {"check": "true {}"} if sys.argv[2] == "checked" else {}
-one = Generated(pathlib.Path(sys.argv[1]) / "etc", **settings)
+one = Generated(SerfCluster(1), pathlib.Path(sys.argv[1]) / "etc", **settings)
 inode = one.target.stat().st_ino
-one.node.program_result = exited()
+one.programs.result = exited()
 one.start()
 assert one.target.stat().st_ino == inode
 print(one.content, one.others)
@@ -675,12 +732,12 @@ def mounted(folder: Path, mounts: str, *, checked: bool = False) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("checked", [False, True])
 def test_a_file_that_is_a_mount_point_is_written_in_place(tmp_path, checked):
-    assert mounted(tmp_path, MOUNTED_BY_ITSELF, checked=checked) == "me\n set()\n"
+    assert mounted(tmp_path, MOUNTED_BY_ITSELF, checked=checked) == "n1\n set()\n"
 
 
 @pytest.mark.slow
 def test_a_file_in_a_read_only_directory_is_written_in_place(tmp_path):
-    assert mounted(tmp_path, IN_A_READ_ONLY_DIRECTORY) == "me\n set()\n"
+    assert mounted(tmp_path, IN_A_READ_ONLY_DIRECTORY) == "n1\n set()\n"
 
 
 @pytest.mark.slow
@@ -700,7 +757,7 @@ def test_a_file_whose_owner_cannot_be_kept_is_written_in_place(tmp_path, monkeyp
         folder.chmod(0o755)
         script = 'chmod 777 "$1/etc"; chmod 666 "$1/etc/file.conf"; shift; exec "$@"'
         text = in_child(folder, "sh", "-ec", script, "sh", name, *nobody)
-        assert text == "me\n set()\n"
+        assert text == "n1\n set()\n"
         assert (folder / "etc/file.conf").stat().st_uid == 0
 
 

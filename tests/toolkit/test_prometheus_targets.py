@@ -4,7 +4,7 @@ import pytest
 
 from serfd.events import Member, Status
 from serfd.hooks import is_port, prometheus_group
-from tests.plugins.generated_files import member
+from tests.plugins.values import member
 
 
 def test_a_member_has_a_target_and_labels():

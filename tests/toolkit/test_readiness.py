@@ -1,27 +1,18 @@
 """Whether a node is a working member of its cluster."""
 
-import pytest
-
-from serfd.events import Status
 from serfd.toolkit.readiness import why_not_ready
-from tests.plugins.generated_files import Node, agent_of, member
+from tests.plugins.agents import agent_in
 
 
-@pytest.mark.parametrize(
-    ("status", "is_isolated", "members_min", "why"),
-    [
-        (Status.ALIVE, False, 1, ""),
-        (Status.ALIVE, False, 2, "1 members are alive, expected at least 2"),
-        (Status.ALIVE, True, 1, "isolated"),
-        (Status.LEAVING, False, 1, "this node is leaving"),
-        (Status.LEFT, True, 1, "this node is left"),
-    ],
-)
-def test_a_node_is_ready_if_it_is_alive_and_sees_enough_others(
-    status, is_isolated, members_min, why
-):
-    node = Node()
-    node.put(member("me", 1, status=status))
-    node.isolated = is_isolated
-    found = why_not_ready(agent_of(node, "x"), members_min=members_min)
-    assert found.startswith(why) if why else not found
+def test_a_node_is_ready_if_it_is_alive_and_sees_enough_others(serf_cluster):
+    cluster = serf_cluster(2)
+    agent = agent_in(cluster)
+    assert why_not_ready(agent, members_min=2) == ""
+    assert why_not_ready(agent, members_min=3) == "2 members are alive, expected at least 3"
+    with cluster.partition("n2"):
+        assert why_not_ready(agent, members_min=1).startswith("isolated")
+    agent.leave()
+    cluster.run(0.01)
+    assert why_not_ready(agent, members_min=1) == "this node is leaving"
+    cluster.settle()
+    assert why_not_ready(agent, members_min=1) == "this node is left"
