@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, execute, succeed
 from twisted.internet.process import reapAllProcesses
 
 from serfd.checks.check import Check
