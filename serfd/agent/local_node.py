@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from random import Random
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.agent import Agent
 from serfd.agent.own_address import CHECK_INTERVAL, advertised_address, as_gossiped, bind_address
@@ -27,7 +27,7 @@ from serfd.net.sockets import bind_gossip
 from serfd.net.transport import AcceptFactory, PacketProtocol, UdpPort
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.serf.node import Node
-from serfd.storage.keyring_file import KeyringFile, RotatedKeys, load_keyring
+from serfd.storage.keyring_file import KeyringFile, RotatedKeys, load_keyring, read_keyring
 from serfd.storage.snapshot_file import SnapshotFile
 from serfd.storage.tags_file import load_tags
 from serfd.wire.sealing import Keyring
@@ -136,6 +136,16 @@ class LocalNode:
         if self._watch is not None:
             self._watch.cancel()
         self._close()
+
+    def prepare_keys(self) -> Callable[[], Deferred[None]]:
+        """With `keys_from_file_only`, read the keys again. Raises ConfigError.
+
+        Return a function that puts them to use; without the setting, it does nothing.
+        """
+        if not self._config.keys_from_file_only:
+            return lambda: succeed(None)
+        keys = read_keyring(self._config.keyring_file)
+        return lambda: self.driver.run(self.core.replace_keys, keys)
 
     def _listen(self) -> UdpPort:
         self.agent.problem_list.bound = self.bound

@@ -383,6 +383,7 @@ class Service:
             removed = [k for k in old.tags if k not in config.tags]
             self._agent.check_tags(changed, delete=removed)
             tls = server_tls(config)
+            use_keys = self._node.prepare_keys()
             declare_services = self._agent.registry.prepare(config.services)
             # Last, because it builds the new plugins.
             plugins = await load_again(config, self._agent, held=self._host.kept())
@@ -395,6 +396,7 @@ class Service:
         self._config = config
         logs.set_level(config.log_level)
         declare_services()
+        await use_keys()
         self._warn()
         for key in config.__struct_fields__:
             if key not in _RELOADABLE and getattr(config, key) != getattr(old, key):
