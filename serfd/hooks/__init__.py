@@ -31,6 +31,7 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
+from serfd.host.hook_calls import RetryLater
 from serfd.host.plugin_agent import PluginAgent as Agent
 from serfd.host.specs import hookimpl
 from serfd.installation import install_command
@@ -136,6 +137,7 @@ __all__ = [
     "HttpTarget",
     "HttpPost",
     "HttpReply",
+    "RetryLater",
     "Backoff",
     "Bucket",
     "Backlog",

@@ -53,6 +53,18 @@ def call_for(event: Pending | Query) -> HookCall:
             return HookCall("query", {"query": event}, f"({event.name!r} of {event.source!r})")
 
 
+class RetryLater(Exception):
+    """Raised by the hook of an event to get that event again after `seconds`; it is no error.
+
+    Meanwhile this event and all later ones wait in the mailbox, on disk if the plugin is durable.
+    So a plugin can wait for longer than `hook_timeout`. In other hooks it is an ordinary error.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__(seconds)
+        self.seconds = float(seconds)
+
+
 class Outcome(Enum):
     """How a call ended."""
 
@@ -70,6 +82,16 @@ class HookResult(NamedTuple):
     outcome: Outcome
     answer: Any = None
     """The answer of `query`, bytes, or of `http_request`; None from every other hook."""
+    retry_in: float | None = None
+    """The seconds of a `RetryLater`, with which the hook of an event has failed."""
+
+
+def postponement(call: HookCall, error: BaseException) -> HookResult | None:
+    """Return the result of a call that has raised this, unless it is an error."""
+    is_event = call.hook in ("user_event", "events_lost") or "members" in call.arguments
+    if is_event and isinstance(error, RetryLater):
+        return HookResult(Outcome.FAILED, retry_in=error.seconds)
+    return None
 
 
 class Tally:

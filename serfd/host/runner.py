@@ -177,6 +177,8 @@ class PluginRunner:
         """What the plugin is handling; the next event waits for its end."""
         self._ahead: deque[Delivery] = deque()
         """The events that a child may handle right after that one."""
+        self._postponed_until = 0.0
+        """When the first event is due again, if its hook has raised `RetryLater`."""
         self._advances = 0
         """How many of them it got to last time."""
         self._starts = FailureStreak(START_FAILURES_MAX)
@@ -204,7 +206,8 @@ class PluginRunner:
     def is_busy(self) -> bool:
         """Whether a hook is under way or is called next."""
         is_due = self._turn is not None and self._state in DELIVERING
-        return is_due or self._caller.is_busy
+        is_postponed = self._postponed_until > self.clock.seconds()
+        return (is_due and not is_postponed) or self._caller.is_busy
 
     @property
     def has_failed(self) -> bool:
@@ -306,6 +309,8 @@ class PluginRunner:
         change = self._change = SettingsChange(plugin, Deferred())
         if self._state is PluginState.START_FAILED:
             change.end()
+        elif self._postponed_until > self.clock.seconds():
+            self._cancel_turn()  # new settings do not wait for a postponed event
         self._schedule()
         return change.taken
 
@@ -428,6 +433,8 @@ class PluginRunner:
             # Neither a plugin that is to stop nor new settings wait for a rest.
             is_urgent = self._state is PluginState.DRAINING or self._change is not None
             rest = 0.0 if is_urgent else self._events.rest
+            if self._change is None:
+                rest = max(rest, self._postponed_until - self.clock.seconds())
             self._turn = self.clock.callLater(rest, self._take_turn)
 
     def _cancel_turn(self) -> None:
@@ -476,7 +483,8 @@ class PluginRunner:
                 _ = result.addCallback(self._delivered)
                 return False
             self._handled(result)
-            if self._events.rest or self.clock.seconds() >= until:
+            is_postponed = result.retry_in is not None
+            if is_postponed or self._events.rest or self.clock.seconds() >= until:
                 break
         return True
 
@@ -514,6 +522,10 @@ class PluginRunner:
         delivery, self._handling = self._handling, None
         assert isinstance(delivery, Delivery)
         self._take_back()
+        if result.retry_in is not None:
+            delivery.put_back()
+            self._postponed_until = self.clock.seconds() + result.retry_in
+            return
         if result.outcome is Outcome.CRASHED:
             self._crashes_in_event += 1
             if self._crashes_in_event < CRASHES_MAX:
