@@ -50,7 +50,7 @@ class History:
 
             self._file = HistoryFile(Path(state_dir) / FILE)
         self._agent.subscribe(self._happened)
-        self._agent.problem_list.symptoms.listener = self.add
+        self._agent.problem_list.symptoms.subscribe(self.add)
         self.add("start", f"serfd {__version__} started")
 
     async def stop(self) -> None:

@@ -448,7 +448,7 @@ class Exchanges:
         """Report that a stream opened by this node brought nothing."""
         match exchange.purpose:
             case PushPull(join=None):
-                self._symptoms.count += 1
+                self._symptoms.exchange_failed()
                 self._context.log.warning("State exchange with %s failed: %s", exchange.peer, why)
             case PushPull(join=run):
                 assert run is not None

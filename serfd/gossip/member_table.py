@@ -123,6 +123,10 @@ class MemberTable:
 
     # Rumours.
 
+    def resume(self, incarnation: int) -> None:
+        """Continue after the last incarnation of an earlier life. Call it before `start`."""
+        self.local.incarnation = incarnation
+
     def start(self, now: float) -> Alive:
         """Become alive, at incarnation 1. Return the rumour to spread."""
         self._enter(self.local, State.ALIVE, now)
@@ -139,6 +143,14 @@ class MemberTable:
         """Set this node's address, at the next incarnation. Return the rumour to spread."""
         self._moved_from, self.local.addr = (self.local.addr, self.local.port), addr
         return self.update_self(self.local.meta)
+
+    def leave(self, now: float) -> Dead:
+        """Declare this node as left. Return the rumour to spread."""
+        self.leaving = True
+        farewell = Dead(self.local.incarnation, self.local.name, self.local.name)
+        decision = self.dead(farewell, now)
+        assert isinstance(decision, Gone)
+        return farewell
 
     def refute(self, incarnation: int) -> Alive:
         """Answer a rumour about this node with a higher incarnation (SWIM section 4.2)."""

@@ -29,7 +29,6 @@ from serfd.gossip.deadlines import (
     StreamReadable,
     SuspicionExpired,
 )
-from serfd.gossip.decisions import Gone
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.examiner import Examiner
 from serfd.gossip.exchange import Exchange, Fetch
@@ -328,12 +327,8 @@ class Memberlist:
 
     def leave(self, handle: Hashable) -> None:
         """Declare this node as left; the handle is over when that was gossiped."""
-        self.table.leaving = True
         self.heartbeats.stop()
-        name = self._local.name
-        farewell = Dead(self._local.incarnation, name, name)
-        decision = self.table.dead(farewell, self._context.time.now)
-        assert isinstance(decision, Gone)
+        farewell = self.table.leave(self._context.time.now)
         self._rumours.spread(farewell, handle=handle)
         self._context.metrics.count("memberlist.msg.dead")
         self._delegate.member_left(self._local)

@@ -194,8 +194,7 @@ class Prober:
 
     def _answered_by_stream_only(self, probe: Probe) -> None:
         """Log it, and blame a node only as far as there is evidence."""
-        self._symptoms.count += 1
-        self._symptoms.unheard_probes += 1
+        self._symptoms.answered_by_stream_only()
         if probe.nacks:
             hint = "other members cannot reach it either; run serfctl doctor there"
         elif self._symptoms.unheard_probes >= DEAF_PROBES:
@@ -251,7 +250,7 @@ class Prober:
 
     def packet_started(self) -> None:
         """A new packet is being handled; it may get one answer."""
-        self._symptoms.unheard_probes = 0
+        self._symptoms.packet_arrived()
         self._has_answered = False
 
     def may_answer(self, source: Address) -> bool:

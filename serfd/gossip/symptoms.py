@@ -23,12 +23,11 @@ VERDICTS_MAX = 1024
 
 
 class Symptoms:
-    """The other components write here, and the node's owner reads."""
+    """The other components report here, and the node's owner reads."""
 
     def __init__(self, context: GossipContext) -> None:
         self._context = context
-        self.listener: Callable[[str, str], None] | None = None
-        """Gets a kind and a sentence for what happens to this node itself."""
+        self._listener: Callable[[str, str], None] | None = None
         self.count = 0
         """Grows with each sign that the network may be at fault."""
         self.unheard_probes = 0
@@ -39,6 +38,23 @@ class Symptoms:
         )
         self._stall = (-math.inf, -math.inf)
         self._notes = Bucket(rate=0.2, burst=10)
+
+    def subscribe(self, listener: Callable[[str, str], None]) -> None:
+        """From now on, call `listener` with a kind and a sentence for what happens to this node."""
+        self._listener = listener
+
+    def packet_arrived(self) -> None:
+        """This node can receive UDP."""
+        self.unheard_probes = 0
+
+    def answered_by_stream_only(self) -> None:
+        """A member has answered a probe over TCP, but not over UDP."""
+        self.count += 1
+        self.unheard_probes += 1
+
+    def exchange_failed(self) -> None:
+        """A state exchange with a member has failed."""
+        self.count += 1
 
     def check_delay(self, due: float | None) -> None:
         """Notice a stall, given when the earliest timer is due."""
@@ -63,7 +79,7 @@ class Symptoms:
 
     def failed(self, name: str, judge: str, accusers: Sequence[str], *, is_cut_off: bool) -> None:
         """A member is declared failed; `accusers` in the order in which they were heard."""
-        if self.listener is None:
+        if self._listener is None:
             return
         parts = [f"suspected by {accusers[0]}"] if accusers else []
         if accusers[1:]:
@@ -81,5 +97,5 @@ class Symptoms:
         return self._verdicts.pop(name, "")
 
     def _note(self, kind: str, text: str) -> None:
-        if self.listener is not None and self._notes.take(self._context.time.now):
-            self._context.effects.append(Notify(partial(self.listener, kind, text)))
+        if self._listener is not None and self._notes.take(self._context.time.now):
+            self._context.effects.append(Notify(partial(self._listener, kind, text)))

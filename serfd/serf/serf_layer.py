@@ -400,7 +400,7 @@ class SerfLayer:
         self.keyring_queries.restarted_at = past.query_clock + 1
         if past.event_clock:
             self.event_receiver.start_at(past.event_clock + 1)
-        self.memberlist.local.incarnation = past.incarnation
+        self.memberlist.table.resume(past.incarnation)
         places = snapshot.places_to_rejoin(self.memberlist.local.address)
         for name, address in places:
             self.reconnector.seek(name, address)
