@@ -46,7 +46,7 @@ from serfd.telemetry.process_figures import runtime_stats
 from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
-    from serfd.gossip.examiner import Listener, Trial
+    from serfd.gossip.examiner import Listener, TestPing
     from serfd.gossip.member_table import MemberTable
     from serfd.serf.joins import Joined
     from serfd.serf.node import Node
@@ -367,9 +367,9 @@ class Agent:
         """Return and forget what a plugin of this name has handed over; None if nothing."""
         return self._handed_over.pop(plugin, None)
 
-    def send_trial(self, trial: "Trial", listener: "Listener") -> None:
+    def send_test_ping(self, test_ping: "TestPing", listener: "Listener") -> None:
         """Send a test ping, unless the daemon is ending."""
-        sent = self._driver.run(self._node.send_trial, trial, listener)
+        sent = self._driver.run(self._node.send_test_ping, test_ping, listener)
         _ = sent.addErrback(lambda failure: failure.trap(CommandError))
 
     def problems(self) -> list[NodeProblem]:

@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
 from serfd.effects import Address
-from serfd.gossip.examiner import Facts, Heard, Trial, Way
+from serfd.gossip.examiner import Facts, Heard, TestPing, Way
 
 TICK = 0.1
 """Time is counted in ticks, so that a stall of this process does not look like silence."""
@@ -88,7 +88,7 @@ class Visit:
 
     def _connect(self, way: Way) -> None:
         heard = partial(self._heard, self._now())
-        self._agent.send_trial(Trial(way, self.address, self.name), heard)
+        self._agent.send_test_ping(TestPing(way, self.address, self.name), heard)
 
     def _heard(self, asked: _Moment, what: Heard | Facts | str) -> None:
         match what:
@@ -123,10 +123,10 @@ class Visit:
         return _Moment(self._agent.wall_clock(), self._agent.reactor.seconds())
 
     def _ping(self) -> None:
-        self._agent.send_trial(Trial(Way.UDP, self.address, self.name), self._echoed)
+        self._agent.send_test_ping(TestPing(Way.UDP, self.address, self.name), self._echoed)
         if self.facts is None:
-            test_ping = Trial(Way.UDP_ADVERTISED, self.address, self.name)
-            self._agent.send_trial(test_ping, partial(self._heard, self._now()))
+            test_ping = TestPing(Way.UDP_ADVERTISED, self.address, self.name)
+            self._agent.send_test_ping(test_ping, partial(self._heard, self._now()))
 
     def _echoed(self, _: object) -> None:
         self.udp_echo = True
@@ -140,8 +140,8 @@ class Visit:
         def send(sizes: Iterable[int]) -> None:
             for size in sizes:
                 if size > max(passed):
-                    test_ping = Trial(Way.UDP, self.address, size=size)
-                    self._agent.send_trial(test_ping, partial(note, size))
+                    test_ping = TestPing(Way.UDP, self.address, size=size)
+                    self._agent.send_test_ping(test_ping, partial(note, size))
 
         await self._repeat(partial(send, [size_max]), lambda: size_max in passed, 8, 1, 15)
         span = size_max - SIZE_MIN

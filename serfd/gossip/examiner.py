@@ -51,7 +51,7 @@ class Way(Enum):
     """The same, but the ping also asks for `Facts` and for a call back."""
 
 
-class Trial(NamedTuple):
+class TestPing(NamedTuple):
     """One ping."""
 
     way: Way
@@ -112,21 +112,25 @@ class Examiner:
         self._calls = Bucket(CALLS_RATE, CALLS_BURST)
         self._awaited = acks.open_pings("test pings", AWAITED_MAX, self._acked)
 
-    def send(self, trial: Trial, listener: Listener) -> None:
+    def send(self, test_ping: TestPing, listener: Listener) -> None:
         """Send a ping once; a `Notify` calls `listener` with all that comes of it."""
         seq = self._awaited.open(listener)
-        ping = self._prober.ping_message(seq, trial.name)
-        match trial.way:
+        ping = self._prober.ping_message(seq, test_ping.name)
+        match test_ping.way:
             case Way.UDP:
-                ping = self._padded(seq, trial.size) if trial.size else Ping(seq, trial.name)
-                self._sender.send((encode(ping),), trial.to)
+                ping = (
+                    self._padded(seq, test_ping.size)
+                    if test_ping.size
+                    else Ping(seq, test_ping.name)
+                )
+                self._sender.send((encode(ping),), test_ping.to)
             case Way.UDP_ADVERTISED:
-                self._sender.send((encode(ping),), trial.to)
+                self._sender.send((encode(ping),), test_ping.to)
             case Way.TCP | Way.QUESTION:
-                if trial.way is Way.QUESTION:
+                if test_ping.way is Way.QUESTION:
                     ping = ping._replace(exam=_QUESTION)
                 purpose = StreamTest(ping, partial(self._stream_over, seq))
-                self._exchanges.test(trial.to, purpose, STREAM_TIMEOUT)
+                self._exchanges.test(test_ping.to, purpose, STREAM_TIMEOUT)
 
     def echo(self, ping: Ping, source: Address, packet_size: int) -> None:
         """Answer a padded ping with an ack of the same size, unless it came compressed."""

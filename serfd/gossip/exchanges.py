@@ -231,10 +231,10 @@ class Exchanges:
         stream = self._open(to, fetch, until=self._context.time.now + timeout)
         self._write(stream, encode(Ping(0, "", fetch=fetch.request)), calling=True, compress=False)
 
-    def test(self, to: Address, trial: StreamTest, timeout: float) -> None:
+    def test(self, to: Address, test: StreamTest, timeout: float) -> None:
         """Send a ping, and wait `timeout` seconds for the ack."""
-        stream = self._open(to, trial, until=self._context.time.now + timeout)
-        self._write(stream, encode(trial.ping), calling=True)
+        stream = self._open(to, test, until=self._context.time.now + timeout)
+        self._write(stream, encode(test.ping), calling=True)
 
     @property
     def _interval_scale(self) -> int:

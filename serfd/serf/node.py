@@ -15,7 +15,7 @@ from serfd.context import Context
 from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify, StreamId
 from serfd.errors import CommandError
 from serfd.events import Member, Query, QueryDone, Service, Status, Trust
-from serfd.gossip.examiner import Listener, Trial
+from serfd.gossip.examiner import Listener, TestPing
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.votes import Ballot, Vote
 from serfd.metrics import Metrics
@@ -283,11 +283,11 @@ class Node:
         self._effects.append(Finish(command, None))
         return command
 
-    def send_trial(self, now: float, trial: Trial, listener: Listener) -> Command[None]:
+    def send_test_ping(self, now: float, test_ping: TestPing, listener: Listener) -> Command[None]:
         """Send a test ping; a `Notify` calls `listener` with all that comes of it."""
         self._time.now = now
         command: Command[None] = Command("test ping")
-        self._memberlist.examiner.send(trial, listener)
+        self._memberlist.examiner.send(test_ping, listener)
         self._effects.append(Finish(command, None))
         return command
 
