@@ -50,8 +50,8 @@ from tests.http.test_connection import Client as HttpClient
 from tests.one_node import OneNode
 from tests.plugins import dns_queries, http_clients
 from tests.plugins.agents import agent_in
-from tests.rpc.stand_in import Client as RpcClient
-from tests.rpc.stand_in import StandInAgent, member
+from tests.rpc.client import Client as RpcClient
+from tests.rpc.cluster import agent_of, member
 from tests.wire.test_service_messages import DEFINITIONS
 
 ROOT = Path(__file__).parents[1]
@@ -153,14 +153,14 @@ def _with_length(packet: bytes) -> bytes:
 
 def _rpc_requests(data: bytes) -> None:
     clock = Clock()
-    agent = StandInAgent([member("n1")])
-    factory = RpcFactory(agent, LogRing(), auth="", clock=clock)
-    factory.startFactory()
-    client = RpcClient(factory)
-    client.send(data)
-    clock.advance(1)
-    factory.stopFactory()
-    client.hang_up()
+    with SerfCluster(1) as cluster:
+        factory = RpcFactory(agent_of(cluster), LogRing(), auth="", clock=clock)
+        factory.startFactory()
+        client = RpcClient(factory, cluster)
+        client.send(data)
+        clock.advance(1)
+        factory.stopFactory()
+        client.hang_up()
 
 
 def _rpc_replies(data: bytes) -> None:

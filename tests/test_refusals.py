@@ -11,7 +11,8 @@ from serfd.logs.ring import LogRing
 from serfd.rpc.server import RpcFactory
 from tests.plugins import dns_queries as dns
 from tests.plugins.http_clients import TOKENS, WHERE
-from tests.rpc.stand_in import Client, StandInAgent, member
+from tests.rpc.client import Client
+from tests.rpc.cluster import agent_of
 
 pytestmark = pytest.mark.slow
 
@@ -101,9 +102,9 @@ def test_dns(serf_cluster):
     assert_level(refuse_all)
 
 
-def test_rpc():
+def test_rpc(serf_cluster):
     clock = Clock()
-    factory = RpcFactory(StandInAgent([member("n1")]), LogRing(), auth="key", clock=clock)
+    factory = RpcFactory(agent_of(serf_cluster(1)), LogRing(), auth="key", clock=clock)
     factory.startFactory()
     greeting = [("handshake", {"Version": 1}), ("auth", {"AuthKey": "key"})]
     refused = [

@@ -1,25 +1,41 @@
 """What the RPC's tests start from."""
 
 import logging
+from collections.abc import Callable
+from typing import NamedTuple
 
 import pytest
 from twisted.internet.task import Clock
 
+from serfd.events import QueryAnswer
 from serfd.logs.ring import LogRing
 from serfd.rpc.server import RpcFactory
-from tests.rpc.stand_in import Client, StandInAgent, member
+from serfd.serf.query_values import QueryParams
+from tests.rpc.client import Client
+from tests.rpc.cluster import address_of, agent_of
 
 
 @pytest.fixture
 def clock():
+    """The RPC server's own time: days can pass without simulating the cluster for as long."""
     return Clock()
 
 
 @pytest.fixture
-def agent():
-    return StandInAgent(
-        [member("n1", port=17001, role="web", dc="east"), member("n2", port=17002, role="db")]
-    )
+def cluster(serf_cluster):
+    """n1 and n2. A command that needs the other node waits until the test lets time pass."""
+    return serf_cluster(2, tags={"role": "web", "dc": "east"})
+
+
+@pytest.fixture
+def agent(cluster):
+    return agent_of(cluster)
+
+
+@pytest.fixture
+def join_n2(cluster):
+    """The body of a `join`, a command that takes time."""
+    return {"Existing": [address_of(cluster, "n2")]}
 
 
 @pytest.fixture
@@ -60,7 +76,31 @@ def serve(agent, logs, clock):
 
 
 @pytest.fixture
-def connect(serve):
+def connect(serve, cluster):
     """Connects a client that has shaken hands to the one daemon of the test."""
     factory = serve()
-    return lambda: Client(factory).shake_hands()
+    return lambda: Client(factory, cluster).shake_hands()
+
+
+class SentQuery(NamedTuple):
+    """A query that the agent has sent."""
+
+    params: QueryParams
+    answered: Callable[[QueryAnswer], None]
+
+    def answer(self, sender: str, payload: bytes = b"") -> None:
+        """Add an answer that no node of the cluster would give."""
+        self.answered(QueryAnswer(sender, payload, is_ack=False))
+
+
+@pytest.fixture
+def sent_queries(agent, monkeypatch):
+    """Notes each query on its way to the agent."""
+    sent, query = [], agent.query
+
+    def note_and_send(*args, answered, params):
+        sent.append(SentQuery(params, answered))
+        return query(*args, answered=answered, params=params)
+
+    monkeypatch.setattr(agent, "query", note_and_send)
+    return sent

@@ -4,7 +4,7 @@ from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
 from serfd.rpc.clients import LOG_BURST
 from serfd.rpc.connection_slots import CLIENTS_MAX, LOCAL_SLOTS
-from tests.rpc.stand_in import OK, Client
+from tests.rpc.client import OK, Client
 
 
 def streaming(factory, count):

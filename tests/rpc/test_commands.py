@@ -1,3 +1,4 @@
+import base64
 import inspect
 
 import pytest
@@ -9,11 +10,9 @@ from serfd.rpc import commands
 from serfd.rpc.commands import COMMANDS, MEMBERS_PER_ITERATION
 from serfd.rpc.messages import boolean, string
 from serfd.rpc.records import EVENT_FILTERS_MAX, QUERY_END_DELAY, EventFilter
-from serfd.serf import keys
-from serfd.serf.coordinates import Coordinate
-from serfd.serf.keys import KeyResult
 from serfd.serf.query_values import QueryParams
-from tests.rpc.stand_in import Client, StandInAgent, member, query
+from tests.rpc.client import Client
+from tests.rpc.cluster import address_of, agent_of, announce, member, query, stopped_node
 
 OK = {"Error": "", "Seq": 1}
 USER, JOIN = UserEvent(1, "deploy", b"", coalesce=True), MemberEvent(MemberEventKind.JOIN, ())
@@ -70,57 +69,82 @@ def test_a_wrong_key_does_not_affect_a_trusted_client(serve):
     assert client.ask("stats")[0] == OK
 
 
-@pytest.mark.parametrize(
-    ("body", "call", "reply"),
-    [
-        ({"Existing": ["h:17002"], "Replay": True}, ("join", ["h:17002"], True), [OK, {"Num": 1}]),
-        ({"Existing": ["h:17002", "h:1"]}, ("join", ["h:17002", "h:1"], False), [OK, {"Num": 1}]),
-        ({}, ("join", [], False), [OK, {"Num": 0}]),
-    ],
-)
-def test_join_replies_with_the_number_of_addresses_that_answered(body, call, reply, connect, agent):
-    assert connect().ask("join", body) == reply
-    assert agent.calls == [call]
-
-
-def test_a_failed_join_has_an_error_and_a_body(connect):
-    error = "1 error occurred:\n\t* Failed to join h: dial tcp h:1: connect: connection refused\n\n"
-    reply = connect().ask("join", {"Existing": ["h:1"]})
-    assert reply == [{"Error": error, "Seq": 1}, {"Num": 0}]
-
-
-def test_force_leave_and_tags_reach_the_agent(connect, agent):
+@pytest.mark.parametrize("replay", [True, False])
+def test_join_replies_with_the_number_of_addresses_that_answered(replay, connect, cluster):
+    cluster.simulation.start("other")
+    cluster.simulation.user_event("other", "earlier")
+    cluster.run(1)
+    addresses = [address_of(cluster, "other"), stopped_node(cluster)]
     client = connect()
-    assert client.ask("force-leave", {"Node": "n2", "Prune": True}) == [OK]
-    assert agent.calls == [("force_leave", "n2", True)]
-    assert client.ask("tags", {"Tags": {"x": "1"}, "DeleteTags": ["dc"]}) == [OK]
-    assert agent.tags == {"role": "web", "x": "1"}
+    client.ask("join", {"Existing": addresses, "Replay": True} if replay else [addresses])
+    cluster.settle()
+    assert client.received() == [OK, {"Num": 1}]
+    assert cluster.member("other").status is Status.ALIVE
+    assert [each.name for each in cluster.user_events("n1")] == (["earlier"] if replay else [])
+
+
+def test_a_join_without_addresses_is_no_error(connect):
+    assert connect().ask("join", {}) == [OK, {"Num": 0}]
+
+
+def test_a_failed_join_has_an_error_and_a_body(connect, cluster):
+    client, address = connect(), stopped_node(cluster)
+    client.ask("join", {"Existing": [address]})
+    cluster.settle()
+    header, body = client.received()
+    assert header["Error"].startswith("1 error occurred:\n\t* Failed to join ")
+    assert header["Error"].endswith(f": dial tcp {address}: connect: connection refused\n\n")
+    assert body == {"Num": 0}
+
+
+@pytest.mark.parametrize(("prune", "statuses"), [(False, {Status.LEFT}), (True, {Status.NONE})])
+def test_force_leave_marks_or_removes_a_failed_member(prune, statuses, connect, cluster):
+    cluster.fail("n2")
+    client = connect()
+    replies = client.ask("force-leave", {"Node": "n2", "Prune": prune})
+    cluster.settle()
+    assert replies + client.received() == [OK]
+    assert cluster.simulation.statuses("n2") == statuses
+
+
+def test_tags_are_set_and_deleted(connect, cluster):
+    client = connect()
+    replies = client.ask("tags", {"Tags": {"x": "1"}, "DeleteTags": ["dc"]})
+    cluster.settle()
+    assert replies + client.received() == [OK]
+    assert cluster.member("n1", seen_by="n2").tags == {"role": "web", "x": "1"}
     error = "Encoded length of tags exceeds limit of 512 bytes"
     assert client.ask("tags", {"Tags": {"x": "y" * 513}}) == [{"Error": error, "Seq": 1}]
 
 
-def test_leave_replies_when_it_is_done_and_then_the_daemon_stops(connect, agent):
-    agent.is_slow = True
+def test_leave_replies_when_it_is_done_and_then_the_daemon_stops(connect, cluster):
     client, other = connect(), connect()
-    agent.on_shut_down = lambda: agent.calls.append(("shut_down", client.received()))
+    n1, running_at_reply = cluster.simulation.processes["n1"], []
+    write = client.transport.write
+
+    def note_and_write(data):
+        running_at_reply.append(n1.is_running)
+        write(data)
+
+    client.transport.write = note_and_write
     assert client.ask("leave") == []
     assert other.ask("leave") == [{"Error": "Leave already in progress", "Seq": 1}]
-    assert agent.calls == ["leave"]
-    agent.finish()
-    assert agent.calls == ["leave", ("shut_down", [OK])]
+    cluster.settle()
+    assert client.received() == [OK]
+    assert cluster.member("n1", seen_by="n2").status is Status.LEFT
+    assert running_at_reply == [True]
+    assert not n1.is_running
 
 
-def test_the_daemon_stops_after_a_leave_even_if_the_client_disconnected(connect, agent):
-    agent.is_slow = True
+def test_the_daemon_stops_after_a_leave_even_if_the_client_disconnected(connect, cluster):
     client = connect()
     client.ask("leave")
     client.hang_up()
-    agent.finish()
-    assert agent.calls == ["leave", "shut_down"]
+    cluster.settle()
+    assert not cluster.simulation.processes["n1"].is_running
 
 
-EVERYBODY = [
-    member("n1", role="web", dc="east"),
+OTHERS = [
     member("n2", role="db", status=Status.FAILED),
     member("xn2x", role="web2", status=Status.LEFT),
     member("new\nline", role="web\n"),
@@ -154,9 +178,10 @@ EVERYBODY = [
         ([{"role": "web"}, "", "n1"], "n1"),
     ],
 )
-def test_members_are_filtered_by_regular_expressions(body, names, connect, agent):
-    agent.everybody = EVERYBODY
-    header, reply = connect().ask("members-filtered", body)
+def test_members_are_filtered_by_regular_expressions(body, names, serf_cluster, serve):
+    alone = serf_cluster(1, tags={"role": "web", "dc": "east"})
+    announce(alone, OTHERS)
+    header, reply = Client(serve(agent=agent_of(alone))).shake_hands().ask("members-filtered", body)
     assert header == OK
     assert " ".join(m["Name"] for m in reply["Members"]) == names
 
@@ -196,8 +221,8 @@ def test_filters_have_limits(body, error, connect):
     assert reply == [{"Error": error, "Seq": 1}, {}]
 
 
-def test_filtering_many_members_lets_others_have_their_turn(connect, agent, clock):
-    agent.everybody = [member(f"n{i}") for i in range(2 * MEMBERS_PER_ITERATION + 1)]
+def test_filtering_many_members_lets_others_have_their_turn(connect, cluster, clock):
+    announce(cluster, [member(f"n{i}") for i in range(3, 2 * MEMBERS_PER_ITERATION + 2)])
     client, other = connect(), connect()
     assert client.ask("members-filtered", {"Name": "n.*9"}) == []
     assert other.ask("stop", {"Stop": 1}) == [OK]
@@ -205,7 +230,7 @@ def test_filtering_many_members_lets_others_have_their_turn(connect, agent, cloc
     header, reply = client.received()
     assert header == OK
     assert [m["Name"] for m in reply["Members"]] == [
-        f"n{i}" for i in range(9, 2 * MEMBERS_PER_ITERATION + 1, 10)
+        f"n{i}" for i in range(9, 2 * MEMBERS_PER_ITERATION + 2, 10)
     ]
 
 
@@ -277,7 +302,7 @@ def test_a_new_command_is_a_function_and_a_row(monkeypatch, connect):
 
 
 @pytest.mark.parametrize(
-    ("body", "call"),
+    ("body", "event"),
     [
         ({"Name": "deploy", "Payload": b"v1", "Coalesce": True}, ("deploy", b"v1", True)),
         ({"Name": "deploy", "Payload": "v1"}, ("deploy", b"v1", False)),
@@ -285,9 +310,10 @@ def test_a_new_command_is_a_function_and_a_row(monkeypatch, connect):
         (["a", None, True], ("a", b"", True)),
     ],
 )
-def test_an_event_reaches_the_agent(body, call, connect, agent):
+def test_an_event_reaches_the_cluster(body, event, connect, cluster):
     assert connect().ask("event", body) == [OK]
-    assert agent.calls == [("user_event", *call)]
+    cluster.settle()
+    assert [(it.name, it.payload, it.coalesce) for it in cluster.user_events("n2")] == [event]
 
 
 # Queries.
@@ -307,12 +333,12 @@ def test_an_event_reaches_the_agent(body, call, connect, agent):
         ([["n1"], {}, True, 3, -1], QueryParams(["n1"], {}, True, 3, -1e-9)),
     ],
 )  # fmt: skip
-def test_a_querys_parameters_reach_the_agent(body, params, connect, agent, clock):
+def test_a_querys_parameters_reach_the_agent(body, params, connect, sent_queries, clock):
     client = connect()
     client.ask("query", body)
     clock.advance(0)
     assert client.received() == [OK]
-    assert [sent.params for sent in agent.sent_queries] == [params]
+    assert [sent.params for sent in sent_queries] == [params]
 
 
 @pytest.mark.parametrize("factor", [-1, 256])
@@ -326,17 +352,22 @@ def record(sender, kind, payload=None):
     return [OK, {"From": sender, "Payload": payload, "Type": kind}]
 
 
-def test_answers_follow_the_reply_and_the_end_comes_last(connect, agent, clock):
+def test_answers_follow_the_reply_and_the_end_comes_last(connect, cluster, clock):
+    cluster.answer("load", {"n2": b"0.5"})
     client = connect()
     assert client.ask("query", {"Name": "load", "RequestAck": True}) == []
-    agent.sent_queries[0].answer("n1", is_ack=True)
+    cluster.run(1)
     assert client.received() == []
     clock.advance(0)
-    assert client.received() == [OK, *record("n1", "ack")]
-    agent.sent_queries[0].answer("n1", b"0.5")
-    agent.sent_queries[0].answer("n2")
-    assert client.received() == record("n1", "response", b"0.5") + record("n2", "response")
-    agent.sent_queries[0].end()
+    reply, *answers = client.received()
+    assert reply == OK
+    assert sorted(pairs(answers), key=repr) == pairs(
+        record("n1", "ack") + record("n2", "ack") + record("n2", "response", b"0.5")
+    )
+    # An answer after the reply is sent immediately.
+    cluster.simulation.respond("n1", cluster.heard("n1")[-1], b"")
+    cluster.settle()
+    assert client.received() == record("n1", "response")
     # Serf's command line tool drops answers that it has not printed when the end arrives.
     clock.advance(QUERY_END_DELAY / 2)
     assert client.received() == []
@@ -344,19 +375,19 @@ def test_answers_follow_the_reply_and_the_end_comes_last(connect, agent, clock):
     assert client.received() == record("", "done")
 
 
-def test_a_query_that_ends_immediately_is_replied_to_first(connect, agent, clock):
+def test_a_query_that_ends_immediately_is_replied_to_first(connect, cluster, clock):
     client = connect()
     client.ask("query", {"Timeout": -1})
-    agent.sent_queries[0].end()
+    cluster.settle()
     clock.pump([0, QUERY_END_DELAY])
     assert client.received() == [OK, *record("", "done")]
 
 
-def test_an_answer_without_a_sender_is_not_sent(connect, agent, clock):
+def test_an_answer_without_a_sender_is_not_sent(connect, sent_queries, clock):
     client = connect()
     client.ask("query", {})
     clock.advance(0)
-    agent.sent_queries[0].answer("", b"x")
+    sent_queries[0].answer("", b"x")
     assert client.received() == [OK]
 
 
@@ -368,46 +399,47 @@ def test_an_answer_without_a_sender_is_not_sent(connect, agent, clock):
         ({"Name": "big", "Payload": bytes(1001)}, "query exceeds limit of 1024 bytes"),
     ],
 )
-def test_a_query_that_the_agent_rejects_is_refused(body, error, connect, agent, clock):
+def test_a_query_that_the_agent_rejects_is_refused(body, error, connect, clock):
     client = connect()
-    assert client.ask("query", body) == [{"Error": error, "Seq": 1}]
+    replies = client.ask("query", body)
+    clock.advance(0)
+    assert replies + client.received() == [{"Error": error, "Seq": 1}]
     client.ask("query", {"Name": "_serf_ping"})
     clock.advance(0)
     assert client.received() == [OK]
 
 
-def test_a_refusal_in_the_next_iteration_is_still_the_reply(connect, agent, clock):
+def test_a_refusal_in_the_next_iteration_is_still_the_reply(connect, cluster, clock):
     client = connect()
     client.ask("query", {"Name": "load"})
-    agent.sent_queries[0].done.errback(CommandError("Feature not supported"))
+    cluster.stop()
     clock.advance(0)
-    assert client.received() == [{"Error": "Feature not supported", "Seq": 1}]
-    agent.sent_queries.clear()
+    assert client.received() == [{"Error": "the agent is shutting down", "Seq": 1}]
     assert client.ask("stats")[0] == OK
 
 
-def test_a_query_ends_when_the_daemon_stops(connect, agent, clock):
+def test_a_query_ends_when_the_daemon_stops(connect, cluster, clock):
     client = connect()
     client.ask("query", {})
     clock.advance(0)
-    agent.sent_queries[0].done.errback(CommandError("the agent is shutting down"))
+    cluster.stop()
     clock.advance(QUERY_END_DELAY)
     assert client.received() == [OK, *record("", "done")]
 
 
-def test_two_queries_of_one_client_do_not_mix(connect, agent, clock):
+def test_two_queries_of_one_client_do_not_mix(connect, cluster, clock):
+    cluster.answer("a", {"n2": b"a"})
+    cluster.answer("b", {"n2": b"b"})
     client = connect()
-    for seq in (5, 6):
-        client.ask("query", {}, seq=seq)
+    # The first query also waits for n1, which does not answer.
+    for seq, body in ((5, {"Name": "a"}), (6, {"Name": "b", "FilterNodes": ["n2"]})):
+        client.ask("query", body, seq=seq)
         clock.advance(0)
     client.received()
-    agent.sent_queries[1].answer("n1", b"b")
-    agent.sent_queries[0].answer("n1", b"a")
-    agent.sent_queries[1].end()
+    cluster.run(1)
     clock.advance(QUERY_END_DELAY)
-    assert [(h["Seq"], b["Payload"]) for h, b in pairs(client.received())] == [
-        (6, b"b"), (5, b"a"), (6, None),
-    ]  # fmt: skip
+    *answers, end = [(h["Seq"], b["Payload"]) for h, b in pairs(client.received())]
+    assert (sorted(answers), end) == ([(5, b"a"), (6, b"b")], (6, None))
 
 
 def pairs(received):
@@ -417,53 +449,67 @@ def pairs(received):
 # Keys and coordinates.
 
 
-KEYS = KeyResult({"n1": "so"}, {"AAAA": 2}, 2, 0, 2, "")
-KEY_COMMANDS = {
-    "install-key": keys.INSTALL,
-    "use-key": keys.USE,
-    "remove-key": keys.REMOVE,
-    "list-keys": keys.LIST,
-}
+OLD, NEW = (base64.b64encode(bytes([number]) * 16).decode() for number in (1, 2))
 
 
-@pytest.mark.parametrize("name", KEY_COMMANDS)
-@pytest.mark.parametrize("error", ["", "1/2 nodes reported failure"])
-def test_key_commands_reply_with_each_members_message_even_on_an_error(name, error, connect, agent):
-    agent.key_results = [KEYS._replace(error=error)]
+def key_reply(cluster, client, command, key=""):
+    client.ask(command, {"Key": key} if key else None)
+    cluster.settle()
+    header, body = client.received()
+    return header["Error"], body
+
+
+def test_key_commands_change_the_keyrings_of_all_members(serf_cluster, serve):
+    cluster = serf_cluster(2, encrypt_key=OLD)
+    client = Client(serve(agent=agent_of(cluster))).shake_hands()
+    done = {"Keys": None, "Messages": {}, "NumErr": 0, "NumNodes": 2, "NumResp": 2}
+    assert key_reply(cluster, client, "install-key", NEW) == ("", done)
+    assert key_reply(cluster, client, "list-keys") == ("", {**done, "Keys": {OLD: 2, NEW: 2}})
+    assert key_reply(cluster, client, "use-key", NEW) == ("", done)
+    assert key_reply(cluster, client, "remove-key", OLD) == ("", done)
+    assert key_reply(cluster, client, "list-keys") == ("", {**done, "Keys": {NEW: 2}})
+
+
+@pytest.mark.parametrize("name", ["install-key", "use-key", "remove-key", "list-keys"])
+def test_a_key_command_that_members_refuse_has_their_messages(name, connect, cluster):
     lists = name == "list-keys"
-    reply = connect().ask(name, None if lists else {"Key": "BBBB"})
-    body = {"Messages": {"n1": "so"}, "NumErr": 0, "NumNodes": 2, "NumResp": 2}
-    assert reply == [{"Error": error, "Seq": 1}, {"Keys": {"AAAA": 2} if lists else None, **body}]
-    assert agent.calls == [(KEY_COMMANDS[name], "" if lists else "BBBB")]
+    error, body = key_reply(cluster, connect(), name, "" if lists else NEW)
+    assert error == "2/2 nodes reported failure"
+    messages = body.pop("Messages")
+    assert messages.keys() == {"n1", "n2"}
+    assert all("encryption not enabled" in each for each in messages.values())
+    assert body == {"Keys": {} if lists else None, "NumErr": 2, "NumNodes": 2, "NumResp": 2}
 
 
-@pytest.mark.parametrize("name", KEY_COMMANDS)
-def test_a_key_command_that_reaches_no_member_has_an_empty_body(name, connect):
-    lists = name == "list-keys"
+@pytest.mark.parametrize("name", ["install-key", "use-key", "remove-key", "list-keys"])
+def test_a_key_command_that_reaches_no_member_has_an_empty_body(name, connect, cluster):
+    lists, client = name == "list-keys", connect()
+    cluster.stop()
     empty = {"Messages": {}, "NumErr": 0, "NumNodes": 0, "NumResp": 0}
-    assert connect().ask(name, None if lists else {}) == [
-        {"Error": "Feature not supported", "Seq": 1}, {"Keys": {} if lists else None, **empty},
+    assert client.ask(name, None if lists else {"Key": NEW}) == [
+        {"Error": "the agent is shutting down", "Seq": 1}, {"Keys": {} if lists else None, **empty},
     ]  # fmt: skip
 
 
-def test_a_coordinate_or_its_absence_is_the_reply(connect, agent):
-    agent.coordinates["n1"] = Coordinate((0.5,) * 8, 1.5, -0.25, 1e-5)
+def test_a_coordinate_or_its_absence_is_the_reply(connect, cluster, agent):
+    cluster.run(5)
+    vector, error, adjustment, height = agent.coordinate("n1")
+    assert len({error, adjustment, height}) == 3
     client = connect()
-    place = {"Adjustment": -0.25, "Error": 1.5, "Height": 1e-5, "Vec": [0.5] * 8}
+    place = {"Adjustment": adjustment, "Error": error, "Height": height, "Vec": list(vector)}
     assert client.ask("get-coordinate", {"Node": "n1"}) == [OK, {"Coord": place, "Ok": True}]
     nowhere = {"Adjustment": 0.0, "Error": 0.0, "Height": 0.0, "Vec": None}
     assert client.ask("get-coordinate", {"Node": "x"}) == [OK, {"Coord": nowhere, "Ok": False}]
 
 
-def test_members_are_encoded_again_only_when_one_changes(connect, agent):
+def test_members_are_encoded_again_only_when_one_changes(connect, cluster):
     client, other = connect(), connect()
-    assert [m["Name"] for m in client.ask("members")[1]["Members"]] == ["n1", "n2"]
-    # The version of the members did not change, so the agent is not asked again.
-    agent.everybody.append(member("n3"))
+    encoded = client.protocol.all_members()
     for asking in (client, other):
         for reply in (asking.ask("members"), asking.ask("members-filtered", {"Name": "n."})):
             assert [m["Name"] for m in reply[1]["Members"]] == ["n1", "n2"]
-    agent.everybody = list(agent.everybody)
+        assert asking.protocol.all_members() is encoded
+    cluster.join("n3")
     assert [m["Name"] for m in client.ask("members-filtered", {"Name": "n[13]"})[1]["Members"]] == [
         "n1", "n3",
     ]  # fmt: skip
@@ -488,6 +534,9 @@ def test_plugins_are_listed_with_their_counters(connect, agent):
     }  # fmt: skip
 
 
-def test_stats_are_grouped_by_section(connect, agent):
-    assert connect().ask("stats") == [OK, agent.stats()]
-    assert StandInAgent([member("x")]).stats()["agent"] == {"name": "x"}
+def test_stats_are_grouped_by_section(connect):
+    header, stats = connect().ask("stats")
+    assert header == OK
+    assert list(stats) == ["agent", "runtime", "serf", "tags", "event_handlers"]
+    assert (stats["agent"]["name"], stats["serf"]["members"]) == ("n1", "2")
+    assert stats["tags"] == {"role": "web", "dc": "east"}

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import ITCPTransport, IUNIXTransport
 from twisted.internet.testing import StringTransport
 from zope.interface import implementer
 
+from serfd.events import Status
 from serfd.rpc.auth_throttle import DELAY_FIRST, DELAY_MAX, FREE
 from serfd.rpc.clients import LOG_BURST
 from serfd.rpc.commands import COMMANDS
@@ -22,47 +23,46 @@ from serfd.rpc.connection import (
 from serfd.rpc.records import (
     QUERIES_MAX,
 )
-from tests.rpc.stand_in import OK, Client, user
+from tests.rpc.client import OK, Client
+from tests.rpc.cluster import user
 
 
 def test_clients_and_their_requests_are_counted(connect, agent):
     for seq in (1, 2):
         connect().send({"Command": "members", "Seq": seq})
     # This includes each client's handshake.
-    assert agent.metrics.counters == {"agent.ipc.accept": 2, "agent.ipc.command": 4}
+    counters = agent.metrics.counters
+    assert (counters["agent.ipc.accept"], counters["agent.ipc.command"]) == (2, 4)
 
 
-def test_pipelined_requests_are_answered_in_order(connect, agent):
+def test_pipelined_requests_are_answered_in_order(connect, cluster, join_n2):
     client = connect()
     requests = [
-        ({"Command": "join", "Seq": seq}, {"Existing": ["h:17002"] * seq}) for seq in range(1, 9)
+        ({"Command": "join", "Seq": seq}, join_n2 if seq % 2 else {}) for seq in range(1, 9)
     ]
     client.send(*(part for request in requests for part in request))
+    cluster.settle()
     assert client.received() == [
-        part for seq in range(1, 9) for part in ({"Error": "", "Seq": seq}, {"Num": seq})
+        part for seq in range(1, 9) for part in ({"Error": "", "Seq": seq}, {"Num": seq % 2})
     ]
 
 
-def test_a_slow_request_delays_only_its_own_connection(connect, agent):
-    agent.is_slow = True
+def test_a_slow_request_delays_only_its_own_connection(connect, cluster, join_n2):
     client, other = connect(), connect()
-    client.send(
-        {"Command": "force-leave", "Seq": 1}, {"Node": "n2"}, {"Command": "members", "Seq": 2}
-    )
+    client.send({"Command": "join", "Seq": 1}, join_n2, {"Command": "members", "Seq": 2})
     assert client.received() == []
     assert other.ask("members")[0] == OK
-    agent.finish()
+    cluster.settle()
     assert [h["Seq"] for h in client.received() if "Seq" in h] == [1, 2]
 
 
-def test_no_data_is_read_while_a_request_is_served(connect, agent):
-    agent.is_slow = True
+def test_no_data_is_read_while_a_request_is_served(connect, cluster, join_n2):
     client = connect()
-    client.ask("join", {"Existing": ["h:17002"]})
+    client.ask("join", join_n2)
     assert client.transport.producerState == "producing"
     client.send({"Command": "stop", "Seq": 2})
     assert client.transport.producerState == "paused"
-    agent.finish()
+    cluster.settle()
     assert client.received() == [OK, {"Num": 1}]
     assert client.transport.producerState == "producing"
     client.send({"Stop": 1})
@@ -125,13 +125,13 @@ def test_every_command_requires_a_handshake(name, serve):
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS.keys() - {"handshake", "auth"}))
-def test_every_command_requires_auth_and_its_body_is_skipped(name, serve, agent, lines):
+def test_every_command_requires_auth_and_its_body_is_skipped(name, serve, cluster, lines):
     client = Client(serve(auth="sekret")).shake_hands()
     body = None if COMMANDS[name].fields is None else {"Command": "dropped", "Seq": 7}
     assert client.ask(name, body) == [{"Error": "Authentication required", "Seq": 1}]
     assert client.ask("auth", {"AuthKey": "sekret"}, seq=2) == [{"Error": "", "Seq": 2}]
     assert "[WARN] agent.ipc: Client sending commands before auth: 127.0.0.1:47080" in lines
-    assert agent.calls == []
+    assert not cluster.simulation.unfinished
 
 
 def test_a_request_that_is_too_long_closes_the_connection(connect, lines):
@@ -260,14 +260,13 @@ def test_requests_sent_before_a_half_close_are_answered_then_the_connection_clos
     assert client.hung_up_on
 
 
-def test_a_slow_request_sent_before_a_half_close_is_answered_too(connect, agent):
-    agent.is_slow = True
+def test_a_slow_request_sent_before_a_half_close_is_answered_too(connect, cluster, join_n2):
     client = connect()
-    client.ask("join", {"Existing": ["h:17002"]})
+    client.ask("join", join_n2)
     client.send({"Command": "stop", "Seq": 2}, {"Stop": 1})
     client.has_sent_all()
     assert not client.hung_up_on
-    agent.finish()
+    cluster.settle()
     assert client.received() == [OK, {"Num": 1}, {"Error": "", "Seq": 2}]
     assert client.hung_up_on
 
@@ -308,8 +307,11 @@ def test_clients_that_disconnect_leave_no_timers(serve, clock):
 
 
 @pytest.mark.parametrize(("name", "body"), [("members", [{}]), ("force-leave", []), ("query", [])])
-def test_a_bug_in_a_command_is_logged_and_answered(name, body, connect, agent, lines):
-    agent.fault = ZeroDivisionError("one by zero")
+def test_a_bug_in_a_command_is_logged_and_answered(name, body, connect, agent, lines, monkeypatch):
+    def faulty(*args, **kwargs):
+        raise ZeroDivisionError("one by zero")
+
+    monkeypatch.setattr(agent, name.replace("-", "_"), faulty)
     client = connect()
     error = {"Error": "internal error: see the agent's log", "Seq": 1}
     assert client.ask(name, {} if COMMANDS[name].fields else None) == [error, *body]
@@ -348,17 +350,18 @@ def test_a_bug_in_serving_closes_only_that_connection(connect, lines):
 def test_tcp_connections_use_nodelay_and_keepalive(serve):
     @implementer(ITCPTransport)
     class Transport(StringTransport):  # type: ignore[misc]  # the methods that serfd calls
-        options: tuple[str, ...] = ()
+        no_delay = keep_alive = False
 
         def setTcpNoDelay(self, enabled):
-            self.options += ("no delay",) * enabled
+            self.no_delay = enabled
 
         def setTcpKeepAlive(self, enabled):
-            self.options += ("keep alive",) * enabled
+            self.keep_alive = enabled
 
     protocol = serve().buildProtocol(IPv4Address("TCP", "127.0.0.1", 5))
     protocol.makeConnection(Transport())
-    assert protocol.transport.options == ("no delay", "keep alive")
+    assert protocol.transport.no_delay
+    assert protocol.transport.keep_alive
 
 
 def test_a_client_on_a_unix_socket_is_named_by_its_process(serve, lines):
@@ -394,9 +397,10 @@ def test_requests_wait_while_the_client_does_not_read(connect):
     assert client.transport.producerState == "producing"
 
 
-def test_a_waiting_request_is_not_served_after_its_client_disconnected(connect, agent):
+def test_a_waiting_request_is_not_served_after_its_client_disconnected(connect, cluster):
     client = connect()
     client.stops_reading()
     client.send({"Command": "leave", "Seq": 1})
     client.hang_up()
-    assert agent.calls == []
+    cluster.settle()
+    assert cluster.member("n1").status is Status.ALIVE

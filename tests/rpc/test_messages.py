@@ -21,7 +21,7 @@ from serfd.rpc.messages import (
     string_map,
     strings,
 )
-from tests.rpc.stand_in import member
+from tests.rpc.cluster import member
 
 
 @pytest.mark.parametrize(

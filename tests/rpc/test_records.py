@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IReactorFromThreads
 from twisted.internet.task import Clock
 from zope.interface import implementer
 
-from serfd.events import MemberEvent, MemberEventKind
+from serfd.events import MemberEvent, MemberEventKind, QueryAnswer
 from serfd.logs.ring import LogRing
 from serfd.rpc import messages
 from serfd.rpc.records import (
@@ -22,7 +22,9 @@ from serfd.rpc.records import (
     STREAMS_MAX,
 )
 from serfd.rpc.server import RpcFactory
-from tests.rpc.stand_in import OK, Client, member, query, user
+from tests.agent.test_joining import Network
+from tests.rpc.client import OK, Client
+from tests.rpc.cluster import member, query, query_from_n2, user
 
 
 def names(received):
@@ -103,21 +105,26 @@ def test_a_seq_is_for_one_stream_at_a_time_and_streams_are_limited(connect):
     assert client.ask("stream", {}, seq=64) == [{"Error": "", "Seq": 64}]
 
 
-def test_a_reply_is_not_overtaken_by_the_events_it_causes(connect, agent):
-    client, other = connect(), connect()
+def test_a_reply_is_not_overtaken_by_the_events_it_causes(serve):
+    # The daemon's own driver, which unlike the simulator's carries out an event within the call.
+    agent, _ = Network().agent("n1", "10.0.0.1")
+    factory = serve(agent=agent)
+    client, other = Client(factory).shake_hands(), Client(factory).shake_hands()
     for asking in (client, other):
         asking.ask("stream", {"Type": "user"}, seq=9)
-    agent.before_event = lambda name: agent.publish(user(name))
     received = client.ask("event", {"Name": "deploy"})
     assert [o.get("Seq", o.get("Name")) for o in received] == [1, 9, "deploy"]
     assert names(other.received()) == ["deploy"]
-    # But records do not wait for a reply that takes long.
-    agent.is_slow = True
-    assert names(client.ask("event", {"Name": "next"}, seq=2)) == ["next"]
+
+
+def test_records_do_not_wait_for_a_reply_that_takes_long(connect, cluster, agent, join_n2):
+    client = connect()
+    client.ask("stream", {"Type": "user"}, seq=9)
+    assert client.ask("join", join_n2) == []
     agent.publish(user("meanwhile"))
     assert names(client.received()) == ["meanwhile"]
-    agent.finish()
-    assert client.received() == [{"Error": "", "Seq": 2}]
+    cluster.settle()
+    assert client.received() == [OK, {"Num": 1}]
 
 
 def ids(received):
@@ -142,14 +149,14 @@ def test_a_query_is_announced_with_an_id_for_each_client(connect, agent):
     assert other.received() == []
 
 
-def test_a_query_can_be_answered_once_by_its_id(connect, agent):
+def test_a_query_can_be_answered_once_by_its_id(connect, cluster):
     client = connect()
     client.ask("stream", {"Type": "query"}, seq=2)
-    for number in (77, 78):
-        agent.publish(query(number=number))
+    first, second = query_from_n2(cluster), query_from_n2(cluster)
     assert ids(client.received()) == [1, 2]
     assert client.ask("respond", {"ID": 2, "Payload": b"so"}) == [OK]
-    assert agent.calls == [("respond", 78, b"so")]
+    cluster.run(0.1)
+    assert (first.answers, second.answers) == ([], [QueryAnswer("n1", b"so", is_ack=False)])
     error = "failed to respond to key query: response already sent"
     assert client.ask("respond", {"ID": 2}) == [{"Error": error, "Seq": 1}]
     error = "failed to respond to key query: response exceeds limit of 1024 bytes"
@@ -157,11 +164,12 @@ def test_a_query_can_be_answered_once_by_its_id(connect, agent):
     assert client.ask("respond", {"ID": 1}) == [OK]
 
 
-def test_an_id_is_valid_until_the_deadline_and_only_on_its_connection(connect, agent, clock):
+def test_an_id_is_valid_until_the_deadline_and_only_on_its_connection(connect, cluster, clock):
     client, other = connect(), connect()
     for asking in (client, other):
         asking.ask("stream", {"Type": "query"}, seq=2)
-    agent.publish(query(deadline=10))
+    query_from_n2(cluster, timeout=10)
+    clock.advance(cluster.now)
     none = [{"Error": "No pending queries matching ID", "Seq": 1}]
     assert client.ask("respond", {"ID": 2})[-1:] == none
     clock.advance(9)
@@ -171,15 +179,16 @@ def test_an_id_is_valid_until_the_deadline_and_only_on_its_connection(connect, a
     assert connect().ask("respond", {"ID": 1}) == none
 
 
-def test_queries_that_may_be_answered_are_limited(serve, agent, clock, lines):
+def test_queries_that_may_be_answered_are_limited(serve, cluster, agent, clock, lines):
     factory = serve()
-    client = Client(factory).shake_hands()
+    client = Client(factory, cluster).shake_hands()
     client.ask("stream", {"Type": "query"})
-    for number in range(PENDING_MAX + 3):
-        agent.publish(query(number=number, deadline=10 if number else 20))
+    query_from_n2(cluster, timeout=20)
+    for number in range(PENDING_MAX + 2):
+        agent.publish(query(number=number, deadline=10))
     assert ids(client.received()) == list(range(1, PENDING_MAX + 1))
     warned = "Dropping events to client: 127.0.0.1:47080: it does not respond to queries"
-    assert lines[-1] == f"[WARN] agent.ipc: {warned}"
+    assert lines.count(f"[WARN] agent.ipc: {warned}") == 1
     assert factory.clients.subscriptions.records_dropped == 3
     clock.advance(10)
     agent.publish(query(deadline=20))
@@ -187,15 +196,15 @@ def test_queries_that_may_be_answered_are_limited(serve, agent, clock, lines):
     assert client.ask("respond", {"ID": 1}) == [OK]
 
 
-def test_queries_under_way_are_limited(connect, agent, clock):
+def test_queries_under_way_are_limited(connect, cluster, clock):
     client = connect()
     for seq in range(QUERIES_MAX):
-        client.ask("query", {}, seq=seq)
+        client.ask("query", {"Timeout": 10**6 if seq == 7 else 10**10}, seq=seq)
         clock.advance(0)
     client.received()
     error = "256 queries are under way on this connection; try later"
     assert client.ask("query", {}) == [{"Error": error, "Seq": 1}]
-    agent.sent_queries[7].end()
+    cluster.run(0.01)
     clock.advance(QUERY_END_DELAY)
     client.received()
     client.ask("query", {})
@@ -203,7 +212,7 @@ def test_queries_under_way_are_limited(connect, agent, clock):
     assert client.received() == [OK]
 
 
-def test_answers_for_a_disconnected_client_are_discarded(serve, agent, clock):
+def test_answers_for_a_disconnected_client_are_discarded(serve, cluster, sent_queries, clock):
     factory = serve()
     client, hasty = Client(factory).shake_hands(), Client(factory).shake_hands()
     client.ask("query", {})
@@ -212,37 +221,40 @@ def test_answers_for_a_disconnected_client_are_discarded(serve, agent, clock):
     hasty.ask("query", {})
     for gone in (client, hasty):
         gone.hang_up()
-    for sent in agent.sent_queries:
+    for sent in sent_queries:
         sent.answer("n1", b"late")
-        sent.end()
+    cluster.settle()
     clock.advance(0)
     assert client.received() == []
     assert hasty.received() == [OK]
     assert clock.getDelayedCalls() == []
 
 
-def test_a_client_that_disconnects_before_the_end_of_its_query_leaves_no_timer(serve, agent, clock):
+def test_a_client_that_disconnects_before_the_end_of_its_query_leaves_no_timer(
+    serve, cluster, clock
+):
     factory = serve()
     client = Client(factory).shake_hands()
     client.ask("query", {})
     clock.advance(0)
-    agent.sent_queries[0].end()
+    cluster.settle()
     client.hang_up()
     assert clock.getDelayedCalls() == []
 
 
-def test_the_queries_of_a_client_end_with_it(connect, agent, clock):
+def test_the_queries_of_a_client_end_with_it(connect, cluster, clock):
     client, other = connect(), connect()
     for asking in (client, client, other):
         asking.ask("query", {})
         clock.advance(0)
     client.ask("query", {})  # its reply is not out yet
+    _, _, that_of_the_other, _ = cluster.simulation.unfinished
     client.hang_up()
     clock.advance(0)
-    assert [sent.done.called for sent in agent.sent_queries] == [True, True, False, True]
+    assert list(cluster.simulation.unfinished) == [that_of_the_other]
 
 
-def test_the_end_of_a_query_is_never_dropped(serve, agent, clock):
+def test_the_end_of_a_query_is_never_dropped(serve, cluster, sent_queries, clock):
     factory = serve()
     client = Client(factory).shake_hands()
     client.ask("query", {})
@@ -250,8 +262,8 @@ def test_the_end_of_a_query_is_never_dropped(serve, agent, clock):
     client.received()
     client.stops_reading()
     for n in range(QUEUED_ANSWERS_MAX + 5):
-        agent.sent_queries[0].answer(f"n{n}")
-    agent.sent_queries[0].end()
+        sent_queries[0].answer(f"n{n}")
+    cluster.settle()
     clock.advance(QUERY_END_DELAY)
     client.reads_again()
     senders = [body["From"] for body in client.received()[1::2]]
@@ -330,13 +342,12 @@ def test_a_client_that_reads_little_gets_the_rest_later(connect, agent):
     assert names(client.received()) == ["e1", "e2", "e3", "e4", "e5"]
 
 
-def test_waiting_records_of_a_stopped_stream_are_not_sent(connect, agent):
-    agent.is_slow = True
+def test_waiting_records_of_a_stopped_stream_are_not_sent(connect, agent, join_n2):
     client = connect()
     client.ask("stream", {}, seq=2)
     client.send(
         {"Command": "join", "Seq": 3},
-        {"Existing": ["h:17002"]},
+        join_n2,
         {"Command": "stop", "Seq": 4},
         {"Stop": 2},
     )

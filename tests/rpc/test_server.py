@@ -15,7 +15,9 @@ from serfd.rpc.records import (
     QUERY_END_DELAY,
 )
 from serfd.rpc.server import RpcFactory
-from tests.rpc.stand_in import Client, StandInAgent, member, query, user
+from serfd.testing import SerfCluster
+from tests.rpc.client import Client
+from tests.rpc.cluster import agent_of, query, user
 
 
 def test_all_gone_fires_when_the_last_client_is_gone(serve, clock):
@@ -47,7 +49,8 @@ def test_closing_the_port_disconnects_all_clients(agent, logs, clock):
     client.ask("stream", {})
     factory.stopFactory()
     assert client.hung_up_on
-    assert agent.listeners == []
+    subscriptions = factory.clients.subscriptions
+    assert subscriptions.publish not in agent._listeners
 
 
 FIELD_NAMES = sorted({name for row in COMMANDS.values() for name, _ in row.fields or ()})
@@ -62,7 +65,7 @@ FIELD_NAMES = sorted({name for row in COMMANDS.values() for name, _ in row.field
             st.none()
             | st.dictionaries(
                 st.sampled_from(FIELD_NAMES),
-                st.sampled_from([0, 1, True, "", "*", "info", "n1", "(", ["a:17002"], {"a": "b"}]),
+                st.sampled_from([0, 1, True, "", "*", "info", "n1", "(", ["n2"], {"a": "b"}]),
             ),
         )
         | st.binary(max_size=3)
@@ -71,11 +74,16 @@ FIELD_NAMES = sorted({name for row in COMMANDS.values() for name, _ in row.field
     cut=st.integers(1, 50),
 )
 def test_whatever_a_client_sends_it_is_answered_or_disconnected(requests, auth, cut):
-    clock, ring = Clock(), LogRing()
-    agent = StandInAgent([member("n1")])
+    with SerfCluster(2) as cluster:
+        cluster.answer("", {"n2": b""})
+        converse(cluster, requests, auth, cut)
+
+
+def converse(cluster, requests, auth, cut):
+    clock, ring, agent = Clock(), LogRing(), agent_of(cluster)
     factory = RpcFactory(agent, ring, auth=auth, clock=clock)
     factory.startFactory()
-    client = Client(factory).shake_hands()
+    client = Client(factory, cluster).shake_hands()
     data = b""
     for request in requests:
         if isinstance(request, bytes):
@@ -89,10 +97,8 @@ def test_whatever_a_client_sends_it_is_answered_or_disconnected(requests, auth, 
         agent.publish(user())
         agent.publish(query())
         clock.advance(0)
-        for sent in agent.sent_queries:
-            sent.answer("n1")
-            sent.end()
-        agent.sent_queries.clear()
+        while cluster.simulation.unfinished:
+            cluster.run(1)
         clock.advance(QUERY_END_DELAY)
     assert all("Error" not in o or "internal" not in o["Error"] for o in client.received())
     was_open = not client.hung_up_on

@@ -322,13 +322,12 @@ def test_writing_pauses_before_much_is_buffered(factory, trusting, agent, clock)
     assert 65536 < len(client.transport.value()) < BUFFERED_MAX
 
 
-def test_no_requests_are_read_while_one_is_served(factory, trusting, agent):
-    agent.is_slow = True
+def test_no_requests_are_read_while_one_is_served(factory, trusting, cluster, join_n2):
     client = TlsClient(factory, trusting).shake_hands()
-    client.ask("force-leave", {"Node": "n2"})
+    client.ask("join", join_n2)
     client.ask("members")
     assert client.transport.producerState == "paused"
-    agent.finish()
+    cluster.settle()
     client.carry()
     assert client.transport.producerState == "producing"
     assert [record["Error"] for record in client.received() if "Error" in record] == ["", ""]
@@ -343,10 +342,9 @@ def test_the_last_reply_arrives_before_the_connection_closes(factory, trusting):
     assert client.hears_goodbye
 
 
-def test_a_client_that_closes_tls_too_is_closed_immediately(factory, trusting, agent):
-    agent.is_slow = True
+def test_a_client_that_closes_tls_too_is_closed_immediately(factory, trusting, join_n2):
     client = TlsClient(factory, trusting).shake_hands()
-    client.ask("force-leave", {"Node": "n2"})
+    client.ask("join", join_n2)
     client.ask("members")
     assert client.transport.producerState == "paused"
     client.protocol.wrappedProtocol.hang_up()

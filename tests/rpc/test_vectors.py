@@ -1,7 +1,12 @@
-"""Recorded conversations with real Serf agents, replayed with serfd."""
+"""Recorded conversations with real Serf agents, replayed with serfd.
+
+Replies and answers come from a simulated cluster that is set up like the recorded one. Events and
+log lines are played from the recording, since their timing and coalescing are those of Serf.
+"""
 
 import json
 import logging
+import re
 import time
 from itertools import groupby, pairwise, takewhile
 from pathlib import Path
@@ -9,16 +14,17 @@ from typing import Any, NamedTuple
 
 import msgpack
 import pytest
+from twisted.internet.task import Clock
 
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
 from serfd.logs.ring import LogRing
 from serfd.rpc.commands import COMMANDS
 from serfd.rpc.messages import PackedMembers, event_body, query_body, query_rest
-from serfd.rpc.records import QUERY_END_DELAY
-from serfd.serf.coordinates import Coordinate
-from serfd.serf.keys import KeyResult
+from serfd.rpc.server import RpcFactory
+from serfd.serf.keys import INSTALL, REMOVE, USE
 from serfd.text import escape_line
-from tests.rpc.stand_in import Client, StandInAgent, member, query
+from tests.rpc.client import Client
+from tests.rpc.cluster import address_of, agent_of, query, query_from_n2, stopped_node
 
 VECTORS = {
     path.stem: json.loads(path.read_text())
@@ -31,11 +37,17 @@ OTHERWISE = {
 }
 """Conversations that are not replayed, and why; they have tests of their own."""
 
-LATER = {"go-reachability", "go-rtt-unknown", "py-pipelined"}
-"""Conversations recorded when the members had changed from their setup."""
-
 UNORDERED = {"py-stream-overlap"}
 """Conversations in which the order of records of two streams is arbitrary."""
+
+FIRST_KEY = "HvY8ubRZMgafUOWvrOadwOckVa1wN3QWAo46FVKbVN8="
+SECOND_KEY = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s="
+KEY_ROTATION = [(INSTALL, SECOND_KEY), (USE, SECOND_KEY), (REMOVE, FIRST_KEY)]
+ROTATED = {"go-keys-use": 1, "go-keys-remove": 2, "go-keys-remove-primary": 2, "go-keys-list2": 3}
+"""How many steps of `KEY_ROTATION` came before a conversation."""
+
+RENAMED = {"n9": "n1", "k1": "n1", "k2": "n2"}
+"""The recorded agents whose simulated nodes have other names."""
 
 LATE = {"py-respond": 5}
 """Before a request with this Seq, the deadline of the queries passes."""
@@ -77,22 +89,33 @@ class Exchange(NamedTuple):
 
 @pytest.mark.parametrize("feeding", ["in one piece", "byte by byte"])
 @pytest.mark.parametrize("name", sorted(VECTORS.keys() - OTHERWISE.keys()))
-def test_a_recorded_conversation_has_the_same_replies(name, feeding, serve, clock):
+def test_a_recorded_conversation_has_the_same_replies(name, feeding, serf_cluster):
     vector = VECTORS[name]
+    cluster = cluster_like(name, serf_cluster)
+    frames = [translated(each, cluster) for each in without_defects(vector["frames"])]
     exchanges = [
-        Exchange(sender, list(said))
-        for sender, said in groupby(without_defects(vector["frames"]), key=lambda f: f["from"])
+        Exchange(sender, list(said)) for sender, said in groupby(frames, key=lambda f: f["from"])
     ]
-    agent = agent_of(vector["setup"])
-    prepare(agent, vector["frames"], is_later=name in LATER)
     ring = LogRing()
     monitors = [e for before, e in pairwise(exchanges) if asks_for(before, "monitor")]
     for line in next((e.backlog for e in reversed(monitors) if e.backlog), ()):
         ring.handle(record_of(line["decoded"]["Log"]))
     auth = "sekret" if "rpc_auth=sekret" in vector["setup"] else ""
-    factory = serve(auth=auth, agent=agent, logs=ring)
-    agent.on_shut_down = lambda: [c.hang_up() for c in tuple(factory.clients.connections)]
-    client = Client(factory)
+    agent, clock = agent_of(cluster), Clock()
+    clock.advance(cluster.now)
+    # It is not started, so it does not hear the events of the agent.
+    factory = RpcFactory(agent, ring, auth=auth, clock=clock)
+    client = Client(factory, cluster)
+
+    def run(seconds):
+        cluster.run(seconds)
+        clock.advance(seconds)
+
+    def run_until_received(count, seen):
+        give_up = cluster.now + 60
+        while len(objects_in(client.transport.value()[seen:])) < count and cluster.now < give_up:
+            run(0.05)
+
     gone, seen = False, 0
     for exchange in exchanges:
         if exchange.sender == "client":
@@ -108,25 +131,102 @@ def test_a_recorded_conversation_has_the_same_replies(name, feeding, serve, cloc
             if exchange.closes and not gone:
                 client.hang_up()
                 gone = True
-        else:
-            announced: dict[str, str] = {}
-            for header, frame in pairwise(exchange.said):
-                if frame["kind"] != "body" or (exchange in monitors and frame in exchange.backlog):
-                    continue
-                # An event that two streams announce happened once.
-                if "Event" in frame["decoded"]:
-                    stream = announced.setdefault(frame["hex"], header["hex"])
-                    if stream != header["hex"]:
-                        continue
-                make_happen(frame["decoded"], agent, ring)
-                clock.advance(QUERY_END_DELAY if frame["decoded"].get("Type") == "done" else 0)
-            answered = client.transport.value()[seen:]
-            seen += len(answered)
-            expected = [f for f in exchange.said if f["kind"] != "close"]
-            ours, theirs = normal(answered, expected), normal(exchange.data, expected)
-            assert sorted(ours) == sorted(theirs) if name in UNORDERED else ours == theirs
+            continue
+        expected = [f for f in exchange.said if f["kind"] != "close"]
+        announced: dict[str, str] = {}
+        for place, (header, frame) in enumerate(pairwise(expected)):
+            said = frame["decoded"]
+            if frame["kind"] != "body" or (exchange in monitors and frame in exchange.backlog):
+                continue
+            if "Log" in said:
+                run_until_received(place, seen)
+                ring.handle(record_of(said["Log"]))
+            # An event that two streams announce happened once.
+            elif (
+                "Event" in said
+                and announced.setdefault(frame["hex"], header["hex"]) == header["hex"]
+            ):
+                run_until_received(place, seen)
+                event = real_query(cluster, said) if "respond" in name else event_of(said)
+                factory.clients.subscriptions.publish(event)
+        run_until_received(len(expected), seen)
+        answered = client.transport.value()[seen:]
+        seen += len(answered)
+        ours, theirs = normal(answered, expected), normal(exchange.data, expected)
+        if name in UNORDERED:
+            ours, theirs = sorted(ours), sorted(theirs)
+        assert ours == theirs
+        if cluster.simulation.processes["n1"].is_running:
             assert gone or client.hung_up_on is exchange.closes
+        else:
+            assert exchange.closes  # with the daemon, after its leave
     assert client.transport.value()[seen:] == b""
+
+
+def cluster_like(name, serf_cluster):
+    """Return a cluster like the one of a recording; the client talks to n1."""
+    setup, frames = VECTORS[name]["setup"], VECTORS[name]["frames"]
+    if setup.startswith("one agent"):
+        return serf_cluster(1)
+    if "keyring" in setup:
+        cluster = serf_cluster(2, encrypt_key=FIRST_KEY)
+        for step in KEY_ROTATION[: ROTATED.get(name, 0)]:
+            cluster.simulation.change_keys("n2", *step)
+            cluster.settle()
+        return cluster
+    if setup.startswith("three"):
+        cluster = serf_cluster(3, event_handlers=["query:load=echo hi-from-n1"])
+    else:
+        cluster = serf_cluster(2)
+    tags = {"role": "web", "dc": "east"}
+    if name in ("go-reachability", "go-rtt-unknown"):  # recorded after `go-tags`
+        tags = {"role": "web", "color": "red"}
+    if name == "py-pipelined":  # recorded after `py-stream-events`
+        tags["t"] = "1"
+        cluster.join("n5", tags={"role": "x"})
+        cluster.leave("n5")
+    cluster.simulation.update_tags("n1", tags)
+    cluster.update_tags("n2", role="db")
+    for said in (frame.get("decoded") for frame in frames):
+        if isinstance(said, dict) and (said.get("From"), said.get("Type")) == ("n2", "response"):
+            cluster.answer("ask", {"n2": octets_of(said)})
+    return cluster
+
+
+def translated(frame, cluster):
+    """Return a frame with the names and addresses of the simulated nodes."""
+    data = bytes.fromhex(frame.get("hex", ""))
+    for recorded, simulated in RENAMED.items():
+        data = data.replace(msgpack.packb(recorded), msgpack.packb(simulated))
+    said = frame.get("decoded")
+    if isinstance(said, dict) and said.get("Existing"):
+        data = msgpack.packb(
+            {**said, "Existing": [place_of(it, cluster) for it in said["Existing"]]}
+        )
+    elif isinstance(said, dict) and "Failed to join" in said.get("Error", ""):
+
+        def failure(found):
+            address = place_of(found[1], cluster)
+            return f"{address.rpartition(':')[0].strip('[]')}: dial tcp {address}"
+
+        error = re.sub(r"127\.0\.0\.1: dial tcp (127\.0\.0\.1:\d)", failure, said["Error"])
+        data = msgpack.packb({**said, "Error": error})
+    return {**frame, "hex": data.hex()}
+
+
+def place_of(recorded, cluster):
+    """Return the simulated address for a recorded one; only that of n2 accepts connections."""
+    if recorded == "127.0.0.1:17002":
+        return address_of(cluster, "n2")
+    if recorded not in cluster.simulation.processes:
+        stopped_node(cluster, recorded)
+    return address_of(cluster, recorded)
+
+
+def real_query(cluster, said):
+    """Return the query of a record, which n2 has sent so that n1 can answer it."""
+    query_from_n2(cluster, said["Name"], octets_of(said), timeout=10)
+    return cluster.heard("n1")[-1]
 
 
 def without_defects(frames):
@@ -149,41 +249,6 @@ def commanded(frame):
     """Return the command of a header, which is a map or a list of its fields."""
     said = frame["decoded"]
     return said.get("Command") if isinstance(said, dict) else said[0]
-
-
-def prepare(agent, frames, *, is_later):
-    """Give the agent the keys, coordinates and members of the recording."""
-    for asked, reply, answer in zip(frames, frames[1:], frames[2:], strict=False):
-        said = answer.get("decoded")
-        if not isinstance(said, dict) or answer["from"] == "client":
-            continue
-        if "NumNodes" in said:
-            result = KeyResult(
-                said["Messages"], said["Keys"] or {}, said["NumNodes"], said["NumErr"],
-                said["NumResp"], reply["decoded"]["Error"],
-            )  # fmt: skip
-            agent.key_results.append(result)
-        if is_later and "agent" in said:
-            agent.tags = said["tags"]
-        if is_later and "Members" in said:
-            agent.everybody = list(map(member_of, said["Members"]))
-        if said.get("Ok"):
-            place = said["Coord"]
-            agent.coordinates[asked["decoded"]["Node"]] = Coordinate(
-                tuple(place["Vec"]), place["Error"], place["Adjustment"], place["Height"]
-            )
-
-
-def make_happen(said, agent, ring):
-    """Make happen what a record announces; nothing if it is the body of a reply."""
-    if "Log" in said:
-        ring.handle(record_of(said["Log"]))
-    elif said.get("Event"):
-        agent.publish(event_of(said))
-    elif said.get("Type") == "done":
-        agent.sent_queries.pop(0).end()
-    elif "Type" in said:
-        agent.sent_queries[0].answer(said["From"], octets_of(said), is_ack=said["Type"] == "ack")
 
 
 @pytest.mark.parametrize("name", OTHERWISE)
@@ -236,18 +301,6 @@ def octets_of(said):
     return bytes.fromhex(said["Payload"]["$bin"]) if said["Payload"] else b""
 
 
-def agent_of(setup):
-    """Return an agent like the one in a vector's setup."""
-    first = member("n1", port=17001, role="web", dc="east")
-    second, third = member("n2", port=17002, role="db"), member("n3", port=17003)
-    if setup.startswith("one agent"):
-        return StandInAgent([member("n9", port=17009)])
-    agent = StandInAgent([first, second, third] if setup.startswith("three") else [first, second])
-    if "handler query:load=echo hi-from-n1" in setup:
-        agent.event_handlers = {"query:load": "echo hi-from-n1"}
-    return agent
-
-
 def member_of(said):
     numbers = (
         "ProtocolMin",
@@ -277,25 +330,44 @@ def record_of(line):
     return record
 
 
-def normal(data, frames):
-    """Decode `data`, with maps as pairs since the order of fields counts, without what varies."""
+def objects_in(data):
+    """Decode `data`, with maps as pairs since the order of fields counts."""
     unpacker = msgpack.Unpacker(object_pairs_hook=list)
     unpacker.feed(data)
-    objects = list(unpacker)
+    return list(unpacker)
+
+
+def normal(data, frames):
+    """Decode `data`, without what varies from run to run."""
+    objects = objects_in(data)
     assert len(objects) == len(frames)
-    return [without(o, f.get("variable", ())) for o, f in zip(objects, frames, strict=True)]
+    found = [without(o, f) for o, f in zip(objects, frames, strict=True)]
+    # The answers to a query come in any order, between its reply and its end.
+    answers = [i for i, each in enumerate(objects) if dict(each).get("From")]
+    for place, answer in zip(answers, sorted((found[i] for i in answers), key=repr), strict=True):
+        found[place] = answer
+    return found
 
 
-def without(pairs, pointers):
-    result = dict(pairs)
+def without(pairs, frame):
+    result, pointers = dict(pairs), frame.get("variable", ())
     if "Log" in result:  # of several lines in a real agent, of one in ours
         return escape_line(result["Log"])
-    if "agent" in result:  # stats: maps throughout
-        result = {section: dict(values) for section, values in pairs}
+    if "agent" in result:  # stats: maps throughout, to which serfd adds its own figures
+        stats = {section: dict(result[section]) for section in frame["decoded"]}
+        for section in ("agent", "runtime", "serf"):
+            stats[section] = {name: stats[section][name] for name in frame["decoded"][section]}
         for pointer in pointers:
             _, section, name = pointer.split("/")
-            result[section][name] = "varies"
-        return result
+            stats[section][name] = type(stats[section][name])
+        return stats
+    if "Failed to join" in result.get("Error", ""):  # serfd tries the addresses at the same time
+        return [(k, sorted(v.split("\n")) if k == "Error" else v) for k, v in pairs]
+    if result.get("Ok"):
+        shape = [(k, [*map(type, v)] if k == "Vec" else type(v)) for k, v in result["Coord"]]
+        return [(k, shape if k == "Coord" else v) for k, v in pairs]
+    if result.get("Event") == "query":
+        return [(k, type(v) if k == "LTime" else v) for k, v in pairs]
     if "Members" in result and "Event" not in result:
         assert list(pointers) == ["/Members (order)", "/Members/*/Addr", "/Members/*/Port"] or (
             not result["Members"]
@@ -305,5 +377,4 @@ def without(pairs, pointers):
             for m in result["Members"]
         ]
         return sorted(everybody, key=lambda m: dict(m)["Name"])
-    # Everything else that varies from run to run was reproduced from the recording.
     return [(k, sorted(v) if k in ("Keys", "Messages") and v else v) for k, v in pairs]
