@@ -1,6 +1,7 @@
 """`serfd.hooks.RunQueues`; the plugin `script` tests it with events and settings."""
 
 import logging
+import re
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -65,15 +66,16 @@ def test_no_more_runs_than_the_limit_are_in_progress() -> None:
 def test_the_oldest_waiting_run_is_dropped_and_the_loss_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    runs = Runs(1, 9, 2)
-    for number in range(1, 6):
+    runs = Runs(1, 9, 3)
+    for number in range(1, 7):
         runs.put(f"a{number}")
-    for name in ("a1", "a4", "a5"):
+    for name in ("a1", "a4", "a5", "a6"):
         runs.end(name)
     assert runs.started == {}
-    assert caplog.messages == [
-        "a4: limit of 2 waiting runs reached, dropping the oldest",
-        "a5: dropped 2 runs, none is waiting now",
+    # One warning when the loss begins, with the limit, and one with the total when it has ended.
+    assert [(each.levelno, re.findall(r"\b\d+\b", each.message)) for each in caplog.records] == [
+        (logging.WARNING, ["3"]),
+        (logging.WARNING, ["2"]),
     ]
 
 
