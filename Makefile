@@ -35,7 +35,7 @@ run: .venv/run  ## start a daemon from conf/serfd.toml; Ctrl-C leaves the cluste
 	@exec $(BIN)/serfd --config conf/serfd.toml
 
 demo: .venv/run  ## three daemons on loopback: join, fail, leave; LIVE=1 continues, to be watched in a browser
-	@exec $(BIN)/python scripts/demo.py $(if $(LIVE),--live)
+	@exec $(BIN)/python -m scripts.demo $(if $(LIVE),--live)
 
 test: formatted lint types  ## format, lint, types, and all tests but the long system tests
 	$(BIN)/pytest -n 3 --dist loadfile -m "not interop and not long"

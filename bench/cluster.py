@@ -5,10 +5,8 @@ import operator
 import os
 import selectors
 import shlex
-import signal
 import socket
 import statistics
-import subprocess
 import sys
 import threading
 import time
@@ -22,6 +20,9 @@ import msgpack
 from serfd.client.connection import Connection
 from serfd.client.errors import SerfError
 
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from scripts.agent_process import AgentProcess, command_of, free_port
+
 T = TypeVar("T")
 
 BIN = Path(os.environ.get("SERFD_BIN") or Path(sys.executable).parent)
@@ -31,8 +32,6 @@ WITHOUT_SERF = bool(os.environ.get("WITHOUT_SERF"))
 """Whether to spare the time of measuring Serf; the rows then have no value for it."""
 LIMIT = 120.0
 """Seconds to wait for a condition; then the run fails."""
-_PORTS = iter(range(10_000 + os.getpid() % 10_000, 32_000))
-"""Below those that Linux gives to clients; another run probably starts elsewhere."""
 COMPARE = {"≤": operator.le, "<": operator.lt, "≥": operator.ge}
 
 
@@ -42,17 +41,13 @@ class Agent:
     def __init__(self, kind: str, name: str, *options: str, profile: str = "lan") -> None:
         self.kind = kind
         self.name = name
-        self.addr = f"127.0.0.1:{free_port()}"
-        self.rpc = f"127.0.0.1:{free_port()}"
-        program = ["serf", "agent"] if kind == "serf" else [str(BIN / "serfd")]
-        self.command = [
-            *program, f"-node={name}", f"-bind={self.addr}", f"-rpc-addr={self.rpc}",
-            f"-profile={profile}", *options,
-        ]  # fmt: skip
-        self.process = subprocess.Popen(
-            ["setpriv", "--pdeathsig=KILL", *self.command],
-            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
+        self._child = child = AgentProcess(
+            kind, name, ["setpriv", "--pdeathsig=KILL", *command_of(kind, BIN)],
+            [f"-profile={profile}", *options],
+            folder=Path(), env={}, keeps_log=False, own_group=True,
         )  # fmt: skip
+        child.launch(f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}")
+        self.addr, self.rpc, self.process = child.bind, child.rpc_addr, child.process
         try:
             self.client = until(self._connect, f"{name} answers RPC", every=0.001)
         except BaseException:
@@ -66,7 +61,7 @@ class Agent:
         self.end()
 
     def _connect(self) -> Connection | None:
-        assert self.process.poll() is None, f"the agent has exited: {shlex.join(self.command)}"
+        assert self._child.is_running, f"the agent has exited: {shlex.join(self.process.args)}"
         try:
             client = Connection(self.rpc)
             self.connected_at = time.monotonic()
@@ -96,16 +91,12 @@ class Agent:
         return any((task / "children").read_text() for task in tasks)
 
     def rss(self) -> float:
-        for line in Path(f"/proc/{self.process.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS"):
-                return int(line.split()[1]) / 1024
-        raise AssertionError
+        """Resident memory in MiB."""
+        return self._child.rss() / 2**20
 
     def end(self) -> None:
         """Kill the agent and its scripts, which are in the same process group."""
-        if self.process.poll() is None:
-            os.killpg(self.process.pid, signal.SIGKILL)
-            self.process.wait()
+        self._child.kill()
 
 
 @contextmanager
@@ -252,20 +243,6 @@ def within(seconds: float, call: Callable[[], object]) -> float:
     thread.start()
     thread.join(seconds)
     return took
-
-
-def free_port() -> int:
-    """Return a port that no connection is given by chance, and that no other agent gets."""
-    for port in _PORTS:
-        with (
-            suppress(OSError),
-            socket.socket() as tcp,
-            socket.socket(type=socket.SOCK_DGRAM) as udp,
-        ):
-            tcp.bind(("127.0.0.1", port))
-            udp.bind(("127.0.0.1", port))
-            return port
-    raise AssertionError("no port is free")
 
 
 def announcement(size: int, *, packed: bool, port: int = 7946) -> bytes:

@@ -4,11 +4,7 @@ With `--live` (`make demo LIVE=1`) members come and go until Ctrl-C, to be watch
 """
 
 import argparse
-import json
-import os
-import select
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -17,7 +13,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-BIN = Path(sys.executable).parent
+from scripts.agent_process import SERFCTL, AgentProcess, command_of, free_port
+
 LIMIT = 30.0
 """Seconds anything may take; it takes that long only if something is wrong."""
 PACE = 8.0
@@ -25,55 +22,28 @@ PACE = 8.0
 HOST = "127.0.0.1"
 
 
-class Daemon:
-    """A serfd on free ports of 127.0.0.1, with quick timings."""
+class Daemon(AgentProcess):
+    """A serfd with quick timings."""
 
     def __init__(self, name: str, folder: Path, *options: str) -> None:
-        self.name = name
-        self.log = folder / f"{name}.log"
-        options = ("--node", name, "--profile", "local", *options)
-        command = [str(BIN / "serfd"), *options, "--bind=127.0.0.1:0", "--rpc-addr=127.0.0.1:0"]
-        with self.log.open("wb") as log:
-            self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log)
-        print(f"{name} is process {self.process.pid}, ", end="", flush=True)
-        banner = self._banner()
-        self.bind, self.rpc_addr = banner["Bind addr"], banner["RPC addr"]
-        print(f"gossip on {self.bind}, RPC on {self.rpc_addr}")
+        options = ("--profile", "local", *options)
+        super().__init__("serfd", name, command_of("serfd"), options, folder=folder, env={})
 
     def ctl(self, command: str, *arguments: str) -> str:
         """What serfctl prints about this daemon."""
         return subprocess.run(
-            [BIN / "serfctl", command, f"-rpc-addr={self.rpc_addr}", *arguments],
+            [SERFCTL, command, f"-rpc-addr={self.rpc_addr}", *arguments],
             check=True, stdout=subprocess.PIPE, text=True, timeout=LIMIT,
         ).stdout  # fmt: skip
 
-    def statuses(self) -> dict[str, str]:
-        """Members by name, as this daemon sees them."""
-        members = json.loads(self.ctl("members", "-format=json"))["members"]
-        return {member["name"]: member["status"] for member in members}
-
     def end(self) -> None:
         """End it if it still runs."""
-        if self.process.poll() is None:
+        if self.is_running:
             self.process.terminate()
             try:
                 self.process.wait(LIMIT)
             except subprocess.TimeoutExpired:
-                self.process.kill()
-                self.process.wait()
-
-    def _banner(self) -> dict[str, str]:
-        """What it says when its sockets are open."""
-        assert self.process.stdout is not None
-        pipe, said, deadline = self.process.stdout.fileno(), "", time.monotonic() + LIMIT
-        while "Plugins:" not in said:
-            ready, _, _ = select.select([pipe], [], [], max(0, deadline - time.monotonic()))
-            heard = os.read(pipe, 4096).decode() if ready else ""
-            if not heard:
-                sys.exit(f"did not start:\n{said}{self.log.read_text()}")
-            said += heard
-        pairs = (line.partition(": ") for line in said.splitlines())
-        return {key.strip(): value.strip("'") for key, _, value in pairs}
+                self.kill()
 
 
 def wait(what: str, condition: Callable[[], bool], daemon: Daemon) -> None:
@@ -82,7 +52,7 @@ def wait(what: str, condition: Callable[[], bool], daemon: Daemon) -> None:
     start = time.monotonic()
     while not condition():
         if time.monotonic() - start > LIMIT:
-            sys.exit(f"not within {LIMIT:g} s. The log of {daemon.name}:\n{daemon.log.read_text()}")
+            sys.exit(f"not within {LIMIT:g} s. The log of {daemon.name}:\n{daemon.log()}")
         time.sleep(0.1)
     print(f"{time.monotonic() - start:.1f} s")
 
@@ -90,19 +60,6 @@ def wait(what: str, condition: Callable[[], bool], daemon: Daemon) -> None:
 def show(daemon: Daemon) -> None:
     """Print the members as a daemon sees them."""
     print(f"\n$ serfctl members -rpc-addr {daemon.rpc_addr}\n{daemon.ctl('members')}")
-
-
-def free_port() -> int:
-    """Return a port that is free for TCP and UDP."""
-    while True:
-        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-            tcp.bind((HOST, 0))
-            try:
-                udp.bind(tcp.getsockname())
-            except OSError:
-                continue
-            port: int = tcp.getsockname()[1]
-            return port
 
 
 def serving(folder: Path) -> str:
@@ -130,6 +87,12 @@ def main() -> None:
         def start(name: str, *options: str) -> Daemon:
             daemon = Daemon(name, folder, *options)
             at_end.callback(daemon.end)
+            try:
+                daemon.start(HOST)
+            except AssertionError as error:
+                sys.exit(str(error))
+            print(f"{name} is process {daemon.pid}, ", end="")
+            print(f"gossip on {daemon.bind}, RPC on {daemon.rpc_addr}")
             return daemon
 
         one = start("agent-one", "--config", serving(folder))
