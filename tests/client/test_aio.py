@@ -7,9 +7,8 @@ import pytest
 
 from serfd.client import CannotConnect, TlsFiles, aio
 from tests.certificates import Authority
-from tests.client.fake_agent import FakeAgent
 from tests.client.test_sessions import run
-from tests.recorded_agent import RecordedAgent
+from tests.fake_agent import FakeAgent, RecordedAgent
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,10 @@
 
 import asyncio
 import gc
+import ssl
 import threading
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import pytest
 
@@ -15,12 +17,15 @@ from serfd.client import (
     NoAnswer,
     Query,
     Reconnected,
+    TlsFiles,
     UserEvent,
     WrongToken,
+    commands,
     connect,
 )
-from tests.client.fake_agent import FakeAgent, member
+from tests.certificates import Authority
 from tests.client.test_sessions import LIMIT, run, until
+from tests.fake_agent import HELLO, FakeAgent, RecordedAgent, member, reply
 
 Beside = Callable[[FakeAgent], Awaitable[None]]
 
@@ -225,3 +230,31 @@ def test_an_agent_that_does_not_answer_is_reported(command: str) -> None:
                 serf.members() if command == "members" else serf.respond(query)
 
     with_agent(use, announce_a_query)
+
+
+def test_a_query_whose_end_never_comes_is_reported() -> None:
+    ack = reply(2, "", {"Type": "ack", "From": "n1", "Payload": None})
+    with RecordedAgent(HELLO, when=(b"query", reply(2) + ack)) as agent:
+        session = Client(agent.address, "", None, LIMIT)._new_session()
+        answers = session.answers(commands.query("load", timeout=0.01))
+        assert next(answers).is_ack
+        session._timeout = 0.04
+        with pytest.raises(NoAnswer, match=r"to `query` within 0\.05 s"):
+            next(answers)
+
+
+def test_the_agent_can_be_reached_over_tls(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.sign("server", "127.0.0.1"))
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_verify_locations(authority.file)
+    own = TlsFiles(str(authority.file), *map(str, authority.sign("alice", client=True)))
+    with FakeAgent(tls=context) as agent:
+        with connect(agent.address, tls=own) as serf, serf.stream() as events:
+            serf.event("deploy", bytes(100_000))  # several records of TLS
+            event = next(events)
+            assert isinstance(event, UserEvent)
+            assert len(event.payload) == 100_000
+        with pytest.raises(CannotConnect, match="requires a client certificate"):
+            connect(agent.address, tls=TlsFiles(str(authority.file)))

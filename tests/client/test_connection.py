@@ -17,7 +17,7 @@ from serfd.client.connection import RECORDS_EARLY_MAX, Connection
 from serfd.client.errors import CannotConnect, ConnectionClosed, NoAnswer, RpcError
 from serfd.client.refusals import KeyCommandFailed, UnsupportedCommand
 from serfd.client.values import Coordinate
-from tests.recorded_agent import HELLO, RecordedAgent, frames, reply
+from tests.fake_agent import HELLO, RecordedAgent, frames, reply
 
 KEY = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s="
 OLD_KEY = "HvY8ubRZMgafUOWvrOadwOckVa1wN3QWAo46FVKbVN8="

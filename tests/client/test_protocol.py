@@ -10,7 +10,7 @@ from serfd.client.errors import CannotConnect, ConnectionClosed, RpcError, Wrong
 from serfd.client.protocol import LIST_ENTRIES_MAX, REPLIES_WITH_BODY, Message, Protocol
 from serfd.rpc.commands import COMMANDS, Body
 from serfd.rpc.request_buffer import ITEMS_MAX
-from tests.recorded_agent import HELLO, frames, reply
+from tests.fake_agent import HELLO, frames, reply
 
 
 def test_the_commands_whose_reply_has_a_body_are_those_whose_function_returns_one() -> None:

@@ -142,3 +142,20 @@ def test_a_stream_and_a_view_survive_the_agents_death(agents, kind):
                 await view.changed()
 
     run(work())
+
+
+def test_a_view_wakes_when_the_services_of_another_member_have_arrived(agents):
+    n1, n2 = agents.cluster({"n1": "serfd", "n2": "serfd"}, LOCAL).values()
+
+    async def work() -> None:
+        async with (
+            aio.connect(n1.rpc_addr) as owner,
+            aio.connect(n2.rpc_addr) as reader,
+            reader.view() as view,
+        ):
+            for count in (1, 2, 3):
+                await owner.register(f"w{count}", name="worker")
+                while len(await reader.services("worker", stale=True)) < count:
+                    await view.changed()
+
+    run(work())

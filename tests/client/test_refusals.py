@@ -8,7 +8,7 @@ import pytest
 from serfd.client import refusals
 from serfd.client.errors import Refused
 from serfd.client.refusals import refusal
-from tests.recorded_agent import GOLDEN, frames
+from tests.fake_agent import GOLDEN, frames
 
 
 def recorded_refusals() -> set[tuple[str, str]]:

@@ -3,7 +3,7 @@ import pytest
 from serfd.client.roster import Roster
 from serfd.client.values import Member, MemberEvent
 from serfd.events import SERVICES_TAG
-from tests.client.fake_agent import member
+from tests.fake_agent import member
 
 
 def event(kind: str, *members: dict[str, object]) -> MemberEvent:

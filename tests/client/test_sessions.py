@@ -24,7 +24,7 @@ from serfd.client import (
     WrongToken,
     aio,
 )
-from tests.client.fake_agent import FakeAgent, member
+from tests.fake_agent import FakeAgent, member
 
 LIMIT = 60.0
 

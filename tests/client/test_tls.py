@@ -15,7 +15,7 @@ from serfd.client.errors import CannotConnect, ConnectionClosed, RpcError
 from serfd.client.tls import TlsSocket
 from serfd.client.tls_files import TlsFiles
 from tests.certificates import Authority, unusual_authorities
-from tests.recorded_agent import HELLO, RecordedAgent, reply
+from tests.fake_agent import HELLO, RecordedAgent, reply
 
 MEMBERS = HELLO + reply(2, "", {"Members": []})
 

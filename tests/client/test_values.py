@@ -12,7 +12,7 @@ from serfd.client.values import (
     UserEvent,
     event,
 )
-from tests.client.fake_agent import member
+from tests.fake_agent import member
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.recorded_agent import RecordedAgent, frames, reply
+from tests.fake_agent import RecordedAgent, frames, reply
 
 SERFCTL = [sys.executable, "-c", "import sys; from serfd.ctl.main import main; sys.exit(main())"]
 

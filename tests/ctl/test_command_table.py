@@ -14,7 +14,7 @@ from tests.ctl.runs import (
     UNKNOWN_KEY,
     recorded,
 )
-from tests.recorded_agent import HELLO, RecordedAgent, frames, reply
+from tests.fake_agent import HELLO, RecordedAgent, frames, reply
 
 # Recorded conversations of real agents.
 

@@ -9,7 +9,7 @@ from serfd.ctl.invocation import agent_address, complain, say
 from serfd.options import Parsed
 from tests.certificates import Authority
 from tests.ctl.runs import recorded
-from tests.recorded_agent import HELLO, RecordedAgent, frames
+from tests.fake_agent import HELLO, RecordedAgent, frames
 
 
 @pytest.mark.parametrize("command", ["members", "info", "keys -list", "leave"])

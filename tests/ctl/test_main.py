@@ -17,7 +17,7 @@ from tests.ctl.runs import (
     recorded,
     started,
 )
-from tests.recorded_agent import HELLO, RecordedAgent, frames, reply
+from tests.fake_agent import HELLO, RecordedAgent, frames, reply
 
 # Commands against recorded agents.
 

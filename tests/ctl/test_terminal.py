@@ -9,7 +9,7 @@ import pytest
 from serfd.ctl import output as ctl_text
 from serfd.ctl import terminal as ctl_terminal
 from tests.ctl.runs import member_map, started
-from tests.recorded_agent import RecordedAgent, frames
+from tests.fake_agent import RecordedAgent, frames
 
 MEMBERS = [
     member_map("web1", Tags={"role": "web"}),

@@ -6,7 +6,7 @@ import pytest
 
 from serfd.ctl.agent_output import plugins_text
 from tests.ctl.runs import member_map
-from tests.recorded_agent import HELLO, RecordedAgent, frames, reply
+from tests.fake_agent import HELLO, RecordedAgent, frames, reply
 
 PLUGIN = {
     "Name": "hosts", "State": "running", "Source": "hosts.py", "Durable": False, "Calls": 12,

@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from tests.ctl.runs import done, member_map, record, started
-from tests.recorded_agent import HELLO, RecordedAgent, reply
+from tests.fake_agent import HELLO, RecordedAgent, reply
 
 
 def test_wait_all_is_only_sent_if_given(run):

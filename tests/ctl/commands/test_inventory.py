@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.ctl.runs import member_map
-from tests.recorded_agent import HELLO, RecordedAgent, reply
+from tests.fake_agent import HELLO, RecordedAgent, reply
 
 
 def unsafe(text):

@@ -13,7 +13,7 @@ from tests.ctl.runs import (
     UNKNOWN_KEY,
     recorded,
 )
-from tests.recorded_agent import HELLO, RecordedAgent, reply
+from tests.fake_agent import HELLO, RecordedAgent, reply
 
 
 @pytest.mark.parametrize(

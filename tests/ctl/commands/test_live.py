@@ -4,7 +4,7 @@ import json
 import signal
 
 from tests.ctl.runs import member_map, recorded, started
-from tests.recorded_agent import HELLO, RecordedAgent, reply
+from tests.fake_agent import HELLO, RecordedAgent, reply
 
 
 def test_the_monitor_prints_each_event_and_log_line_as_a_line_of_json(run):

@@ -11,7 +11,7 @@ from serfd.client import values
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.coordinates import distance as distance_of_agent
 from tests.ctl.runs import done, member_map, record, recorded
-from tests.recorded_agent import HELLO, RecordedAgent, reply
+from tests.fake_agent import HELLO, RecordedAgent, reply
 
 
 def pinged(run, *senders, argv=()):

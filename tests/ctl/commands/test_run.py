@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.ctl.runs import done, member_map, record
-from tests.recorded_agent import HELLO, RecordedAgent, reply
+from tests.fake_agent import HELLO, RecordedAgent, reply
 
 GOOD = {"id": "0" * 16, "exit": 0, "seconds": 1.25, "tail": "one\ntwo\x1b[31m\n"}
 

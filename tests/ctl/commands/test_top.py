@@ -14,7 +14,7 @@ from serfd.client.connection import Connection
 from serfd.client.errors import ConnectionClosed
 from serfd.ctl.commands.top import CHANGES_KEPT, Follower, View, page, urgency
 from tests.ctl.runs import member_map, started
-from tests.recorded_agent import HELLO, RecordedAgent, reply
+from tests.fake_agent import HELLO, RecordedAgent, reply
 
 LIMIT = 60
 
