@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import sys
+from time import monotonic
 
 from serfd.client.commands import JOIN_TIME_MAX
 from serfd.client.protocol import LIST_ENTRIES_MAX
@@ -114,8 +115,6 @@ def force_leave(given: Parsed) -> str:
 
 def reachability(given: Parsed) -> str:
     """Test whether gossip reaches all members and their answers come back."""
-    from time import monotonic
-
     as_json, verbose = wants_json(given), given.flag("verbose")
     acks: list[str] = []
     duplicates: list[str] = []
