@@ -123,10 +123,11 @@ class Plugin:
         directory = self._agent.state_dir
         try:
             self._gate = Gate(
-                self._agent,
                 self._settings.secret or "",
                 directory / "requests.json",
                 self._signing_clock,
+                in_thread=self._agent.in_thread,
+                clock=self._agent.reactor,
             )
         except OSError as error:
             raise ConfigError(str(error)) from None

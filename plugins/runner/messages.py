@@ -7,12 +7,13 @@ nobody has to agree on how to write JSON. An unsigned message is the JSON alone.
 import hmac
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, execute
+from twisted.internet.task import Clock
 
-from serfd.hooks import Agent, Meta, StateFile, Struct
+from serfd.hooks import Meta, StateFile, Struct
 
 AGE_MAX: Final = 60
 """Seconds by which the time of a signed request and this node's clock may differ."""
@@ -61,18 +62,27 @@ T = TypeVar("T", Start, Done)
 class Gate:
     """Decides which messages are genuine, and lets each signed request in once."""
 
-    def __init__(self, agent: Agent, secret: str, file: Path, now: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        secret: str,
+        file: Path,
+        now: Callable[[], float],
+        *,
+        in_thread: Callable[..., Deferred[str]] = execute,
+        clock: Any = None,
+    ) -> None:
         """`file` keeps the ids of requests, so that a restart does not forget them.
 
-        `now` returns the seconds since 1970. Raises OSError if the file cannot be read.
+        `now` returns the seconds since 1970. `in_thread` and `clock` are the agent's; without them
+        the file is written at once. Raises OSError if the file cannot be read.
         """
         self._key = secret.encode()
-        self._clock = agent.reactor
+        self._clock = clock or Clock()
         self._now = now
         self._ids: dict[str, int] = {}
         """The time of each request that was let in, in the order of their arrival."""
         self.file = StateFile(
-            file, lambda: self._ids, agent.in_thread, agent.reactor, encode=msgspec.json.encode
+            file, lambda: self._ids, in_thread, self._clock, encode=msgspec.json.encode
         )
         if file.exists():
             try:
