@@ -40,6 +40,7 @@ from serfd.gossip.merges import MergeDelegate, Merges
 from serfd.gossip.outbox import Outbox, OutboxOwner
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import ProbeDelegate, Prober
+from serfd.gossip.questions import Questions
 from serfd.gossip.rumours import MemberListener, Rumours
 from serfd.gossip.sender import Sender
 from serfd.gossip.stream_limits import HELD_MAX, HeldBytes
@@ -191,6 +192,9 @@ class Memberlist:
             prober=self._prober,
             sender=self._sender,
             dropped=self._dropped,
+        )
+        self.questions = Questions(
+            context, table, acks=acks, prober=self._prober, sender=self._sender
         )
         self.watcher = Watcher(
             context, table, acks=acks, prober=self._prober, rumours=self._rumours
@@ -466,6 +470,8 @@ class Memberlist:
             self._ballot(ping, source)
         elif ping.watch:
             self._watch(ping, source)
+        elif ping.question:
+            self._question(ping, source)
         elif ping.exam:
             self.examiner.echo(ping, source, packet_size)
         else:
@@ -477,6 +483,12 @@ class Memberlist:
         try:
             self._acks.received(ack)
         except WireError as error:  # The answer in its payload is invalid.
+            self.drop("message", source, error)
+
+    def _question(self, ping: Ping, source: Address) -> None:
+        try:
+            self.questions.received(ping, source)
+        except WireError as error:
             self.drop("message", source, error)
 
     def _ballot(self, ping: Ping, source: Address) -> None:
@@ -523,5 +535,5 @@ class Memberlist:
 def _is_probing(message: Message) -> bool:
     """Whether a message only asks or tells if somebody is there."""
     if isinstance(message, Ping):
-        return not (message.watch or message.ballot)
+        return not (message.watch or message.ballot or message.question)
     return isinstance(message, Ack | Nack)

@@ -17,6 +17,7 @@ from serfd.errors import CommandError
 from serfd.events import Member, Query, QueryDone, Service, Status, Trust
 from serfd.gossip.examiner import Listener, TestPing
 from serfd.gossip.memberlist import Memberlist
+from serfd.gossip.questions import Question, Questioner
 from serfd.gossip.votes import Ballot, Vote
 from serfd.metrics import Metrics
 from serfd.serf.coordinates import Coordinate
@@ -273,6 +274,26 @@ class Node:
         self._time.now = now
         return self.layer.query_sender.forget(command)
 
+    def follow_questions(
+        self, now: float, plugin: str, questioner: Questioner | None
+    ) -> Command[None]:
+        """Pass on the questions and answers for a plugin from now on; with None, no longer."""
+        self._time.now = now
+        self._memberlist.questions.follow(plugin, questioner)
+        return self._finished("follow questions")
+
+    def ask_member(self, now: float, plugin: str, question: Question) -> Command[None]:
+        """Send a question to a plugin of one member."""
+        self._time.now = now
+        self._memberlist.questions.ask(plugin, question)
+        return self._finished("ask a member")
+
+    def answer_member(self, now: float, question: Question, answer: bytes) -> Command[None]:
+        """Answer a member's question."""
+        self._time.now = now
+        self._memberlist.questions.answer(question, answer)
+        return self._finished("answer a member")
+
     def ask_votes(
         self, now: float, voters: Sequence[str], ballot: Ballot, voted: Callable[[Vote], None]
     ) -> Command[None]:
@@ -443,6 +464,12 @@ class Node:
     def stats(self) -> dict[str, str]:
         """Return figures under Serf's names, and some more (spec/serf 17)."""
         return self.layer.figures.stats(self.trust, is_isolated=self.layer.trust_rule.is_isolated)
+
+    def _finished(self, what: str) -> Command[None]:
+        """Return a command that has been carried out at once."""
+        command: Command[None] = Command(what)
+        self._effects.append(Finish(command, None))
+        return command
 
     def _reap(self) -> None:
         """Forget members that are gone for long; look for those that failed."""

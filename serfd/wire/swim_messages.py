@@ -78,6 +78,8 @@ class Ping(NamedTuple):
     """Likewise, on streams: see `serfd.wire.service_messages`."""
     exam: bytes = b""
     """Likewise: see `serfd.gossip.examiner`."""
+    question: bytes = b""
+    """Likewise: see `serfd.gossip.questions`."""
 
 
 class IndirectPing(NamedTuple):
@@ -307,6 +309,7 @@ _PING = Form(
     Field("Watch", raw, IfEmpty.OMITTED),
     Field("Fetch", raw, IfEmpty.OMITTED),
     Field("Exam", raw, IfEmpty.OMITTED),
+    Field("Question", raw, IfEmpty.OMITTED),
 )
 _INDIRECT_PING = Form(
     INDIRECT_PING,

@@ -1,0 +1,121 @@
+"""Questions of a plugin to the plugin of the same name on one other member.
+
+Unlike a query, a question is not gossiped: it travels in an extra field of a ping, and the answer
+in its ack. A member without that plugin sends an empty answer. Serf and serfd up to 0.3.0 ignore
+the field and send an ordinary ack, which tells them from a member that is cut off.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from msgspec import MsgspecError, msgpack
+
+from serfd.address import unmap_ipv4
+from serfd.effects import Address, Notify
+from serfd.errors import WireError
+from serfd.gossip.acks import AwaitedAcks
+from serfd.gossip.deadlines import GossipContext
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.prober import Prober
+from serfd.gossip.sender import Sender
+from serfd.wire.gomsgpack import as_bytes
+from serfd.wire.swim_messages import Ack, Ping, encode
+
+QUESTIONS_MAX = 4096
+"""Answers that a node waits for; beyond that, it forgets the oldest question."""
+
+_VERSION = b"\xc1\x01"
+"""Begins questions and answers. The coordinate in an ordinary ack begins with 1."""
+
+
+class Question(NamedTuple):
+    """A question from or to another member."""
+
+    member: str
+    payload: bytes
+    seq: int = 0
+    """Identifies a question that has arrived."""
+
+
+class Questioner(NamedTuple):
+    """The functions of one plugin, which a `Notify` calls."""
+
+    asked: Callable[[Question], None]
+    answered: Callable[[Question, bytes | None], None]
+    """Gets None from a member that knows no questions."""
+
+
+class Questions:
+    """Carries questions and answers; each is sent once, and may get lost."""
+
+    def __init__(
+        self,
+        context: GossipContext,
+        table: MemberTable,
+        *,
+        acks: AwaitedAcks,
+        prober: Prober,
+        sender: Sender,
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._prober = prober
+        self._sender = sender
+        self._questioners: dict[bytes, Questioner] = {}
+        self._open = acks.open_pings("questions", QUESTIONS_MAX, self._acked)
+
+    def follow(self, plugin: str, questioner: Questioner | None) -> None:
+        """Pass on a plugin's questions and answers from now on; with None, no longer."""
+        if questioner is None:
+            self._questioners.pop(as_bytes(plugin), None)
+        else:
+            self._questioners[as_bytes(plugin)] = questioner
+
+    def ask(self, plugin: str, question: Question) -> None:
+        """Send a question, unless its member is unknown."""
+        if (peer := self._table.get(question.member)) is not None:
+            topic = as_bytes(plugin)
+            ping = self._prober.ping_message(self._open.open((topic, question)), peer.name)
+            field = _VERSION + msgpack.encode((topic, question.payload))
+            self._sender.send((encode(ping._replace(question=field)),), peer.address)
+
+    def answer(self, question: Question, answer: bytes) -> None:
+        """Answer a question that has arrived."""
+        if (peer := self._table.get(question.member)) is not None:
+            self._sender.send((encode(Ack(question.seq, _VERSION + answer)),), peer.address)
+
+    def received(self, ping: Ping, source: Address) -> None:
+        """A ping has a question; it is ignored unless it is a member's. Raises WireError."""
+        peer = self._table.get(ping.source_node)
+        if (
+            peer is None
+            or (unmap_ipv4(peer.addr), peer.port)
+            != (unmap_ipv4(ping.source_addr), ping.source_port)
+            or ping.node != self._table.local.name
+            or not self._prober.may_answer(source)
+        ):
+            return
+        try:
+            topic, payload = msgpack.decode(_content(ping.question), type=tuple[bytes, bytes])
+        except MsgspecError as error:
+            raise WireError(f"an invalid question: {error}") from None
+        question = Question(peer.name, payload, ping.seq)
+        if (questioner := self._questioners.get(topic)) is None:
+            self.answer(question, b"")
+        else:
+            self._context.effects.append(Notify(partial(questioner.asked, question)))
+
+    def _acked(self, subject: tuple[bytes, Question], ack: Ack) -> None:
+        """Pass on the answer in an ack. Raises WireError."""
+        self._open.close(ack.seq)
+        topic, question = subject
+        answer = _content(ack.payload) if ack.payload.startswith(_VERSION[:1]) else None
+        if (questioner := self._questioners.get(topic)) is not None:
+            self._context.effects.append(Notify(partial(questioner.answered, question, answer)))
+
+
+def _content(field: bytes) -> bytes:
+    if not field.startswith(_VERSION):
+        raise WireError("a question or answer of an unknown version")
+    return field[len(_VERSION) :]
