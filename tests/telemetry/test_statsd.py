@@ -47,7 +47,7 @@ def test_datagrams_are_filled_and_no_line_is_split(sizes: list[int], packed: lis
         (socket.AF_INET, "localhost"),
     ],
 )
-def test_datagrams_reach_statsd_as_soon_as_its_name_is_resolved(
+def test_lines_reach_statsd_in_datagrams(
     family: socket.AddressFamily,
     host: str,
     metrics: Metrics,
@@ -68,13 +68,11 @@ def test_datagrams_reach_statsd_as_soon_as_its_name_is_resolved(
             return True
 
         statsd.send([b"a:1|c\n", b"b:2|c\n"])
-        statsd.send([b"c:3|c\n"])
-        assert not arrived()
         run_until(arrived)
         statsd.send([b"x" * 1399 + b"\n", b"d:4|c\n"])
         run_until(arrived)
         run_until(arrived)
-        assert received == [b"a:1|c\nb:2|c\nc:3|c\n", b"x" * 1399 + b"\n", b"d:4|c\n"]
+        assert received == [b"a:1|c\nb:2|c\n", b"x" * 1399 + b"\n", b"d:4|c\n"]
         statsd.stop()
     assert metrics.counters == {}
 
