@@ -3,6 +3,8 @@
 import ipaddress
 import socket
 import struct
+from collections import defaultdict
+from collections.abc import Collection
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
@@ -16,7 +18,7 @@ _LINK = struct.Struct("=BxHiLL")
 _ADDRESS = struct.Struct("=BBBBL")
 _GET_LINKS, _GET_ADDRESSES = 18, 22
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
-_DEPRECATED, _PERMANENT = 0x20, 0x80
+_SECONDARY_OR_TEMPORARY, _DUPLICATE, _DEPRECATED, _PERMANENT = 0x01, 0x08, 0x20, 0x80
 _IFF_UP, _IFF_LOOPBACK, _IFF_MULTICAST = 0x1, 0x8, 0x1000
 
 IPAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -50,6 +52,8 @@ class Candidate(NamedTuple):
     address: IPInterface
     interface: str
     has_default_route: bool
+    is_stable: bool
+    """Whether it is likely to stay on this host; see `_is_stable`."""
 
     @property
     def is_private(self) -> bool:
@@ -61,19 +65,22 @@ class Candidate(NamedTuple):
 def candidates() -> list[Candidate]:
     """Return the addresses of interfaces that are up, best first. Raises UnavailableError.
 
-    The default route's interface is preferred, then IPv4, then the larger network.
+    A stable address is preferred, then the default route's interface, then IPv4, then the larger
+    network.
     """
     up, default = _indexes_up(), _default_route_index()
     names = dict(socket.if_nameindex())
     found = [
-        Candidate(address, names.get(index, ""), has_default_route=index == default)
-        for index, address in _addresses()
+        Candidate(address, names.get(index, ""), index == default, is_stable)
+        for index, address, is_stable in _addresses()
         if index in up and not address.is_link_local
     ]
-    return sorted(
-        found,
-        key=lambda c: (not c.has_default_route, c.address.version, c.address.network.prefixlen),
-    )
+
+    def rank(each: Candidate) -> tuple[int, ...]:
+        version, prefix = each.address.version, each.address.network.prefixlen
+        return not each.is_stable, not each.has_default_route, version, prefix
+
+    return sorted(found, key=rank)
 
 
 def address_in(network: IPNetwork, *, key: str, interface: str = "") -> str:
@@ -103,12 +110,13 @@ def multicast_interface(address: str) -> str:
 
 
 def addresses_of(interface: str) -> list[IPAddress]:
-    """Return all addresses of an interface, up or down, IPv4 first; none if it does not exist.
+    """Return all addresses of an interface, up or down: stable ones first, then IPv4 first.
 
-    Raises UnavailableError if the addresses cannot be listed.
+    An interface that does not exist has none. Raises UnavailableError.
     """
     indexes = [index for index, name in socket.if_nameindex() if name == interface]
-    return [address.ip for index, address in _addresses() if index in indexes]
+    found = [each for each in _addresses() if each.link in indexes]
+    return [each.address.ip for each in sorted(found, key=lambda each: not each.is_stable)]
 
 
 def check_interface(interface: str) -> None:
@@ -121,7 +129,7 @@ def check_interface(interface: str) -> None:
 
 
 def interface_address(interface: str) -> str:
-    """Return an interface's first address that is not link-local. Raises UnavailableError."""
+    """Return an interface's best address that is not link-local. Raises UnavailableError."""
     check_interface(interface)
     for address in addresses_of(interface):
         if not address.is_link_local:
@@ -149,7 +157,7 @@ def reachability_warning(address: str) -> str:
     names = dict(socket.if_nameindex())
     usable = [
         (index, str(found.ip))
-        for index, found in _addresses()
+        for index, found, _ in _addresses()
         if index in up and not (found.is_loopback or found.is_link_local)
     ]
     chosen = next((index for index, ip in usable if ip == address), default)
@@ -194,9 +202,16 @@ def _link_flags() -> dict[int, int]:
     return {index: flags for _, _, index, flags, _ in links}
 
 
-def _addresses() -> list[tuple[int, IPInterface]]:
-    """Return the host's own addresses, each with its interface's index, IPv4 first."""
-    found: list[tuple[int, IPInterface]] = []
+class _Held(NamedTuple):
+    link: int
+    """The index of its interface."""
+    address: IPInterface
+    is_stable: bool
+
+
+def _addresses() -> list[_Held]:
+    """Return the host's own addresses, IPv4 first."""
+    found: list[tuple[int, IPInterface, int]] = []
     for head, values in _list(_GET_ADDRESSES, _ADDRESS):
         _, prefix, flags, _, index = _ADDRESS.unpack(head)
         is_passing = flags & (_DEPRECATED | _PERMANENT) == _DEPRECATED
@@ -204,8 +219,28 @@ def _addresses() -> list[tuple[int, IPInterface]]:
             continue  # about to expire, or a virtual address of the plugin `vip`
         # On a point-to-point link, IFA_ADDRESS is the address of the other end.
         packed = values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]
-        found.append((index, ipaddress.ip_interface((packed, prefix))))
-    return found
+        found.append((index, ipaddress.ip_interface((packed, prefix)), flags))
+    subnets: defaultdict[int, set[IPNetwork]] = defaultdict(set)
+    for index, address, _ in found:
+        if address.network.num_addresses > 1:
+            subnets[index].add(address.network)
+    return [
+        _Held(index, address, _is_stable(address, flags, subnets[index]))
+        for index, address, flags in found
+    ]
+
+
+def _is_stable(address: IPInterface, flags: int, subnets: Collection[IPNetwork]) -> bool:
+    """Whether an address is likely to stay on this host; `subnets` are those of its interface.
+
+    A temporary IPv6 address is replaced every day, and a deprecated one is on its way out. A
+    floating address, which keepalived or Pacemaker moves between hosts, is added to a subnet in
+    which the host has its own address: as a secondary one, or with a prefix of /32 or /128.
+    """
+    if flags & (_SECONDARY_OR_TEMPORARY | _DEPRECATED | _DUPLICATE):
+        return False
+    is_single = address.network.num_addresses == 1
+    return not (is_single and any(address.ip in subnet for subnet in subnets))
 
 
 def _list(kind: int, head: struct.Struct) -> list[tuple[bytes, dict[int, bytes]]]:

@@ -3,11 +3,14 @@
 import ipaddress
 import resource
 import socket
+from ipaddress import ip_interface
+from pathlib import Path
 
 import pytest
 
 from serfd.errors import ConfigError
 from serfd.net.interfaces import (
+    address_in,
     addresses_of,
     interface_address,
     private_address,
@@ -159,6 +162,38 @@ def test_the_advertised_address_is_chosen_by_route_then_version_then_network(
     else:
         with pytest.raises(ConfigError, match="no private IP address found to advertise"):
             private_address()
+
+
+@pytest.mark.parametrize(
+    ("stable", "other"),
+    [
+        ("10.5.0.1/24", "10.6.0.1/16 preferred_lft 0"),
+        ("10.5.0.1/24 valid_lft 900 preferred_lft 900", "10.5.0.100/32"),
+        ("fd00::7/64 nodad", "10.6.0.1/16 preferred_lft 0"),
+        ("fd00::7/64 nodad", "fd00::8/64 nodad preferred_lft 0"),
+        ("fd00::7/64 nodad", "fd00::8/128 nodad"),
+    ],
+)
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_stable_address_is_preferred_in_every_way_of_choosing(links, stable, other, order):
+    for each in (stable, other)[::order]:
+        ip(f"addr add dev v0 {each}")
+    expected = ip_interface(stable.split()[0])
+    chosen = private_address(), interface_address("v0"), address_in(expected.network, key="bind")
+    assert set(chosen) == {str(expected.ip)}
+
+
+def test_a_temporary_address_is_not_chosen(links):
+    for setting, value in ("use_tempaddr", "2"), ("accept_dad", "0"):
+        Path("/proc/sys/net/ipv6/conf/v0", setting).write_text(value)
+    ip("addr add fd00::7/64 dev v0 nodad mngtmpaddr")
+    assert len([each for each in addresses_of("v0") if not each.is_link_local]) == 2
+    assert private_address() == interface_address("v0") == "fd00::7"
+
+
+def test_an_address_that_is_not_stable_is_better_than_none(links):
+    ip("addr add 10.6.0.1/16 dev v0 preferred_lft 0")
+    assert private_address() == interface_address("v0") == "10.6.0.1"
 
 
 def test_the_default_route_with_the_lowest_metric_decides(links):

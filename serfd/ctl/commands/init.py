@@ -102,15 +102,20 @@ def _settings(given: Parsed, folder: str, existing: Mapping[str, Any]) -> dict[s
 
 def _own_network(seeds: Sequence[str], interface: str) -> str:
     """Choose `bind`: the network that leads to the seeds, or else that of the default route."""
-    found = [
-        each.address
+    usable = [
+        each
         for each in interfaces.candidates()
         if not each.address.is_loopback and interface in ("", each.interface)
     ]
+    found = [each.address for each in usable]
     if not found:
         raise ConfigError("This host has no address that others could reach: pass -bind")
     sources = map(_source_towards, seeds)
     own = next((each for ip in sources for each in found if str(each.ip) == ip), found[0])
+    # The kernel prefers to send from a temporary address, which is gone tomorrow.
+    stable = [each.address for each in usable if each.is_stable]
+    if own not in stable:
+        own = next((each for each in stable if own.ip in each.network), own)
     # With a network, the node follows its address when DHCP changes it.
     is_unambiguous = sum(each.ip in own.network for each in found) == 1
     return str(own.network if is_unambiguous and own.network.num_addresses > 1 else own.ip)
