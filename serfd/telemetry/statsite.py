@@ -10,12 +10,13 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from serfd.config.settings import METRICS_PORT
+from serfd.limits import Backoff
 from serfd.metrics import Metrics
 from serfd.net.resolve import resolve
 from serfd.telemetry.sinks import RETRY_MAX, LineBuffer, OutageLog, Reactor
 
-RETRY_MIN: Final = 1.0
-"""Seconds from a first failure to the next attempt; each further failure doubles the wait."""
+RETRY: Final = Backoff(first=1.0, longest=RETRY_MAX)
+"""Seconds from a failure to the next attempt."""
 CONNECT_TIME_MAX: Final = 10.0
 """Seconds that opening a connection may take."""
 
@@ -85,9 +86,8 @@ class Statsite:
                 self._stopped.callback(None)
             return
         self._outage.failed(why)
-        delay = min(RETRY_MIN * 2**self._failures, RETRY_MAX)
         self._failures += 1
-        self._next_attempt = self._reactor.callLater(delay, self._attempt)
+        self._next_attempt = self._reactor.callLater(RETRY.pause(self._failures), self._attempt)
 
     def pauseProducing(self) -> None:
         """The transport's buffer is full."""
