@@ -19,6 +19,7 @@ from serfd.config.settings import Config
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError, JoinFailed, UnavailableError
 from serfd.events import Event, Member, MemberEvent, Status
+from serfd.limits import Backoff
 from serfd.net.interfaces import check_interface, multicast_interface
 
 if TYPE_CHECKING:
@@ -96,6 +97,7 @@ class ClusterJoin:
             self._service(),
             families=[family for family, is_disabled in families.items() if not is_disabled],
             interface=self._mdns_interface,
+            also_default=not (config.mdns.interface or config.interface),
             known=lambda: {_address(it) for it in self._agent.members() if _is_alive(it)},
             found=self._found,
             rng=self._rng,
@@ -273,15 +275,16 @@ class ClusterJoin:
 
         Such a node may have been reaped, or be in another half: no other part would contact it.
         """
-        pause, due = self._wait, self._reactor.seconds()
+        backoff = Backoff(first=self._wait, longest=LOOK_INTERVAL)
+        looks, due = 0, self._reactor.seconds()
         while True:
             await deferLater(self._reactor, min(self._wait, LOOK_INTERVAL))
             if self._is_over():
                 return
             if self._others and self._reactor.seconds() < due:
                 continue
-            pause = min(2 * pause, LOOK_INTERVAL) if self._others else self._wait
-            due = self._reactor.seconds() + pause * self._rng.uniform(0.5, 1)
+            looks = looks + 1 if self._others else 0
+            due = self._reactor.seconds() + backoff.pause(looks + 1, self._rng)
             for target in self._targets:
                 try:
                     await self._look_for(target)
@@ -350,7 +353,7 @@ class ClusterJoin:
     @property
     def _others(self) -> int:
         """The number of other members that are alive."""
-        return self._agent.status_counts()[Status.ALIVE] - _is_alive(self._me())
+        return self._agent.status_counts()[Status.ALIVE] - (1 if _is_alive(self._me()) else 0)
 
     def _others_at(self, addresses: Sequence[Address]) -> set[Address]:
         """Return the addresses at which other members are alive, without listing all members."""

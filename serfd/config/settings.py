@@ -145,8 +145,8 @@ class MdnsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Discovery in the local network (spec/agent 8)."""
 
     interface: str = ""
-    """Use mDNS on this network interface only. Empty: on that of the bind address, or else on the
-    system's choice."""
+    """Use mDNS on this network interface only. Empty: on `interface`, or else both on the system's
+    choice and on that of the bind address."""
 
     disable_ipv4: bool = False
     """Do not use IPv4."""

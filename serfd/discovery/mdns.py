@@ -9,7 +9,7 @@ import logging
 import socket
 from collections.abc import Callable, Collection, Iterable
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from twisted.internet.interfaces import IDelayedCall
 
@@ -21,6 +21,7 @@ from serfd.discovery.sockets import (
     group_membership,
     open_listener,
     outgoing_interface,
+    system_chooses_another,
 )
 from serfd.effects import Address
 from serfd.errors import UnavailableError
@@ -39,6 +40,14 @@ ANSWERS_PER_SECOND_MAX = 50
 _log = logging.getLogger("serfd.agent.mdns")
 
 
+class _Link(NamedTuple):
+    """A way to reach the group."""
+
+    family: socket.AddressFamily
+    interface: str
+    """Empty if the system chooses it."""
+
+
 class Mdns:
     """Answers other nodes' questions, and asks its own."""
 
@@ -49,6 +58,7 @@ class Mdns:
         *,
         families: Iterable[socket.AddressFamily],
         interface: str,
+        also_default: bool = False,
         known: Callable[[], Collection[Address]],
         found: Callable[[list[Address]], None],
         rng: Random,
@@ -60,6 +70,7 @@ class Mdns:
             service: what this node announces.
             families: IPv4, IPv6, or both.
             interface: the name of the network interface; empty if the system chooses it.
+            also_default: whether to use the system's choice besides `interface`.
             known: returns the addresses that are not to be reported.
             found: is called with new addresses, at most once for each from one question to the
                 next.
@@ -69,11 +80,11 @@ class Mdns:
         self.service = service
         self._families = tuple(families)
         self._interface = interface
+        self._also_default = also_default
         self._known_now = known
         self._found = found
         self._rng = rng
-        self._listeners: dict[int, MulticastSocket] = {}
-        """By address family."""
+        self._listeners: dict[_Link, MulticastSocket] = {}
         self._askers: list[MulticastSocket] = []
         """The sockets of the latest question; answers arrive there."""
         self._known: Collection[Address] = ()
@@ -94,9 +105,10 @@ class Mdns:
 
         Raises UnavailableError if another program has the port and does not share it.
         """
-        for family in self._families:
+        for link in self._links():
+            family = link.family
             try:
-                self._listen(family)
+                self._listen(link)
             except OSError as error:
                 if error.errno == errno.EADDRINUSE:
                     raise UnavailableError(
@@ -113,14 +125,17 @@ class Mdns:
         self._seen.clear()
         self._close_askers()
         failures: list[str] = []
-        for family in self._families:
+        links = self._links()
+        for link in self._listeners.keys() - links:
+            self._listeners.pop(link).close()
+        for link in links:
             try:
-                self._listen(family)
-                self._ask(family)
+                self._listen(link)
+                self._ask(link)
             except OSError as error:
-                _log.debug("cannot ask on %s: %s", GROUPS[family], error)
-                failures.append(f"{GROUPS[family]}: {error.strerror}")
-        failure = "; ".join(failures) if len(failures) == len(self._families) else ""
+                _log.debug("cannot ask on %s: %s", GROUPS[link.family], error)
+                failures.append(f"{GROUPS[link.family]}: {error.strerror}")
+        failure = "; ".join(failures) if len(failures) == len(links) else ""
         if failure and failure != self._failure:
             _log.error("Failed to poll for new hosts: %s", failure)
         self._failure = failure
@@ -137,16 +152,29 @@ class Mdns:
 
     # Steps.
 
-    def _listen(self, family: socket.AddressFamily) -> None:
+    def _links(self) -> list[_Link]:
+        """Return where to ask and answer now; routes and interfaces may change."""
+        links = [_Link(family, self._interface) for family in self._families]
+        if not (self._interface and self._also_default):
+            return links
+        try:
+            index = socket.if_nametoindex(self._interface)
+        except OSError:
+            return [_Link(family, "") for family in self._families]
+        others = [family for family in self._families if system_chooses_another(family, index)]
+        return links + [_Link(family, "") for family in others]
+
+    def _listen(self, link: _Link) -> None:
         """Open the listening socket unless it is open, and join the group. Raises OSError."""
-        index = socket.if_nametoindex(self._interface) if self._interface else 0
-        listener = self._listeners.get(family)
+        family = link.family
+        index = socket.if_nametoindex(link.interface) if link.interface else 0
+        listener = self._listeners.get(link)
         if listener is not None and listener.index != index:
             listener.close()  # the interface was removed, and a new one has its name
         if listener is None or listener.is_closed:
             opened = open_listener(family, index)
             listener = MulticastSocket(self._reactor, opened, index, self._received)
-            self._listeners[family] = listener
+            self._listeners[link] = listener
         # With every poll, because the interface that the system chooses may have changed.
         try:
             listener.socket.setsockopt(*group_membership(family, index))
@@ -154,10 +182,10 @@ class Mdns:
             if error.errno != errno.EADDRINUSE:  # it has joined already
                 raise
 
-    def _ask(self, family: socket.AddressFamily) -> None:
+    def _ask(self, link: _Link) -> None:
+        family, index = link.family, self._listeners[link].index
         # Each question has its own port, where answers are read until the next question.
         asker = socket.socket(family, socket.SOCK_DGRAM)
-        index = self._listeners[family].index
         self._askers.append(MulticastSocket(self._reactor, asker, index, self._received))
         if index:
             asker.setsockopt(*outgoing_interface(family, index))

@@ -1,5 +1,6 @@
 """Sockets that send to the multicast groups of mDNS and receive from them."""
 
+import errno
 import socket
 import struct
 from collections.abc import Callable
@@ -107,6 +108,20 @@ def group_membership(family: socket.AddressFamily, index: int) -> Option:
         return socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request
     request = struct.pack("@16sI", group, index)
     return socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request
+
+
+def system_chooses_another(family: socket.AddressFamily, index: int) -> bool:
+    """Whether the system's own choice for the group is an interface other than this one."""
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.setsockopt(*group_membership(family, 0))
+            try:
+                probe.setsockopt(*group_membership(family, index))
+            except OSError as error:
+                return error.errno != errno.EADDRINUSE  # it has joined there already
+    except OSError:
+        return False  # there is no route for the group
+    return True
 
 
 def outgoing_interface(family: socket.AddressFamily, index: int) -> Option:

@@ -114,6 +114,27 @@ def test_a_named_address_is_reported_while_it_is_gone(start, wait, caplog):
     assert (address_problem(node), node.bound.host) == ("", HOST)
 
 
+@pytest.mark.parametrize(("mdns", "members"), [({}, 2), ({"interface": "w0"}, 1)])
+def test_mdns_also_uses_the_systems_choice_unless_an_interface_is_named(
+    start, wait, hand_turned, mdns, members
+):
+    ip("link add w0 type veth peer name w1")
+    ip("link set w0 up")
+    ip("addr add 10.8.0.1/24 dev w0")
+    nodes = []
+    for bind, own in (("10.8.0.1", mdns), (HOST, {})):
+        settings = {"bind": bind, "discover": "web", "mdns": {"disable_ipv6": True, **own}}
+        agent = start(**settings).agent
+        joining = ClusterJoin(agent, load([], flags=settings), hand_turned, rng=Random(1))
+        joining.listen()
+        Deferred.fromCoroutine(joining.at_start())
+        nodes.append(joining)
+    wait(5)
+    for joining in nodes:
+        joining.stop()
+    assert len(agent.members()) == members
+
+
 def test_mdns_uses_the_bound_interface_and_the_current_address(start, wait, hand_turned):
     def discovering(bind):
         settings = {"bind": bind, "discover": "web", "mdns": {"disable_ipv6": True}}

@@ -178,6 +178,23 @@ def test_nodes_find_each_other_on_another_interface_than_the_systems_choice(
     assert not is_readable(network.sender)
 
 
+@pytest.mark.parametrize("theirs", ["lo", ""], ids=["its own", "the system's choice"])
+def test_a_node_may_use_the_systems_choice_besides_its_own_interface(network, theirs) -> None:
+    one = network.node(1, interface="lo", also_default=True)
+    two = network.node(2, interface=theirs)
+    for asker, other in ((one, two), (two, one)):
+        asker.mdns.poll()
+        network.run_until_found(asker)
+        assert asker.batches == [[str(other.address)]]
+
+
+def test_an_interface_that_is_also_the_systems_choice_is_used_once(network: Network) -> None:
+    node = network.node(1, interface=INTERFACE, also_default=True)
+    network.poll(node)
+    assert not is_readable(network.listener)
+    assert network.answers(node, 1) == 1
+
+
 def test_an_answer_goes_from_the_port_of_mdns_to_the_asker(network: Network) -> None:
     node = network.node(1)
     network.sender.sendto(QUESTION, GROUP)
