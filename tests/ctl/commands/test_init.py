@@ -3,6 +3,7 @@
 import io
 import json
 import shlex
+from pathlib import Path
 
 import pytest
 
@@ -30,6 +31,15 @@ def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatc
     second = load([tmp_path / "b"])
     assert (second.bind, second.retry_join) == (first.bind, [f"{HOST}:7946"])
     assert second.encrypt_key == first.encrypt_key
+
+
+def test_a_temporary_address_that_leads_to_the_seed_is_not_written(run, tmp_path):
+    for setting, value in ("use_tempaddr", "2"), ("accept_dad", "0"):
+        Path("/proc/sys/net/ipv6/conf", INTERFACE, setting).write_text(value)
+    ip(f"addr add fd00::7/64 dev {INTERFACE} nodad mngtmpaddr")
+    (tmp_path / "key").write_text("MDEyMzQ1Njc4OWFiY2RlZg==")
+    assert run("init", f"-dir={tmp_path}", "-join=[fd00::1]", f"-key-file={tmp_path}/key")[0] == 0
+    assert "fd00::7" in load([tmp_path]).bind
 
 
 def test_the_operators_settings_stay(run, tmp_path):
