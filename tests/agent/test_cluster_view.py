@@ -4,24 +4,29 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
-from serfd.agent.cluster_view import ClusterView
 from serfd.errors import CommandError
-from serfd.events import QueryAnswer, QueryDone, Status
+from serfd.events import QueryAnswer, Status
 from serfd.hooks import Agent, hookimpl
-from serfd.serf.query_values import QueryParams
-from tests.host.stand_in_node import HERE, StandInNode, member
+from serfd.serf.coordinates import distance
+from tests.host.idle import Idle
 
 
 @pytest.fixture
-def node() -> StandInNode:
-    return StandInNode()
+def cluster(serf_cluster: Any) -> Any:
+    """`n1` and `n2` are alive, `n3` has failed and `n4` has left."""
+    cluster = serf_cluster(4)
+    cluster.update_tags("n1", role="web", dc="east")
+    cluster.update_tags("n2", role="db")
+    cluster.update_tags("n3", role="web")
+    cluster.leave("n4")
+    cluster.fail("n3")
+    return cluster
 
 
 @pytest.fixture
-def agent(node: StandInNode) -> ClusterView:
-    return ClusterView(node)
+def agent(cluster: Any) -> Agent:
+    return cluster.load(Idle).agent
 
 
 @pytest.mark.parametrize(
@@ -37,52 +42,59 @@ def agent(node: StandInNode) -> ClusterView:
     ],
 )
 def test_members_are_selected_by_status_and_tags_and_sorted(
-    agent: ClusterView, wanted: Any, names: list[str]
+    agent: Agent, wanted: Any, names: list[str]
 ) -> None:
     assert [found.name for found in agent.members(**wanted)] == names
 
 
-def test_an_invalid_pattern_is_refused(agent: ClusterView) -> None:
+def test_an_invalid_pattern_is_refused(agent: Agent) -> None:
     with pytest.raises(ValueError, match=r"missing \)"):
         agent.members(tags={"role": "(a"})
 
 
-def test_one_member_and_this_node(agent: ClusterView) -> None:
-    assert agent.me == member("n2", role="db")
-    assert agent.member("n1") == member("n1", role="web", dc="east")
+def test_one_member_and_this_node(agent: Agent) -> None:
+    assert (agent.me.name, agent.me.tags) == ("n1", {"role": "web", "dc": "east"})
+    assert agent.member("n2").tags == {"role": "db"}
     assert agent.member("n9") is None
 
 
-def test_round_trips_are_known_between_members_with_coordinates(agent: ClusterView) -> None:
-    assert agent.rtt("n1") == pytest.approx(0.10002)
-    assert agent.rtt("n1", "n2") == agent.rtt("n1")
-    assert agent.rtt("n3") is None
-    assert agent.coordinate() == HERE
+def test_round_trips_are_known_between_members_with_coordinates(agent: Agent) -> None:
+    assert agent.coordinate() == agent.coordinate("n1") != agent.coordinate("n2")
+    assert agent.rtt("n2") == distance(agent.coordinate("n2"), agent.coordinate()) > 0
+    assert agent.rtt("n2", "n1") == agent.rtt("n2")
+    assert agent.rtt("n9") is None
 
 
-def test_a_query_is_sent_with_its_parameters_and_yields_its_answers(
-    agent: ClusterView, node: StandInNode
-) -> None:
-    answers = agent.query("load", b"now", nodes=["n1"], tags={"role": "web"}, timeout=3)
-    assert node.asked == [
-        ("load", b"now", QueryParams(nodes=["n1"], tags={"role": "web"}, timeout=3))
-    ]
-    node.answered(QueryAnswer("n1", b"1", is_ack=False))
-    read: list[QueryAnswer] = []
-    _ = Deferred.fromCoroutine(answers.__anext__()).addCallback(read.append)
-    assert [answer.sender for answer in read] == ["n1"]
-    node.query_over.callback(QueryDone(1, 2, 3))
-    assert answers.done == QueryDone(1, 2, 3)
+def read(answers: Any) -> list[Any]:
+    """Return a list that gets all answers when the query has ended, or its Failure."""
+
+    async def collect() -> list[QueryAnswer]:
+        return [answer async for answer in answers]
+
+    outcome: list[Any] = []
+    _ = Deferred.fromCoroutine(collect()).addBoth(outcome.append)
+    return outcome
+
+
+def test_a_query_is_sent_with_its_parameters_and_yields_its_answers(serf_cluster: Any) -> None:
+    cluster = serf_cluster(4, tags={"role": "web"})
+    cluster.update_tags("n3", role="db")
+    cluster.answer("load", {"n2": "2", "n3": "3", "n4": "4"})
+    agent = cluster.load(Idle).agent
+    answers = agent.query("load", b"now", nodes=["n2", "n3"], tags={"role": "web"}, timeout=3)
+    outcome = read(answers)
+    cluster.run(3.1)
+    assert outcome == [[QueryAnswer("n2", b"2", is_ack=False)]]
+    assert cluster.heard("n2")[-1].payload == b"now"
+    assert (answers.done.responses, answers.done.audience) == (1, 1)
 
 
 def test_a_query_that_cannot_be_sent_fails_where_its_answers_are_read(
-    agent: ClusterView, node: StandInNode
+    cluster: Any, agent: Agent
 ) -> None:
-    failed: list[Failure] = []
-    answers = agent.query("load")
-    node.query_over.errback(CommandError("no such luck"))
-    _ = Deferred.fromCoroutine(answers.__anext__()).addErrback(failed.append)
-    assert failed[0].check(CommandError)
+    outcome = read(agent.query("load", bytes(100_000)))
+    cluster.run(0.1)
+    assert outcome[0].check(CommandError)
 
 
 def test_the_room_for_tags_is_what_an_update_would_leave(serf_cluster: Any) -> None:

@@ -11,103 +11,102 @@ import serfd
 from serfd.errors import ConfigError
 from serfd.events import Status
 from serfd.hooks import Agent, KeyResult, UserEvent, hookimpl
-from serfd.host.plugin_agent import PluginAgent
-from serfd.subprocesses.process import ProcessResult
-from tests.host.stand_in_node import NUMBERS, RAN, Caller, StandInNode
+from tests.host.idle import Idle
 
 
 @pytest.fixture
-def node() -> StandInNode:
-    return StandInNode()
+def cluster(serf_cluster: Any, tmp_path: Path) -> Any:
+    return serf_cluster(2, state_dir=tmp_path / "state")
 
 
 @pytest.fixture
-def agent(node: StandInNode, tmp_path: Path) -> PluginAgent:
-    return PluginAgent(node, "notebook", tmp_path / "state")
+def agent(cluster: Any) -> Agent:
+    return cluster.load(Idle, "notebook").agent
 
 
-def test_the_agent_passes_on_what_the_daemon_reports(agent: PluginAgent, node: StandInNode) -> None:
+def test_the_agent_passes_on_what_the_daemon_reports(cluster: Any, agent: Agent) -> None:
     assert agent.version == serfd.__version__
-    assert agent.stats() == {"serf": {"isolated": "false"}}
-    assert agent.plugins() == [NUMBERS]
-    assert agent.status_counts() == {Status.ALIVE: 2}
+    assert agent.stats()["serf"]["members"] == "2"
+    assert agent.plugins() == [cluster.stats("notebook")]
+    assert agent.status_counts()[Status.ALIVE] == 2
 
 
-def test_all_figures_can_be_read_and_the_process_is_measured(
-    agent: PluginAgent, node: StandInNode
-) -> None:
-    node.metrics.count("serf.events")
+def test_all_figures_can_be_read_and_the_process_is_measured(cluster: Any, agent: Agent) -> None:
+    cluster.user_event("deploy")
     agent.metrics.count("lines")
     figures = agent.metrics.all()
-    assert figures.counters == {"serf.events": 1, "plugins.notebook.lines": 1}
+    assert (figures.counters["serf.events"], figures.counters["plugins.notebook.lines"]) == (1, 1)
     assert figures.gauges["runtime.sys_bytes"] > 1e6
 
 
 def test_a_program_gets_the_daemons_environment_without_the_variables_of_systemd(
-    agent: PluginAgent, node: StandInNode, monkeypatch: pytest.MonkeyPatch
+    agent: Agent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("NOTIFY_SOCKET", "/run/systemd/notify")
+    def printed(**options: Any) -> bytes:
+        results: list[Any] = []
+        script = 'printf %s "$HOME,$VERSION,$NOTIFY_SOCKET,$PATH"'
+        _ = agent.run(["sh", "-c", script], **options).addBoth(results.append)
+        return results[0].stdout.removesuffix(os.environb[b"PATH"])
+
+    monkeypatch.setenv("NOTIFY_SOCKET", "@nobody-listens")
     monkeypatch.setenv("HOME", "/somewhere")
-    results: list[ProcessResult] = []
-    _ = agent.run(["true"]).addCallback(results.append)
-    assert results == [RAN]
-    assert node.ran["env"]["HOME"] == "/somewhere"
-    assert "NOTIFY_SOCKET" not in node.ran["env"]
-    _ = agent.run(["true"], env={"HOME": "/elsewhere", "VERSION": "2"})
-    assert (node.ran["env"]["HOME"], node.ran["env"]["VERSION"]) == ("/elsewhere", "2")
-    assert node.ran["env"]["PATH"] == os.environ["PATH"]
-    _ = agent.run(["true"], timeout=None)
-    assert node.ran["timeout"] is None
+    monkeypatch.delenv("VERSION", raising=False)
+    assert printed() == b"/somewhere,,,"
+    assert printed(env={"HOME": "/elsewhere", "VERSION": "2"}, timeout=None) == b"/elsewhere,2,,"
 
 
-def test_metrics_have_the_plugins_name(agent: PluginAgent, node: StandInNode) -> None:
+def test_metrics_have_the_plugins_name(cluster: Any, agent: Agent) -> None:
     agent.metrics.count("lines", 3)
     agent.metrics.gauge("depth", 2)
     agent.metrics.sample("took", 0.5)
-    assert node.metrics.counters["plugins.notebook.lines"] == 3
-    assert node.metrics.gauges["plugins.notebook.depth"] == 2
-    assert node.metrics.samples["plugins.notebook.took"].count == 1
+    assert cluster.metrics.counters["plugins.notebook.lines"] == 3
+    assert cluster.metrics.gauges["plugins.notebook.depth"] == 2
+    assert cluster.metrics.samples["plugins.notebook.took"].count == 1
     agent.metrics.sample("size", 70, unit="bytes", bounds=(64, 128))
-    assert node.metrics.samples["plugins.notebook.size"].buckets == [0, 1, 0]
+    assert cluster.metrics.samples["plugins.notebook.size"].buckets == [0, 1, 0]
 
 
 def test_each_plugin_has_its_own_state_dir_which_is_created_at_its_first_use(
-    agent: PluginAgent, tmp_path: Path
+    agent: Agent, tmp_path: Path
 ) -> None:
-    assert not (tmp_path / "state").exists()
+    assert not (tmp_path / "state" / "notebook").exists()
     assert agent.state_dir == tmp_path / "state" / "notebook"
     assert agent.state_dir.stat().st_mode & 0o777 == 0o700
 
 
-def test_without_a_state_dir_the_error_names_the_setting(node: StandInNode, tmp_path: Path) -> None:
-    nowhere = PluginAgent(node, "notebook", None)
+def test_without_a_state_dir_the_error_names_the_setting(serf_cluster: Any) -> None:
+    nowhere = serf_cluster(1, state_dir="").load(Idle, "notebook").agent
     with pytest.raises(ConfigError, match="plugin 'notebook' keeps files: set state_dir"):
         _ = nowhere.state_dir
-    (tmp_path / "file").touch()
-    blocked = PluginAgent(node, "notebook", tmp_path / "file")
-    with pytest.raises(ConfigError, match=r"state_dir: cannot make .*: Not a directory"):
-        _ = blocked.state_dir
 
 
-def test_a_plugin_can_sleep(agent: PluginAgent, node: StandInNode) -> None:
+def test_a_state_dir_that_cannot_be_made_is_named(agent: Agent, tmp_path: Path) -> None:
+    (tmp_path / "state").mkdir(exist_ok=True)
+    (tmp_path / "state" / "notebook").touch()
+    with pytest.raises(ConfigError, match=r"state_dir: cannot make .*/notebook: File exists"):
+        _ = agent.state_dir
+
+
+def test_a_plugin_can_sleep(cluster: Any, agent: Agent) -> None:
     slept: list[None] = []
     _ = agent.sleep(5).addCallback(slept.append)
-    node.reactor.advance(4.9)
+    cluster.run(4.9)
     assert slept == []
-    node.reactor.advance(0.1)
+    cluster.run(0.2)
     assert slept == [None]
-    asleep = agent.sleep(5)
-    _ = asleep.addErrback(lambda failure: None)
-    asleep.cancel()
-    assert node.reactor.getDelayedCalls() == []
+    calls = agent.reactor.getDelayedCalls()
+    agent.sleep(5).addErrback(lambda failure: None).cancel()
+    assert agent.reactor.getDelayedCalls() == calls
 
 
-def test_a_failure_is_reported_to_the_host_while_the_plugin_runs(agent: PluginAgent) -> None:
-    caller = Caller()
-    agent.failed("too early")
-    agent.serve(caller)
-    agent.failed("no disk")
-    assert caller.called == ["failed: no disk"]
+def test_a_failure_is_reported_to_the_host_while_the_plugin_runs(cluster: Any) -> None:
+    class Early(Idle):
+        def __init__(self, agent: Agent) -> None:
+            super().__init__(agent)
+            agent.failed("too early")
+
+    cluster.load(Early).agent.failed("no disk")
+    assert (cluster.stats().errors, cluster.stats().last_error) == (1, "no disk")
 
 
 class Admin:
