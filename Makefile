@@ -54,9 +54,10 @@ lowest: .venv-lowest/dev  ## tests that depend on third-party packages, with the
 		-m "not daemon and not interop and not long"
 	.venv-lowest/bin/pytest tests/system/test_rpc_ways.py tests/system/test_plugins.py
 
-newest: .venv-newest/dev  ## the fast tests with another Python: make newest NEWEST=python3.14
+newest: .venv-newest/dev  ## the fast tests, and plugins with real libraries, on another Python: make newest NEWEST=python3.14
 	.venv-newest/bin/pytest -n 2 --dist loadfile -m "not daemon and not interop and not slow" \
 		--hypothesis-profile fast --ignore tests/test_site.py
+	.venv-newest/bin/pytest -n 2 --dist loadfile -m daemon tests/system/test_plugin*.py tests/host
 
 lock: .venv/dev  ## update the versions in packaging/requirements.txt
 	$(BIN)/pip install --quiet uv

@@ -191,13 +191,15 @@ class Service:
             reactor,
             hook_timeout=config.hook_timeout,
             journal=lambda plugin: open_journal(plugin, agent.report_problem),
-            feed_watchdog=systemd.feed_watchdog,
         )
+        if (interval := systemd.watchdog_interval()) is not None:
+            # The node may have fed it a whole interval before a plugin begins to block.
+            self._host.watchdog.keep_fed(systemd.feed_watchdog, interval / 2)
         agent.plugins = self._host.stats
         agent.log, agent.reload = ring, self._reload
         agent.before_leave = self._host.prepare_leave
         self._status_report = systemd.StatusReport(agent, reactor, is_ending=self._is_ending)
-        self._plugins = load_plugins(config, agent)
+        self._plugins = load_plugins(config, agent, watchdog=self._host.watchdog)
         self._join = ClusterJoin(agent, config, reactor, rng=Random())
         self._join.listen()
         doctor = Doctor(agent, config.gossip, self._join, Random())
@@ -386,7 +388,9 @@ class Service:
             use_keys = self._node.prepare_keys()
             declare_services = self._agent.registry.prepare(config.services)
             # Last, because it builds the new plugins.
-            plugins = await load_again(config, self._agent, held=self._host.kept())
+            plugins = await load_again(
+                config, self._agent, held=self._host.kept(), watchdog=self._host.watchdog
+            )
         except SerfdError as error:
             _log.error("Failed to reload configs, nothing is changed: %s", error)
             systemd.notify("READY=1")

@@ -24,8 +24,9 @@ from serfd.host.checking import (
     takes_arguments,
     typed_settings,
 )
-from serfd.host.finding import Found, PluginFile, forget_module, run_plugin_code
+from serfd.host.finding import Found, PluginFile, run_plugin_code
 from serfd.host.plugin_agent import PluginAgent
+from serfd.host.plugin_modules import forget_module
 from serfd.host.specs import HOOKS, PROJECT
 from serfd.net.load_tls import import_tls
 
@@ -89,8 +90,17 @@ class LoadedPlugin:
     """The module of its file; None for an installed package."""
     warnings: Sequence[str] = ()
     """Notes for its author about what works but is probably a mistake."""
+    is_bundled: bool = False
+    """Whether it comes with serfd."""
     child: "Child | None" = None
     """Its own process, which then has the real settings, definition, instance and hooks."""
+
+    @property
+    def module_name(self) -> str:
+        """The name of the module that defines it."""
+        if isinstance(self.definition, ModuleType):
+            return self.definition.__name__
+        return self.definition.__module__ if self.module is None else self.module.__name__
 
     def forget(self) -> None:
         """Drop the imported file, after the plugin was replaced and has stopped."""
@@ -175,6 +185,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         hooks=hooks,
         module=prepared.module,
         warnings=prepared.warnings,
+        is_bundled=found.is_bundled,
     )
 
 

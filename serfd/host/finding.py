@@ -10,10 +10,11 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.checking import Definition, hint, hook_options
+from serfd.host.plugin_modules import Source, offer_to_workers
 from serfd.host.specs import HOOKS
 from serfd.text import nearest
 from serfd.user_files import is_litter, why_unreadable
@@ -42,6 +43,8 @@ class PluginFile(Struct, frozen=True):
     content: bytes
     others: tuple[tuple[str, bytes], ...] = ()
     """Paths and contents of the other modules in the folder, which make up the digest too."""
+    is_bundled: bool = False
+    """Whether it comes with serfd."""
 
     @property
     def file(self) -> Path:
@@ -70,18 +73,13 @@ class PluginFile(Struct, frozen=True):
         if loaded is not None:
             return _definition(loaded, str(self.path)), loaded
         module = ModuleType(self.module_name)
-        module.__file__ = str(self.file)
-        if self.path.is_dir():
-            # Where Python looks for `from .other import name`.
-            module.__package__, module.__path__ = self.module_name, [str(self.path)]
+        source = Source(str(self.file), self.content, str(self.path) if self.path.is_dir() else "")
         # `typing` looks up names in annotations there, and pickle looks up classes.
         sys.modules[self.module_name] = module
-
-        def run() -> None:
-            # Run the content that was read, even if the file is being replaced.
-            exec(compile(self.content, self.file, "exec"), module.__dict__)
-
-        run_plugin_code(run, f"plugin {self.name!r} cannot be imported", self.path)
+        if not self.is_bundled:
+            offer_to_workers(self.module_name, source)
+        what = f"plugin {self.name!r} cannot be imported"
+        run_plugin_code(lambda: source.exec_module(module), what, self.path)
         return _definition(module, str(self.path)), module
 
 
@@ -93,6 +91,7 @@ class InstalledPlugin(Struct, frozen=True):
 
     digest = ""
     module_name = ""
+    is_bundled = False
 
     @property
     def source(self) -> str:
@@ -148,7 +147,7 @@ class Places:
         for entry_point in installed:
             return InstalledPlugin(name, entry_point)
         if (path := _in_folder(self._bundled, file)) is not None:
-            return _read(name, path, "comes with serfd")
+            return structs.replace(_read(name, path, "comes with serfd"), is_bundled=True)
         where = [*map(str, self._folders), "installed packages", str(self._bundled)]
         raise ConfigError(
             f"plugin {file!r}, switched on by [plugins.{name}], was not found; looked in "
@@ -200,12 +199,6 @@ def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
         # syntax and missing packages cannot.
         kind = ConfigError if isinstance(error, (SyntaxError, ImportError)) else UnavailableError
         raise kind(text) from error
-
-
-def forget_module(name: str) -> None:
-    """Drop an imported plugin, with the other modules of its folder."""
-    for each in [each for each in sys.modules if each == name or each.startswith(f"{name}.")]:
-        del sys.modules[each]
 
 
 def _in_folder(folder: Path, name: str) -> Path | None:

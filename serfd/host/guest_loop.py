@@ -8,44 +8,24 @@ import asyncio
 import logging
 import selectors
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
-from contextvars import Context, ContextVar, copy_context
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
-from twisted.internet import defer
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from serfd.net import nested_loops
+from serfd.host import nested_loops
+from serfd.host.attribution import OWNER, Authors, Owner, call_of
+from serfd.host.guest_tasks import Guest, Steps, StockTask, Task, replace_stock_task
+from serfd.host.watchdog import Interrupted
 from serfd.net.threads import Executors
 
 T = TypeVar("T")
 
 log = logging.getLogger("serfd.hooks.asyncio")
-
-
-class Owner(Protocol):
-    """The call of a plugin on whose behalf the loop works."""
-
-    @property
-    def has_stopped(self) -> bool:
-        """Whether the plugin has stopped, so that its timers are dropped."""
-
-    def run(self, step: Callable[[], object]) -> None:
-        """Run a callback, or a step of a task; never raises."""
-
-    def adopt(self, task: "asyncio.Task[Any]") -> None:
-        """Take charge of a task that the plugin has created."""
-
-
-OWNER: ContextVar[Owner | None] = ContextVar("owner", default=None)
-"""Tasks and callbacks inherit it from the hook that creates them."""
-
-
-class Cancelled(asyncio.CancelledError, defer.CancelledError):
-    """An awaited Deferred was cancelled; code for either library recognizes it."""
 
 
 class _Callback(NamedTuple):
@@ -55,13 +35,17 @@ class _Callback(NamedTuple):
     context: Context
 
 
-class GuestLoop(asyncio.SelectorEventLoop):
+class GuestLoop(asyncio.SelectorEventLoop, Guest):
     """The reactor makes its calls, and watches one descriptor for all of its sockets."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
+        self.authors = Authors()
+        """The plugins that use this loop."""
+        self._owner: Owner | None = None
+        """That of the callback which is running."""
         self._due: list[_Callback] = []
-        self._turn: IDelayedCall | None = None
+        self._next_run: IDelayedCall | None = None
         self._timers: dict[int, IDelayedCall] = {}
         self._afterwards: list[Callable[[], object]] = []
         self._blocking: asyncio.AbstractEventLoop | None = None
@@ -89,6 +73,35 @@ class GuestLoop(asyncio.SelectorEventLoop):
         """Call a function outside of the current task, as soon as its step has ended."""
         self._afterwards.append(function)
 
+    def owned(self, context: Context | None) -> Context:
+        """Return the context for a new task or callback, with an `OWNER` if one can be found.
+
+        The context lacks one if no hook has led here: in a plugin's thread, in a callback of
+        Twisted, or where a library has made an empty context.
+        """
+        context = copy_context() if context is None else context
+        if context.get(OWNER) is None and (owner := self._find_owner()) is not None:
+            with suppress(RuntimeError):  # it is in use; the watchdog still finds what blocks
+                owner.claim(context)
+        return context
+
+    def unstarted_tasks(self) -> "list[asyncio.Task[Any]]":
+        """Return the tasks that the running call has made, and whose first step is still due."""
+        return [
+            task
+            for callback in self._due
+            if callback.context.get(OWNER) is self._owner
+            and isinstance(task := getattr(callback.function, "__self__", None), StockTask)
+            and isinstance(steps := task.get_coro(), Steps)
+            and not steps.has_started
+        ]
+
+    def withdraw(self, task: "asyncio.Task[Any]") -> Context:
+        """Do not start one of the `unstarted_tasks`; return its context."""
+        first = next(it for it in self._due if getattr(it.function, "__self__", None) is task)
+        self._due.remove(first)
+        return first.context
+
     # asyncio's interface.
 
     def time(self) -> float:
@@ -114,7 +127,7 @@ class GuestLoop(asyncio.SelectorEventLoop):
     def call_at(  # type: ignore[override]
         self, when: float, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.TimerHandle:
-        context = copy_context() if context is None else context
+        context = self.owned(context)
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         self._timers[id(handle)] = self._reactor.callLater(
             min(max(0.0, when - self.time()), sys.maxsize),
@@ -124,10 +137,7 @@ class GuestLoop(asyncio.SelectorEventLoop):
         return handle
 
     def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
-        task = asyncio.Task(Steps(coro, self), loop=self, **options)
-        if (owner := OWNER.get()) is not None:
-            owner.adopt(task)
-        return task
+        return Task(coro, loop=self, **options)
 
     def add_signal_handler(self, sig: Any, callback: Any, *args: Any) -> None:  # type: ignore[override]
         raise NotImplementedError("serfd handles the signals; use the hooks reload and stop")
@@ -153,6 +163,10 @@ class GuestLoop(asyncio.SelectorEventLoop):
         if (timer := self._timers.pop(id(handle), None)) is not None and timer.active():
             timer.cancel()
 
+    def _add_callback(self, handle: Any) -> None:
+        """A socket is ready: run its callback like any other, and not in the stock loop's way."""
+        self._schedule(_Callback(handle, handle._callback, handle._args, handle._context))
+
     def _make_self_pipe(self) -> None:
         """Do without: threads wake the reactor."""
 
@@ -169,16 +183,23 @@ class GuestLoop(asyncio.SelectorEventLoop):
     # The steps.
 
     def _callback(self, function: Any, args: tuple[Any, ...], context: Context | None) -> _Callback:
-        context = copy_context() if context is None else context
+        context = self.owned(context)
         return _Callback(asyncio.Handle(function, args, self, context), function, args, context)
+
+    def _find_owner(self) -> Owner | None:
+        if self._owner is not None and asyncio._get_running_loop() is self:
+            return self._owner
+        for frame, author in self.authors.on_stack(sys._getframe(1)):
+            return author.owner(call_of(frame))
+        return None
 
     def _schedule(self, callback: _Callback) -> None:
         self._due.append(callback)
-        if self._turn is None and not self._is_eager and not self.is_closed():
-            self._turn = self._reactor.callLater(0, self._take_turn)
+        if self._next_run is None and not self._is_eager and not self.is_closed():
+            self._next_run = self._reactor.callLater(0, self._run_due)
 
-    def _take_turn(self) -> None:
-        due, self._due, self._turn = self._due, [], None
+    def _run_due(self) -> None:
+        due, self._due, self._next_run = self._due, [], None
         for callback in due:
             self._run(callback)
 
@@ -189,18 +210,8 @@ class GuestLoop(asyncio.SelectorEventLoop):
             self._schedule(callback)
 
     def _read_sockets(self) -> None:
-        """Let the stock loop make one turn, which it does if it is stopped beforehand."""
-        outer = asyncio._get_running_loop()
-        asyncio._set_running_loop(None)
-        self._is_stock = True
-        try:
-            self.stop()
-            self.run_forever()
-        except SystemExit:
-            log.exception("A protocol has called sys.exit()")
-        finally:
-            self._is_stock = False
-            asyncio._set_running_loop(outer)
+        process_events = self._process_events  # type: ignore[attr-defined]
+        self.at_once(partial(process_events, self._sockets.select(0)))
 
     def _run(self, callback: _Callback) -> None:
         """Run a callback, maybe inside another, with asyncio's functions for third-party loops."""
@@ -213,14 +224,16 @@ class GuestLoop(asyncio.SelectorEventLoop):
         asyncio._set_running_loop(self)
         sys.set_asyncgen_hooks(None, self._close_generator)
         step = partial(callback.context.run, callback.function, *callback.args)
+        outer_owner, self._owner = self._owner, callback.context.get(OWNER)
         try:
-            if (owner := callback.context.get(OWNER)) is None:
+            if self._owner is None:
                 step()
             else:
-                owner.run(step)
-        except (Exception, SystemExit, asyncio.CancelledError):
+                self._owner.run(step)
+        except (Exception, SystemExit, Interrupted, asyncio.CancelledError):
             log.exception("A callback failed")
         finally:
+            self._owner = outer_owner
             afterwards, self._afterwards = self._afterwards, outer
             sys.set_asyncgen_hooks(*hooks)
             asyncio._set_running_loop(loop)
@@ -233,64 +246,8 @@ class GuestLoop(asyncio.SelectorEventLoop):
         self.call_soon_threadsafe(lambda: self.create_task(generator.aclose()))
 
 
-nested_loops.allow_inside(GuestLoop)
-
-
-class Steps(Coroutine[Any, Any, Any]):
-    """A task's coroutine, which hands the task a future for each Deferred that it awaits."""
-
-    def __init__(self, awaitable: Awaitable[Any], loop: GuestLoop) -> None:
-        self._inner = awaitable if isinstance(awaitable, Coroutine) else _awaiting(awaitable)
-        self._loop = loop
-        self.wait: _Wait | None = None
-        """Set while a Deferred is awaited."""
-
-    def send(self, value: Any) -> Any:
-        wait, self.wait = self.wait, None
-        result = value if wait is None else wait.result()
-        if not isinstance(result, Failure):
-            return self._for_task(self._inner.send(result))
-        if result.type is defer.CancelledError:
-            return self.throw(Cancelled())
-        assert result.value is not None
-        return self.throw(result.value.with_traceback(result.tb))
-
-    def throw(self, *error: Any) -> Any:
-        self.wait = None
-        return self._for_task(self._inner.throw(*error))
-
-    def close(self) -> None:
-        self._inner.close()
-
-    def __await__(self) -> Any:
-        return self._inner.__await__()
-
-    def __getattr__(self, name: str) -> Any:
-        """Show the coroutine's name and state, which libraries such as AnyIO inspect."""
-        return getattr(self._inner, name)
-
-    def _for_task(self, awaited: object) -> object:
-        if not isinstance(awaited, Deferred):
-            return awaited
-        self.wait = _Wait(awaited, self._loop)
-        return next(self.wait.__await__(), None)
-
-
-class _Wait(asyncio.Future[Any]):
-    """Its result is that of a Deferred, or the Failure."""
-
-    def __init__(self, deferred: "Deferred[Any]", loop: GuestLoop) -> None:
-        super().__init__(loop=loop)
-        self.deferred = deferred.addBoth(self._fired, loop)
-
-    def cancel(self, msg: Any = None) -> bool:
-        if is_cancelled := super().cancel(msg):
-            self.deferred.cancel()
-        return is_cancelled
-
-    def _fired(self, result: object, loop: GuestLoop) -> None:
-        if not self.done():
-            loop.at_once(partial(self.set_result, result))
+nested_loops.allow_inside_guest()
+replace_stock_task()
 
 
 class _Sockets(selectors.EpollSelector):
@@ -310,10 +267,6 @@ class _Sockets(selectors.EpollSelector):
 
     def connectionLost(self, reason: Failure) -> None:
         """Do nothing: the reactor is stopping."""
-
-
-async def _awaiting(awaitable: Awaitable[T]) -> T:
-    return await awaitable
 
 
 def _log_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -7,30 +7,25 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from serfd.config.durations import Seconds
 from serfd.errors import ConfigError
+from serfd.host.attribution import Owner
+from serfd.host.building import LoadedPlugin
 from serfd.host.guest_loop import GuestLoop
-from serfd.host.hook_calls import HookCall, HookResult, Outcome, Tally
+from serfd.host.hook_calls import HookCall, HookResult, Outcome, Tally, postponement
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.plugin_tasks import PluginTasks
-from serfd.host.stall import Interrupted, StallWatch
+from serfd.host.watchdog import BLOCKING_MAX, Interrupted, Watchdog
 from serfd.limits import LimitedLog
 from serfd.net.ports import Opener
 from serfd.net.threads import CURRENT_POOL, pool_of
 
-if TYPE_CHECKING:
-    from serfd.host.building import LoadedPlugin
-
 T = TypeVar("T")
-
-BLOCKING_MAX = Seconds(0.1)
-"""A hook that holds the reactor longer than this has stalled the daemon."""
 
 # Not even sys.exit() in a plugin may end the daemon.
 _ERRORS = (Exception, SystemExit, Interrupted, asyncio.CancelledError, BaseExceptionGroup)
@@ -44,7 +39,7 @@ class Runtime(NamedTuple):
     clock: IReactorTime
     loop: GuestLoop
     opener: Opener
-    watch: StallWatch | None
+    watchdog: Watchdog | None
     """None in a plugin's own process, which it may block."""
 
 
@@ -52,26 +47,27 @@ class HookCaller:
     """Calls the hooks of a plugin in this process, and its functions that run like hooks."""
 
     def __init__(
-        self, plugin: "LoadedPlugin", runtime: Runtime, tally: Tally, changed: Callable[[], None]
+        self, plugin: LoadedPlugin, runtime: Runtime, tally: Tally, changed: Callable[[], None]
     ) -> None:
         """`changed` is called when a function that runs like a hook has paused or ended."""
-        self._name = plugin.name
+        self.name = plugin.name
         self._pool = pool_of(plugin.name)
         self._hooks = plugin.hooks
         self._agent = plugin.agent
         self._settings = plugin.settings
         self.clock = runtime.clock
-        self._watch = runtime.watch
+        self._watchdog = runtime.watchdog
         self._is_measuring = False
         self._tally = tally
         self._changed = changed
         self._under_way: dict[Deferred[HookResult], Callable[[], None]] = {}
         """The results that are still to come, each with a function that ends its call."""
         self._limited_log = LimitedLog(log)
-        self._tasks = PluginTasks(runtime.loop, self._step, self._callback_failed)
+        self._tasks = PluginTasks(runtime.loop, self._pool, self._step, self._callback_failed)
         self._ports = PluginPorts(plugin.name, runtime.opener, self._port_step, self.clock)
         plugin.agent.use_ports(self._ports)
         plugin.agent.as_task = self._as_task
+        runtime.loop.authors.add(self, plugin.module_name)
 
     @property
     def is_busy(self) -> bool:
@@ -87,7 +83,7 @@ class HookCaller:
         arguments = {name: known[name] for name in implementation.arguments}
         return self._begin(call, limit, partial(implementation.function, **arguments))
 
-    def take_settings(self, plugin: "LoadedPlugin") -> None:
+    def take_settings(self, plugin: LoadedPlugin) -> None:
         """Pass these new settings to all hooks from now on."""
         self._settings = plugin.settings
 
@@ -100,7 +96,7 @@ class HookCaller:
         try:
             self._ports.read_certificates()
         except ConfigError as error:
-            log.error("plugin %s: keeps its old certificates: %s", self._name, error)
+            log.error("plugin %s: keeps its old certificates: %s", self.name, error)
 
     def cancel_all(self) -> None:
         """End the calls under way as if their time was up."""
@@ -136,6 +132,32 @@ class HookCaller:
         name = getattr(awaitable, "__qualname__", "a task")
         return self._tasks.start(awaitable, HookCall(name, about="()"))
 
+    # For code of the plugin that no hook has called: see `Author`.
+
+    @property
+    def time_max(self) -> float:
+        """Seconds for which the plugin's code may block."""
+        return self._agent.hook_timeout
+
+    def owner(self, call: HookCall) -> Owner:
+        """Return an owner for the tasks and callbacks that this code creates."""
+        return self._tasks.owner(call)
+
+    def blocked(self, call: HookCall, seconds: float, place: str, *, was_interrupted: bool) -> None:
+        """Count the time of a step, and log it if it stalled the daemon; `place` is its stack."""
+        self._tally.seconds += seconds
+        if was_interrupted:
+            self._tally.failed(f"{call} blocked the daemon for {seconds:.1f} s", timed_out=True)
+        if seconds > BLOCKING_MAX:
+            self._tally.stalls += 1
+            self._tally.stalled_hook, self._tally.stalled_at = call.hook, self.clock.seconds()
+            log.warning(
+                "plugin %s: %s blocked the daemon for %d ms; set own_process = true, or use "
+                "agent.in_thread()%s",
+                self.name, call, seconds * 1000, ". It was here:" if place else "",
+                extra={"details": place},
+            )  # fmt: skip
+
     # The steps.
 
     def _port_step(self, call: HookCall, function: Callable[..., object], *args: object) -> bool:
@@ -156,7 +178,7 @@ class HookCaller:
         self._count(call, error)
         self._limited_log(
             logging.ERROR, call.hook, self.clock.seconds(),
-            "plugin %s: %s failed", self._name, call, exc_info=error,
+            "plugin %s: %s failed", self.name, call, exc_info=error,
         )  # fmt: skip
 
     def _begin(
@@ -201,14 +223,14 @@ class HookCaller:
 
         def time_out() -> None:
             self._tally.failed(f"{call} did not finish in time", timed_out=True)
-            log.error("plugin %s: %s did not finish in time; cancelling it", self._name, call)
+            log.error("plugin %s: %s did not finish in time; cancelling it", self.name, call)
             # The result comes first, so that a hook which resists cancelling delays nothing.
             finish(HookResult(Outcome.TIMED_OUT))
             running.cancel()
 
         def not_cancelled(failure: Failure) -> None:
             log.error(
-                "plugin %s: cancelling %s failed", self._name, call, extra={"details": failure}
+                "plugin %s: cancelling %s failed", self.name, call, extra={"details": failure}
             )
 
         self._under_way[result] = time_out
@@ -225,13 +247,15 @@ class HookCaller:
             return _done(call, await awaitable)
         except _ERRORS as error:
             if result.called:
-                log.debug("plugin %s: %s has ended", self._name, call, exc_info=True)
+                log.debug("plugin %s: %s has ended", self.name, call, exc_info=True)
                 return HookResult(Outcome.FAILED)
             return self._raised(call, error)
 
     def _raised(self, call: HookCall, error: BaseException) -> HookResult:
+        if (postponed := postponement(call, error)) is not None:
+            return postponed
         self._count(call, error)
-        log.error("plugin %s: %s failed", self._name, call, exc_info=error)
+        log.error("plugin %s: %s failed", self.name, call, exc_info=error)
         return HookResult(Outcome.FAILED)
 
     def _count(self, call: HookCall, error: BaseException) -> None:
@@ -245,33 +269,16 @@ class HookCaller:
 
     def _measured(self, call: HookCall, function: Callable[..., object], *args: object) -> object:
         """Run a step and count its time; log it if it stalled the daemon."""
-        if self._watch is None or self._is_measuring:
+        if self._watchdog is None or self._is_measuring:
             return function(*args)
         self._is_measuring = True
-        began = self._watch.begin((self._name, call), self._agent.hook_timeout)
+        step = self._watchdog.begin(self.name, call, self._agent.hook_timeout)
         try:
             return function(*args)
         finally:
             self._is_measuring = False
-            took, place = self._watch.end(began)
-            self._tally.seconds += took
-            if took > BLOCKING_MAX:
-                self._tally.stalls += 1
-                self._tally.stalled_hook, self._tally.stalled_at = call.hook, self.clock.seconds()
-                log.warning(
-                    "plugin %s: %s blocked the daemon for %d ms; set own_process = true, or use "
-                    "agent.in_thread()%s",
-                    self._name, call, took * 1000, place and ". It was here:",
-                    extra={"details": place},
-                )  # fmt: skip
-
-
-def log_stuck(step: tuple[str, HookCall], seconds: float, place: str) -> None:
-    """Log a step that has not returned for `seconds`; `place` is its stack."""
-    log.error(
-        "plugin %s: %s holds up the daemon, for %.0f s so far; it is here:",
-        *step, seconds, extra={"details": place},
-    )  # fmt: skip
+            # An interruption is counted where its exception arrives.
+            self.blocked(call, self._watchdog.end(step), step.place, was_interrupted=False)
 
 
 def _done(call: HookCall, returned: object) -> HookResult:

@@ -26,13 +26,14 @@ from serfd.errors import CommandError, ConfigError, SerfdError
 from serfd.events import Event, Query
 from serfd.host.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
 from serfd.host.guest_loop import GuestLoop
-from serfd.host.hook_caller import BLOCKING_MAX, Runtime, log_stuck
+from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import HookCall, HookResult, Outcome, call_for
 from serfd.host.loader import without_waiting
 from serfd.host.runner import PluginRunner, PluginState
-from serfd.host.stall import StallWatch
+from serfd.host.watchdog import Watchdog
 from serfd.limits import LimitedLog, Shares
 from serfd.net.ports import Opener, PortOpener
+from serfd.net.reactor import MonotonicReactor
 
 if TYPE_CHECKING:
     from serfd.http.messages import HttpAnswer, HttpRequest
@@ -59,7 +60,6 @@ class PluginHost:
         journal: Callable[[LoadedPlugin], Journal] | None = None,
         opener: Opener | None = None,
         loop: GuestLoop | None = None,
-        feed_watchdog: Callable[[], None] = lambda: None,
     ) -> None:
         """Run no plugins yet.
 
@@ -71,15 +71,15 @@ class PluginHost:
             journal: opens the journal of a durable plugin's mailbox; raises ConfigError.
             opener: opens the plugins' ports; by default with `clock`.
             loop: the plugins' asyncio loop; by default on `clock`.
-            feed_watchdog: called now and then while a hook blocks that will be interrupted.
         """
         self._agent = agent
         self._clock = clock
         self._hook_timeout = hook_timeout
-        watch = StallWatch(BLOCKING_MAX, seconds, stuck=log_stuck, will_recover=feed_watchdog)
+        loop = loop or GuestLoop(clock)
+        self.watchdog = Watchdog(loop.authors, seconds)
         self._journal = journal
         self._opener = PortOpener(clock) if opener is None else opener
-        self.runtime = Runtime(clock, loop or GuestLoop(clock), self._opener, watch)
+        self.runtime = Runtime(clock, loop, self._opener, self.watchdog)
         self._runners: dict[str, PluginRunner] = {}
         self._answerers: Sequence[PluginRunner] = ()
         """The plugins that answer queries, in the order in which they are asked."""
@@ -106,7 +106,7 @@ class PluginHost:
         assert self._unsubscribe is None, "attached twice"
         self._unsubscribe = self._agent.subscribe(self._event_happened)
         self._install({plugin.name: self._runner(plugin) for plugin in loaded})
-        without_waiting(set_first_tags(loaded, self._agent, blocking=True))
+        without_waiting(self._set_first_tags(loaded, blocking=True))
 
     def start(self) -> Deferred[None]:
         """Start the plugins in order, without waiting for one to finish before the next.
@@ -246,6 +246,11 @@ class PluginHost:
         answering = in_call_order([runner.plugin for runner in runners.values()], "query")
         self._answerers = [runners[plugin.name] for plugin in answering]
         self._hearers = [each for each in runners.values() if "query_heard" in each.plugin.hooks]
+        # This costs two system calls for each iteration. Bundled plugins do not block.
+        plugins = [runner.plugin for runner in runners.values()]
+        has_own = any(not each.is_bundled and each.child is None for each in plugins)
+        if has_own and isinstance(self._clock, MonotonicReactor):
+            self._clock.report_iterations(self.watchdog)
 
     def _runner(self, plugin: LoadedPlugin, old: PluginRunner | None = None) -> PluginRunner:
         """Make a runner, with the events that wait for `old`. Raises ConfigError."""
@@ -293,7 +298,7 @@ class PluginHost:
         fresh = self._to_start()
         added = [new.plugin for new in fresh if new.plugin.name not in before]
         try:
-            await set_first_tags(added, self._agent, blocking=False)
+            await self._set_first_tags(added, blocking=False)
         except SerfdError as error:
             log.error("%s", error)
         await _all([*changes, *(new.start() for new in _ordered(self._to_start(), "start"))])
@@ -315,6 +320,33 @@ class PluginHost:
                 "plugin %s: its waiting events are not stored on disk: %s", plugin.name, error
             )
             return self._runner(replace(plugin, durable=False), old)
+
+    async def _set_first_tags(self, plugins: Sequence[LoadedPlugin], *, blocking: bool) -> None:
+        """Ask these plugins for tags, and set them all together.
+
+        Raises ConfigError or UnavailableError, and sets nothing, if a hook fails or the tags are
+        too long.
+        """
+        tags: dict[str, str] = {}
+        for plugin in in_call_order(plugins, FIRST_TAGS):
+            if plugin.child is None:
+                with self.watchdog.loading(plugin.name, FIRST_TAGS, plugin.agent.hook_timeout):
+                    tags |= first_tags_of(plugin)
+            else:
+                tags |= await plugin.child.ask(FIRST_TAGS, blocking=blocking)
+            try:
+                self._agent.check_tags(tags)
+            except CommandError as error:
+                raise ConfigError(f"plugin {plugin.name!r}: {FIRST_TAGS}: {error}") from None
+        if not tags:
+            return
+        refused: list[Failure] = []
+        # If the tags file cannot be written, the Deferred has failed already. Otherwise it fires
+        # when the tags have been gossiped, which must not delay the start.
+        _ = self._agent.update_tags(tags).addErrback(refused.append)
+        if refused:
+            cause = refused[0].value
+            raise ConfigError(f"{FIRST_TAGS}: {cause}") from cause
 
     async def _prepare_leave(self) -> None:
         await deferLater(self._clock, 0)  # a hook may have called for the leave
@@ -367,29 +399,3 @@ def _ordered(runners: Sequence[PluginRunner], hook: str) -> list[PluginRunner]:
 
 async def _all(steps: Iterable[Deferred[None]]) -> None:
     await gatherResults(list(steps))
-
-
-async def set_first_tags(plugins: Sequence[LoadedPlugin], agent: Agent, *, blocking: bool) -> None:
-    """Ask these plugins for tags, and set them all together.
-
-    Raises ConfigError or UnavailableError, and sets nothing, if a hook fails or the tags are too
-    long.
-    """
-    tags: dict[str, str] = {}
-    for plugin in in_call_order(plugins, FIRST_TAGS):
-        if plugin.child is None:
-            tags |= first_tags_of(plugin)
-        else:
-            tags |= await plugin.child.ask(FIRST_TAGS, blocking=blocking)
-        try:
-            agent.check_tags(tags)
-        except CommandError as error:
-            raise ConfigError(f"plugin {plugin.name!r}: {FIRST_TAGS}: {error}") from None
-    if not tags:
-        return
-    refused: list[Failure] = []
-    # If the tags file cannot be written, the Deferred has failed already. Otherwise it fires when
-    # the tags have been gossiped, which must not delay the start.
-    _ = agent.update_tags(tags).addErrback(refused.append)
-    if refused:
-        raise ConfigError(f"{FIRST_TAGS}: {refused[0].getErrorMessage()}") from refused[0].value

@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Coroutine, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -13,8 +13,10 @@ from serfd.errors import ConfigError, UnavailableError
 from serfd.host.building import LoadedPlugin as LoadedPlugin
 from serfd.host.building import Prepared, build, prepare
 from serfd.host.checking import HostKeys, split_table, typed_settings, with_process_keys
-from serfd.host.finding import Found, Places, PluginFile, forget_module
+from serfd.host.finding import Found, Places
 from serfd.host.plugin_agent import PluginAgent
+from serfd.host.plugin_modules import forget_module
+from serfd.host.watchdog import Watchdog
 from serfd.package_files import bundled_plugins
 
 if TYPE_CHECKING:
@@ -34,6 +36,7 @@ def load(
     held: Sequence[LoadedPlugin] = (),
     bundled: Path | None = None,
     spawn: "Spawn | None" = None,
+    watchdog: Watchdog | None = None,
 ) -> list[LoadedPlugin]:
     """Return every plugin that the configuration enables, in its order.
 
@@ -48,18 +51,21 @@ def load(
         held: the plugins that run.
         bundled: the directory of the plugins that come with serfd.
         spawn: starts a plugin's own process; by default a real one.
+        watchdog: limits the time of the plugins' code in this process; by default nothing does.
 
     Raises:
         ConfigError: it names the plugin or file, what was found and what was expected.
     """
-    return without_waiting(_Loader(config, agent, bundled, spawn, blocking=True).load(held))
+    return without_waiting(
+        _Loader(config, agent, bundled, spawn, watchdog, blocking=True).load(held)
+    )
 
 
 async def load_again(
-    config: Config, agent: Agent, *, held: Sequence[LoadedPlugin]
+    config: Config, agent: Agent, *, held: Sequence[LoadedPlugin], watchdog: Watchdog | None = None
 ) -> list[LoadedPlugin]:
     """Like `load`, but the daemon keeps running while plugins start their own processes."""
-    return await _Loader(config, agent, None, None, blocking=False).load(held)
+    return await _Loader(config, agent, None, None, watchdog, blocking=False).load(held)
 
 
 def without_waiting(steps: Coroutine[Any, Any, T]) -> T:
@@ -79,15 +85,16 @@ class _Loader:
         agent: Agent,
         bundled: Path | None,
         spawn: "Spawn | None",
+        watchdog: Watchdog | None,
         *,
         blocking: bool,
     ) -> None:
         self._config = config
         self._agent = agent
-        self._bundled = bundled or Path(bundled_plugins())
-        self._places = Places(config.plugin_dirs, self._bundled)
+        self._places = Places(config.plugin_dirs, bundled or Path(bundled_plugins()))
         self._state_root = Path(config.state_dir) if config.state_dir else None
         self._spawn = spawn
+        self._watchdog = watchdog
         self._blocking = blocking
         self._undo = ExitStack()
 
@@ -111,8 +118,7 @@ class _Loader:
                 f"key 'durable' in [plugins.{name}] needs a place for its file: set state_dir"
             )
         found = self._places.find(name, keys.plugin)
-        is_bundled = isinstance(found, PluginFile) and found.path.parent == self._bundled
-        keys = keys._replace(own_process=self._config.own_process and not is_bundled)
+        keys = keys._replace(own_process=self._config.own_process and not found.is_bundled)
         if held is not None and (kept := await self._kept(held, found, table, keys)) is not None:
             return kept
         # Only the import shows whether `own_process` is a setting of the plugin itself.
@@ -142,7 +148,8 @@ class _Loader:
         if "reload" not in held.hooks:
             return None
         if held.child is None:
-            settings = typed_settings(held.name, held.definition, table)
+            with self._limited(held.name, "the check of its settings", keys):
+                settings = typed_settings(held.name, held.definition, table)
             return replace(held, table=table, settings=settings)
         try:
             await held.child.ask("check_settings", table, blocking=self._blocking)
@@ -156,7 +163,8 @@ class _Loader:
         if not keys.own_process:
             if found.module_name and found.module_name not in sys.modules:
                 self._undo.callback(forget_module, found.module_name)
-            return prepare(found, table, keys)
+            with self._limited(found.name, "its import", keys):
+                return prepare(found, table, keys)
         from serfd.host.child.supervisor import Child  # many daemons have none
 
         child = Child(found, table, keys, self._agent, self._state_root, self._spawn)
@@ -170,10 +178,16 @@ class _Loader:
             return checked
         agent = PluginAgent(self._agent, checked.found.name, self._state_root)
         if isinstance(checked, Prepared):
-            return build(checked, agent)
+            with self._limited(checked.found.name, "__init__", checked.host_keys):
+                return build(checked, agent)
         from serfd.host.child.stand_in import build_in  # many daemons have no child
 
         return await build_in(checked, agent, blocking=self._blocking)
+
+    def _limited(self, name: str, what: str, keys: HostKeys) -> AbstractContextManager[None]:
+        if self._watchdog is None:
+            return nullcontext()
+        return self._watchdog.loading(name, what, keys.hook_timeout or self._config.hook_timeout)
 
 
 def _tables(config: Config) -> dict[str, dict[str, Any]]:

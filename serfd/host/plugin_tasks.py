@@ -2,15 +2,18 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
-from serfd.host.guest_loop import OWNER, GuestLoop, Steps
+from serfd.host.attribution import OWNER, Owner
+from serfd.host.guest_loop import GuestLoop
+from serfd.host.guest_tasks import Steps, StockTask
 from serfd.host.hook_calls import HookCall
+from serfd.net.threads import CURRENT_POOL
 
 T = TypeVar("T")
 
@@ -26,11 +29,16 @@ class PluginTasks:
     def __init__(
         self,
         loop: GuestLoop,
+        pool: str,
         run: Callable[[HookCall, Callable[[], object]], object],
         failed: Callable[[HookCall, BaseException], None],
     ) -> None:
-        """`run` runs and measures a step that belongs to a call; `failed` reports an error."""
+        """`run` runs and measures a step that belongs to a call; `failed` reports an error.
+
+        `pool` names the plugin's threads.
+        """
         self._loop = loop
+        self.pool = pool
         self.run = run
         self._failed = failed
         self._created: dict[asyncio.Task[Any], None] = {}
@@ -74,9 +82,13 @@ class PluginTasks:
             return ended[-1]
 
         result, steps, context = expect(), Steps(hook(), loop), copy_context()
-        context.run(OWNER.set, _Owner(self, call))
-        task = loop.at_once(partial(asyncio.Task, steps, loop=loop, context=context))
+        self.owner(call).claim(context)
+        task = loop.at_once(partial(StockTask, steps, loop=loop, context=context))
         return result
+
+    def owner(self, call: HookCall) -> Owner:
+        """Return the owner of the tasks and callbacks that are created during a call."""
+        return _Owner(self, call)
 
     def adopt(self, task: "asyncio.Task[Any]", call: HookCall) -> None:
         """Keep a task that the plugin has created during a call."""
@@ -87,7 +99,9 @@ class PluginTasks:
 
     def cancel(self, limit: float) -> "Deferred[None]":
         """Cancel the tasks that the plugin has created; fires when they have ended, or in time."""
-        tasks = [task for task in tuple(self._created) if task.cancel()]
+        # A task that has moved to a hook's own loop is that loop's to end.
+        own = [task for task in self._created if task.get_loop() is self._loop]
+        tasks = [task for task in own if task.cancel()]
         if not tasks:
             return succeed(None)
         waiting = asyncio.wait(tasks, timeout=min(limit, CLEANUP_TIME))
@@ -123,3 +137,7 @@ class _Owner(NamedTuple):
 
     def adopt(self, task: "asyncio.Task[Any]") -> None:
         self.tasks.adopt(task, self.call)
+
+    def claim(self, context: Context) -> None:
+        context.run(OWNER.set, self)
+        context.run(CURRENT_POOL.set, self.tasks.pool)

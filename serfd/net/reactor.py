@@ -3,7 +3,7 @@
 import time
 from functools import partial
 from heapq import heappop, heappush
-from typing import Any
+from typing import Any, Protocol
 
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.main import installReactor
@@ -12,6 +12,7 @@ from twisted.python.threadpool import ThreadPool
 
 from serfd.net.system_resolver import SystemResolver
 from serfd.net.threads import CURRENT_POOL, POOL_SIZE
+from serfd.subprocesses.forks import separate_forks
 
 seconds_since_boot = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 """Return monotonic seconds. Unlike `time.monotonic`, this clock also runs during a suspend."""
@@ -23,6 +24,16 @@ PRIVATE_NAMES = (
 """What the reactor's shortcuts need; without one of them, it acts as Twisted's does."""
 WAIT_MAX = 86_400.0
 """Seconds of the longest wait for sockets; epoll refuses more than 24 days."""
+
+
+class IterationListener(Protocol):
+    """Learns when the reactor works, as opposed to waiting for sockets."""
+
+    def iteration_began(self) -> None:
+        """The reactor begins to serve sockets and timers."""
+
+    def iteration_ended(self, *, will_wait: bool) -> None:
+        """Unless it `will_wait`, the next iteration follows at once."""
 
 
 class MonotonicReactor(EPollReactor):
@@ -38,6 +49,7 @@ class MonotonicReactor(EPollReactor):
         self._to_write: dict[Any, None] = {}
         """Transports that got something to write in this turn."""
         self._plugin_pools: dict[str, ThreadPool] = {}
+        self._listener: IterationListener | None = None
         super().__init__(*args)  # type: ignore[no-untyped-call]
         self.installNameResolver(SystemResolver(self))
         self._takes_shortcuts = all(hasattr(self, name) for name in PRIVATE_NAMES)
@@ -52,6 +64,21 @@ class MonotonicReactor(EPollReactor):
             self.callWhenRunning(pool.start)
             self.addSystemEventTrigger("during", "shutdown", pool.stop)
         return self._plugin_pools[name]
+
+    def report_iterations(self, listener: IterationListener) -> None:
+        """Notify `listener` of each iteration for as long as the reactor runs."""
+
+        def begin() -> None:
+            if self._listener is None and self._takes_shortcuts:
+                self._listener = listener
+                self.addSystemEventTrigger("after", "shutdown", end)
+                listener.iteration_began()
+
+        def end() -> None:
+            self._listener = None
+            listener.iteration_ended(will_wait=True)
+
+        self.callWhenRunning(begin)
 
     def addWriter(self, writer: Any) -> None:
         """Let a transport write at the end of this turn.
@@ -93,7 +120,12 @@ class MonotonicReactor(EPollReactor):
         if not self._takes_shortcuts:
             self.doPoll(delay)
             return
-        for fd, event in self._poller.poll(delay, len(self._selectables)):
+        if self._listener is not None:
+            self._listener.iteration_ended(will_wait=delay != 0)
+        ready = self._poller.poll(delay, len(self._selectables))
+        if self._listener is not None:
+            self._listener.iteration_began()
+        for fd, event in ready:
             if (selectable := self._selectables.get(fd)) is not None:
                 try:
                     self._doReadOrWrite(selectable, fd, event)
@@ -115,6 +147,7 @@ def install() -> MonotonicReactor:
     """Install the process's reactor. Call this before `twisted.internet.reactor` is imported."""
     reactor = MonotonicReactor()
     installReactor(reactor)
+    separate_forks(reactor)
     return reactor
 
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from serfd.address import RPC_PORT, split_service, unix_path
 from serfd.errors import ConfigError, UnavailableError
+from serfd.subprocesses.own_files import keep_from_forks
 
 RECEIVE_BUFFER = 2 << 20
 """Bytes requested from the system, whose default holds only about 90 gossip packets."""
@@ -123,6 +124,7 @@ def bind_unix(
     folder = os.path.dirname(path)
     _remove_stale(path, key)
     bound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    keep_from_forks(bound.fileno())
     bound.settimeout(0)
     umask = os.umask(~mode & 0o777)
     try:
@@ -202,6 +204,7 @@ def _bind(key: str, host: str, port: int, kind: socket.SocketKind) -> socket.soc
     is_dual = host == "::" or (host == ANYWHERE and socket.has_dualstack_ipv6())
     family = socket.AF_INET6 if is_dual or ":" in host else socket.AF_INET
     bound = socket.socket(family, kind)
+    keep_from_forks(bound.fileno())
     try:
         if kind == socket.SOCK_STREAM:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

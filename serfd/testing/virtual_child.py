@@ -35,7 +35,7 @@ class VirtualChild:
         self._is_running = self._is_delivering = self._has_ended = False
         self.bridge = Bridge(root, self._to_child)
         self.server = PluginServer(
-            runtime._replace(watch=None), self._to_daemon, self._exchange, local, self.end
+            runtime._replace(watchdog=None), self._to_daemon, self._exchange, local, self.end
         )
 
     def wait(self) -> None:

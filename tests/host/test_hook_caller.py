@@ -192,7 +192,7 @@ def test_a_hook_that_does_not_return_is_logged_while_it_holds_up_the_daemon(
             while "holds up the daemon" not in self.agent.log.text: self.agent.time = 0.3
         """,
     )
-    monkeypatch.setattr(host.runtime.watch, "_stuck_after", 0.2)
+    monkeypatch.setattr(host.watchdog, "_stuck_after", 0.2)
     agent.log = caplog
     start(host, plugins, "a")
     agent.user_event_happens("e")

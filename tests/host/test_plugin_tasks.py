@@ -1,5 +1,6 @@
 """asyncio in hooks, on virtual time."""
 
+import sys
 import textwrap
 
 import pytest
@@ -127,6 +128,102 @@ def test_an_async_hook_can_still_run_a_loop_of_its_own(run, blocking):
         seen.append(await asyncio.sleep(1, asyncio.current_task() is task))
     """)
     assert seen == ["inner", True]
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "loop = asyncio.new_event_loop(); asyncio.set_event_loop(loop)",
+        "loop = asyncio.get_event_loop()",
+    ],
+)
+@pytest.mark.parametrize(
+    "blocking",
+    [
+        "loop.run_until_complete(asyncio.gather(work(1), asyncio.gather(work(2))))",
+        "loop.run_until_complete(asyncio.wait_for(asyncio.gather(work(1), work(2)), 30))",
+        "loop.run_until_complete(asyncio.wait([asyncio.ensure_future(work(n)) for n in (1, 2)]))",
+        "for n in (1, 2): loop.run_until_complete(asyncio.ensure_future(work(n)))",
+    ],
+)
+def test_the_tasks_that_a_hooks_own_loop_waits_for_run_there(run, loop, blocking):
+    cluster, seen = run(f"""
+        async def work(number):
+            await asyncio.sleep(0)
+            seen.append((number, asyncio.get_running_loop() is shared))
+        shared = asyncio.get_running_loop()
+        other = asyncio.create_task(work(3))
+        {loop}
+        {blocking}
+        loop.close(), asyncio.set_event_loop(None)
+        await asyncio.gather(other, agent.sleep(1))
+    """)
+    assert (seen, cluster.stats().errors) == ([(1, False), (2, False), (3, True)], 0)
+
+
+@pytest.mark.parametrize(
+    "blocking",
+    [
+        "loop.run_until_complete(done)",
+        "asyncio.ensure_future(stop()); loop.run_forever()",
+    ],
+)
+def test_a_hooks_own_loop_that_names_no_task_gets_all_new_ones(run, blocking):
+    _, seen = run(f"""
+        async def work(): done.set_result("done")
+        async def stop(): await asyncio.sleep(0); loop.stop()
+        loop, done = asyncio.new_event_loop(), asyncio.Future()
+        asyncio.ensure_future(work())
+        {blocking}
+        seen.append(done.result()), loop.close()
+    """)
+    assert seen == ["done"]
+
+
+MAKERS = [
+    "asyncio.Task(work(), loop=loop)",
+    "asyncio.tasks.Task(work())",
+    "type('Own', (asyncio.Task,), {})(work())",
+    "contextvars.Context().run(loop.create_task, work())",
+    "loop.create_task(work(), context=contextvars.Context())",
+    "await agent.in_thread(lambda: asyncio.run_coroutine_threadsafe(work(), loop))",
+    "agent.reactor.callLater(1, lambda: loop.create_task(work()))",
+]
+if sys.version_info >= (3, 12):
+    MAKERS.append("asyncio.Task(work(), loop=loop, eager_start=True)")
+
+
+@pytest.mark.parametrize("make", MAKERS)
+def test_however_a_task_is_made_it_can_await_the_agent_and_ends_with_its_plugin(run, make):
+    cluster, seen = run(f"""
+        import contextvars
+        async def work():
+            seen.append(await agent.sleep(1) or isinstance(asyncio.current_task(), asyncio.Task))
+            try: await asyncio.Event().wait()
+            except asyncio.CancelledError: seen.append("cancelled")
+        loop = asyncio.get_running_loop()
+        {make}
+        await asyncio.sleep(0.1)
+        seen.append(isinstance(asyncio.current_task(), asyncio.Task))
+    """)
+    cluster.run(3)
+    cluster.unload()
+    assert seen == [True, True, "cancelled"]
+
+
+def test_the_callback_of_a_socket_belongs_to_its_plugin(run):
+    cluster, _ = run("""
+        import socket
+        ours, theirs = socket.socketpair()
+        loop = asyncio.get_running_loop()
+        def readable():
+            loop.remove_reader(ours), ours.close()
+            raise ValueError("no such luck")
+        loop.add_reader(ours, readable)
+        theirs.close()
+        await asyncio.sleep(1)
+    """)
+    assert cluster.stats().last_error == "user_event('go'): ValueError: no such luck"
 
 
 def test_virtual_time_waits_for_a_real_socket(run):

@@ -6,17 +6,16 @@ from typing import Any
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.host.plugin_agent import THREADS_MAX, PluginThreads
-from tests.host.stand_in_node import StandInNode
+from serfd.hooks import Agent
+from serfd.host.plugin_agent import THREADS_MAX
+from tests.host.idle import Idle
 
 
-class Pool(StandInNode):
-    """Runs nothing: the test ends each call."""
+class Pool:
+    """Threads that run nothing: the test ends each call."""
 
     def __init__(self) -> None:
-        super().__init__()
         self.running: dict[object, Deferred[Any]] = {}
-        self.threads = self
 
     def run(self, pool: str, function: Callable[..., Any], *args: Any) -> "Deferred[Any]":
         self.running[args[0]] = ended = Deferred[Any]()
@@ -29,8 +28,10 @@ def pool() -> Pool:
 
 
 @pytest.fixture
-def threads(pool: Pool) -> PluginThreads:
-    return PluginThreads(pool, "notebook")
+def agent(pool: Pool, serf_cluster: Any, monkeypatch: pytest.MonkeyPatch) -> Agent:
+    agent = serf_cluster(1).load(Idle).agent
+    monkeypatch.setattr(agent._agent.threads, "run", pool.run)
+    return agent
 
 
 def outcomes(deferred: "Deferred[Any]") -> list[Any]:
@@ -39,8 +40,8 @@ def outcomes(deferred: "Deferred[Any]") -> list[Any]:
     return found
 
 
-def test_further_calls_wait_for_a_thread_in_order(pool: Pool, threads: PluginThreads) -> None:
-    results = [outcomes(threads.run(abs, number)) for number in range(THREADS_MAX + 2)]
+def test_further_calls_wait_for_a_thread_in_order(pool: Pool, agent: Agent) -> None:
+    results = [outcomes(agent.in_thread(abs, number)) for number in range(THREADS_MAX + 2)]
     assert list(pool.running) == list(range(THREADS_MAX))
     pool.running[2].callback("done")
     pool.running[0].errback(ValueError("no such luck"))
@@ -50,10 +51,8 @@ def test_further_calls_wait_for_a_thread_in_order(pool: Pool, threads: PluginThr
     assert results[THREADS_MAX] == []
 
 
-def test_a_cancelled_call_keeps_its_thread_until_it_returns(
-    pool: Pool, threads: PluginThreads
-) -> None:
-    calls = [threads.run(abs, number) for number in range(THREADS_MAX + 2)]
+def test_a_cancelled_call_keeps_its_thread_until_it_returns(pool: Pool, agent: Agent) -> None:
+    calls = [agent.in_thread(abs, number) for number in range(THREADS_MAX + 2)]
     results = [outcomes(call) for call in calls]
     calls[0].cancel()
     calls[THREADS_MAX].cancel()  # it has not started, and never will

@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.daemon, pytest.mark.long]
 FETCHER = """
 import asyncio, ssl
 import aiohttp, httpx, requests
+from aiohttp import web
 from twisted.internet.protocol import ClientCreator, Protocol
 from twisted.internet.ssl import CertificateOptions
 from serfd.hooks import hookimpl
@@ -50,11 +51,24 @@ async def with_program():
     program = await asyncio.create_subprocess_exec("printf", "/printf", stdout=-1)
     return (await program.communicate())[0].decode()
 
+async def with_aiohttp_server(agent):
+    async def handle(request):
+        await agent.sleep(0.01)
+        return web.Response(text=await agent.in_thread(str, request.path))
+    runner = web.ServerRunner(web.Server(handle))
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    async with aiohttp.ClientSession() as session:
+        text = await (await session.get("http://%s:%d/server" % runner.addresses[0])).text()
+    await runner.cleanup()
+    return text
+
 @hookimpl
 async def start(agent):
     found = await asyncio.gather(
         with_httpx(), with_aiohttp(), asyncio.to_thread(with_requests),
         with_twisted(agent, "connectSSL"), with_twisted(agent, "startTLS"), with_program(),
+        with_aiohttp_server(agent),
     )
     agent.logger.info("got %s%s", "".join(found), with_requests())
 """
@@ -91,5 +105,5 @@ def test_httpx_aiohttp_requests_and_twisted_use_tls(agents, tmp_path, https_port
     (tmp_path / "n1.toml").write_text(toml(config))
     agent.signal(signal.SIGHUP)
     until("the reload ends", lambda: "Reload complete" in agent.log() or "[ERR]" in agent.log())
-    assert "got /httpx/aiohttp/requests/connectSSL/startTLS/printf/requests" in agent.log()
+    assert "got /httpx/aiohttp/requests/connectSSL/startTLS/printf/server/requests" in agent.log()
     assert "[ERR]" not in agent.log()

@@ -68,6 +68,8 @@ class _Link:
         self._replies = self.server.bridge.codec.unpacker()
         self._messages = self.server.bridge.codec.unpacker()
         logs.send_to([log])
+        # A worker that the plugin forks has no socket to the daemon.
+        os.register_at_fork(after_in_child=lambda: logs.set_up("INFO", sys.stderr))
 
     def doRead(self) -> None:
         self._messages.feed(_read(self._down))

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from serfd.host.child.bridge import Bridge
 from serfd.host.child.values import MESSAGE_MAX
+from serfd.subprocesses.own_files import keep_from_forks
 from serfd.subprocesses.process import inherited_environment
 
 STACK_SIGNAL = signal.SIGRTMIN
@@ -64,6 +65,8 @@ class ChildProcess:
             self._stack, lifeline = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
             ours.callback(os.close, self._stack)
             theirs.callback(os.close, lifeline)
+            for descriptor in (self._stack, *(end.fileno() for pair in pairs for end in pair)):
+                keep_from_forks(descriptor)
             passed = [*(theirs.enter_context(pair[1]).fileno() for pair in pairs), lifeline]
             flags = ["-I"] if sys.flags.isolated else []
             if sys.flags.utf8_mode:

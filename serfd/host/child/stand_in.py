@@ -28,6 +28,7 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         hooks={hook: Hook(mark, (), options[hook]) for hook, mark in vars(marks).items()},
         module=None,
         warnings=warnings,
+        is_bundled=child.found.is_bundled,
         child=child,
     )
 

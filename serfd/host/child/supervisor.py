@@ -17,9 +17,8 @@ from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
 from serfd.host.child.replica import MemberFeed, Update
 from serfd.host.finding import Found, PluginFile
 from serfd.host.plugin_agent import PluginMetrics
+from serfd.host.watchdog import LOAD_TIME
 
-LOAD_TIME = 30.0
-"""Seconds that a child may take to import and to build its plugin, unless its hooks have more."""
 LOOK_INTERVAL, MEMORY_INTERVAL = 1.0, 0.25
 """The most seconds between two looks at a child: without a memory limit, and with one."""
 
@@ -49,7 +48,7 @@ class Child:
         self.may_end = False
         """Whether the process is meant to end."""
         self.setting_names: frozenset[str] = frozenset()
-        self.block_max = LOAD_TIME
+        self.block_max: float = LOAD_TIME
         """Seconds for which the process may leave a ping unanswered."""
         self.ended: Callable[[str], None] = lambda why: None
         self.doing: Callable[[], str] = str

@@ -1,0 +1,134 @@
+"""The tasks of the plugins' loop, which can await Deferreds and belong to a plugin.
+
+Some libraries make a task with `asyncio.Task(...)` instead of asking the loop, as aiohttp's server
+does. asyncio has no hook for that, so the class is replaced by one that knows the plugins' loop.
+"""
+
+import asyncio
+from abc import ABCMeta
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import Context
+from functools import partial
+from typing import Any, TypeVar
+
+from twisted.internet import defer
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from serfd.host.attribution import OWNER
+
+T = TypeVar("T")
+
+StockTask = asyncio.Task
+
+
+class Guest(asyncio.AbstractEventLoop):
+    """What tasks and nested loops need of `GuestLoop`, which describes these methods."""
+
+    def at_once(self, act: Callable[[], T]) -> T:
+        raise NotImplementedError
+
+    def owned(self, context: Context | None) -> Context:
+        raise NotImplementedError
+
+    def unstarted_tasks(self) -> "list[asyncio.Task[Any]]":
+        raise NotImplementedError
+
+    def withdraw(self, task: "asyncio.Task[Any]") -> Context:
+        raise NotImplementedError
+
+
+class _LikeStockTask(ABCMeta):
+    """Lets `isinstance(task, asyncio.Task)` hold for the tasks of the stock class too."""
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return cls.__subclasscheck__(type(instance))
+
+    def __subclasscheck__(cls, subclass: type) -> bool:
+        return type.__subclasscheck__(StockTask if cls is Task else cls, subclass)
+
+
+class Task(StockTask[Any], metaclass=_LikeStockTask):
+    """`asyncio.Task` from the import of `GuestLoop` on; on other loops it is the stock one."""
+
+    def __init__(self, coro: Any, *, loop: Any = None, **options: Any) -> None:
+        loop = asyncio.get_event_loop() if loop is None else loop
+        if not isinstance(loop, Guest):
+            super().__init__(coro, loop=loop, **options)
+            return
+        options["context"] = context = loop.owned(options.get("context"))
+        super().__init__(Steps(coro, loop), loop=loop, **options)
+        if (owner := context.get(OWNER)) is not None:
+            owner.adopt(self)
+
+
+def replace_stock_task() -> None:
+    """Let `asyncio.Task` be `Task` from now on."""
+    for module in (asyncio, asyncio.tasks):
+        vars(module)["Task"] = Task
+
+
+class Cancelled(asyncio.CancelledError, defer.CancelledError):
+    """An awaited Deferred was cancelled; code for either library recognizes it."""
+
+
+class Steps(Coroutine[Any, Any, Any]):
+    """A task's coroutine, which hands the task a future for each Deferred that it awaits."""
+
+    def __init__(self, awaitable: Awaitable[Any], loop: Guest) -> None:
+        self.inner = awaitable if isinstance(awaitable, Coroutine) else _awaiting(awaitable)
+        self._loop = loop
+        self.has_started = False
+        self.wait: _Wait | None = None
+        """Set while a Deferred is awaited."""
+
+    def send(self, value: Any) -> Any:
+        wait, self.wait, self.has_started = self.wait, None, True
+        result = value if wait is None else wait.result()
+        if not isinstance(result, Failure):
+            return self._for_task(self.inner.send(result))
+        if result.type is defer.CancelledError:
+            return self.throw(Cancelled())
+        assert result.value is not None
+        return self.throw(result.value.with_traceback(result.tb))
+
+    def throw(self, *error: Any) -> Any:
+        self.wait = None
+        return self._for_task(self.inner.throw(*error))
+
+    def close(self) -> None:
+        self.inner.close()
+
+    def __await__(self) -> Any:
+        return self.inner.__await__()
+
+    def __getattr__(self, name: str) -> Any:
+        """Show the coroutine's name and state, which libraries such as AnyIO inspect."""
+        return getattr(self.inner, name)
+
+    def _for_task(self, awaited: object) -> object:
+        if not isinstance(awaited, Deferred):
+            return awaited
+        self.wait = _Wait(awaited, self._loop)
+        return next(self.wait.__await__(), None)
+
+
+class _Wait(asyncio.Future[Any]):
+    """Its result is that of a Deferred, or the Failure."""
+
+    def __init__(self, deferred: "Deferred[Any]", loop: Guest) -> None:
+        super().__init__(loop=loop)
+        self.deferred = deferred.addBoth(self._fired, loop)
+
+    def cancel(self, msg: Any = None) -> bool:
+        if is_cancelled := super().cancel(msg):
+            self.deferred.cancel()
+        return is_cancelled
+
+    def _fired(self, result: object, loop: Guest) -> None:
+        if not self.done():
+            loop.at_once(partial(self.set_result, result))
+
+
+async def _awaiting(awaitable: Awaitable[T]) -> T:
+    return await awaitable

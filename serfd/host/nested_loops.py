@@ -1,0 +1,113 @@
+"""Lets a hook call `asyncio.run`, or run a loop of its own, while the plugins' loop is running.
+
+asyncio allows one running loop per thread and has no option for more, so its entry points are
+wrapped. They behave as before under any other loop.
+
+In `own.run_until_complete(asyncio.gather(a(), b()))`, `gather` has made its tasks on the loop that
+was running, which is the plugins'. Only the call shows that they are meant for the hook's own loop,
+so they are moved there before they have taken a step.
+"""
+
+import asyncio
+import inspect
+from collections.abc import Callable, Iterable, Iterator
+from functools import wraps
+from typing import Any
+
+from serfd.host.guest_tasks import Guest, StockTask
+
+_DEPTH_MAX = 4
+"""Levels of arguments and lists that are searched, as in `wait_for(wait([task]), 5)`."""
+
+
+def allow_inside_guest() -> None:
+    """From now on, a `Guest` pauses while its tasks run another loop."""
+    for holder, name, take_over in (
+        (asyncio, "run", None),
+        (asyncio.Runner, "run", None),
+        (asyncio.BaseEventLoop, "run_until_complete", _take_awaited),
+        (asyncio.BaseEventLoop, "run_forever", _take_all),
+    ):
+        setattr(holder, name, _pausing(getattr(holder, name), take_over))
+
+
+def _pausing(run: Callable[..., Any], take_over: Callable[..., None] | None) -> Callable[..., Any]:
+    @wraps(run)
+    def nested(*args: Any, **options: Any) -> Any:
+        loop = asyncio._get_running_loop()
+        if not isinstance(loop, Guest):
+            return run(*args, **options)
+        if take_over is not None and args[0] is not loop and not args[0].is_closed():
+            take_over(loop, *args, **options)
+        if (task := asyncio.current_task(loop)) is not None:
+            asyncio._leave_task(loop, task)
+        asyncio._set_running_loop(None)
+        try:
+            return run(*args, **options)
+        finally:
+            asyncio._set_running_loop(loop)
+            if task is not None:
+                asyncio._enter_task(loop, task)
+
+    return nested
+
+
+def _take_all(guest: Guest, own: asyncio.AbstractEventLoop) -> None:
+    for task in guest.unstarted_tasks():
+        _move_task(task, guest, own)
+
+
+def _take_awaited(guest: Guest, own: asyncio.AbstractEventLoop, future: Any) -> None:
+    """Move what `future` waits for. Other tasks of the hook stay, and run when it awaits."""
+    unstarted = set(guest.unstarted_tasks())
+    for each in dict.fromkeys(_futures_in(future, _DEPTH_MAX) if unstarted else ()):
+        if each in unstarted:
+            _move_task(each, guest, own)
+        elif (children := _children(each)) and all(it.get_loop() is own for it in children):
+            _move_future(each, own)
+    if type(future) is asyncio.Future and future.get_loop() is guest and not future.done():
+        _move_future(future, own)
+        _take_all(guest, own)  # any of them may be the one that sets its result
+
+
+def _futures_in(value: object, depth: int) -> Iterator["asyncio.Future[Any]"]:
+    """Yield the unfinished futures that a value refers to, each after those that it waits for."""
+    parts: Iterable[object] = ()
+    if isinstance(value, StockTask):
+        parts = [getattr(value.get_coro(), "inner", value.get_coro())]
+    elif isinstance(value, asyncio.Future):
+        parts = _children(value)
+    elif inspect.iscoroutine(value):
+        parts = inspect.getcoroutinelocals(value).values()
+    elif isinstance(value, list | tuple | set | frozenset):
+        parts = value
+    # A future adds no level: futures cannot wait for each other in a circle, but lists can.
+    is_future = isinstance(value, asyncio.Future)
+    if is_future or depth:
+        for part in parts:
+            yield from _futures_in(part, depth if is_future else depth - 1)
+    if isinstance(value, asyncio.Future) and not value.done():
+        yield value
+
+
+def _children(future: "asyncio.Future[Any]") -> list["asyncio.Future[Any]"]:
+    """Return the futures that a result of `gather` still waits for; of other futures, none."""
+    return [child for child in getattr(future, "_children", ()) if not child.done()]
+
+
+def _move_task(task: "asyncio.Task[Any]", guest: Guest, own: asyncio.AbstractEventLoop) -> None:
+    steps: Any = task.get_coro()
+    callbacks, is_cancelled = task._callbacks or (), task.cancelling()
+    context = guest.withdraw(task)
+    StockTask.__init__(task, steps.inner, loop=own, name=task.get_name(), context=context)
+    for function, its_context in callbacks:
+        task.add_done_callback(function, context=its_context)
+    if is_cancelled:
+        task.cancel()
+
+
+def _move_future(future: "asyncio.Future[Any]", own: asyncio.AbstractEventLoop) -> None:
+    callbacks = future._callbacks or ()
+    asyncio.Future.__init__(future, loop=own)  # a future's loop cannot be set in another way
+    for function, context in callbacks:
+        future.add_done_callback(function, context=context)

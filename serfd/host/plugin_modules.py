@@ -1,0 +1,78 @@
+"""The modules of plugins' files, in this process and in the workers that a plugin starts.
+
+A file's module has a name that depends on its content, so no directory of `sys.path` has it. But a
+worker of `multiprocessing` that is not forked imports each function by the name of its module. Such
+a worker gets a pickled copy of `sys.path` first, and an entry of that list brings the files along.
+"""
+
+import sys
+from collections.abc import Sequence
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import NamedTuple
+
+
+class Source(NamedTuple):
+    """A plugin's file as it was read. It is also the loader of that module."""
+
+    file: str
+    content: bytes
+    folder: str
+    """Where Python looks for `from .other import name`; empty for a single file."""
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Leave it to Python."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Run the content that was read, even if the file is being replaced."""
+        module.__file__ = self.file
+        if self.folder:
+            module.__package__, module.__path__ = module.__name__, [self.folder]
+        exec(compile(self.content, self.file, "exec"), module.__dict__)
+
+
+_sources: dict[str, Source] = {}
+"""By the name of the module."""
+
+
+def offer_to_workers(name: str, source: Source) -> None:
+    """Let workers that start from now on import the module of this name."""
+    _sources[name] = source
+    # A plugin's own process has inherited the entry as a plain string.
+    sys.path[:] = [*(each for each in sys.path if each != _ENTRY), _ENTRY]
+
+
+def forget_module(name: str) -> None:
+    """Drop an imported plugin, with the other modules of its folder."""
+    _sources.pop(name, None)
+    for each in [each for each in sys.modules if each == name or each.startswith(f"{name}.")]:
+        del sys.modules[each]
+
+
+class _Entry(str):
+    """The entry of `sys.path`. To the import system it is a directory that does not exist."""
+
+    __slots__ = ()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _arrive, (_sources,)
+
+
+_ENTRY = _Entry("/dev/null/serfd-plugins")
+
+
+def _arrive(sources: dict[str, Source]) -> _Entry:
+    """Make the files importable in the worker that unpickles the entry."""
+    _sources.update(sources)
+    if _Finder not in sys.meta_path:
+        sys.meta_path.append(_Finder)
+    return _ENTRY
+
+
+class _Finder:
+    @staticmethod
+    def find_spec(
+        name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        source = _sources.get(name)
+        return None if source is None else ModuleSpec(name, source)  # type: ignore[arg-type]

@@ -1,0 +1,302 @@
+"""`Watchdog`: measures how long code of a plugin blocks the process, and interrupts it.
+
+Only a signal can interrupt a thread that does not return from C code, so the watchdog uses SIGALRM.
+Where that is not possible (outside the main thread, or if other code uses the signal), steps are
+measured but neither located nor interrupted.
+
+serfd announces most steps with `begin`. But a plugin can also give a function to Twisted, which
+calls it unannounced. To find those, the watchdog looks at the stack whenever an iteration of the
+reactor has taken another `LOOK_INTERVAL`.
+"""
+
+import _signal  # type: ignore[import-not-found]
+import logging
+import math
+import os
+import signal
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import ClassVar
+
+from serfd.config.durations import Seconds
+from serfd.errors import UnavailableError
+from serfd.host.attribution import Author, Authors, call_of, callers, module_of
+from serfd.host.hook_calls import HookCall
+
+BLOCKING_MAX = Seconds(0.1)
+"""Seconds for which a plugin may hold the reactor before that counts as a stall."""
+LOAD_TIME = Seconds(30.0)
+"""Seconds that a plugin may take to be imported or built, unless its hooks have more."""
+STUCK = Seconds(5.0)
+"""A step that takes longer than this is logged while it goes on, and again at growing intervals."""
+LOOK_INTERVAL = Seconds(0.05)
+"""Seconds between two looks for an unannounced step; also the precision of its duration."""
+FRAMES_MAX = 8
+"""The most calls of a stack that are reported, the innermost ones."""
+_HOST = os.path.dirname(__file__) + os.sep
+
+_RETRY, _CLEANUP_TIME = 0.0005, 1.0
+"""Seconds until the next try to interrupt a step: if it was in serfd's code, and if it was not."""
+_NOT_INTERRUPTED = ("serfd", "twisted", "logging", "bdb")
+"""Packages whose state the daemon needs, and the debugger."""
+_CALLERS = frozenset(
+    f"serfd.host.{name}"
+    for name in (
+        "hook_caller", "guest_loop", "guest_tasks", "plugin_ports",
+        "finding", "plugin_modules", "checking", "building",
+    )
+)  # fmt: skip
+"""The modules that call plugins and expect `Interrupted`."""
+
+log = logging.getLogger("serfd.hooks.hook_caller")
+
+
+class Interrupted(BaseException):
+    """Raised in a step that has blocked for too long. `except Exception` does not catch it."""
+
+
+class Step:
+    """One run of a plugin's code, during which the reactor does nothing else."""
+
+    place = ""
+    """Its stack at the moment when it became a stall."""
+    last_place = ""
+    """Its stack when it was interrupted; empty if it was not."""
+    next_report = 0.0
+
+    def __init__(self, plugin: str, call: HookCall, time_max: float, began: float) -> None:
+        self.plugin = plugin
+        self.call = call
+        self.time_max = time_max
+        self.began = began
+
+
+class _Unannounced(Step):
+    """A step that was found on the stack. On average it began halfway since the look before."""
+
+    def __init__(self, entry: FrameType, author: Author, now: float) -> None:
+        super().__init__(author.name, call_of(entry), author.time_max, now - LOOK_INTERVAL / 2)
+        self.entry = entry
+        """The outermost call of the plugin's code."""
+        self.author = author
+        self.seen_at = now
+
+
+class Watchdog:
+    """Measures steps. One step may run inside another; then the outer one's limit holds."""
+
+    _ringing: "ClassVar[Watchdog | None]" = None
+    """The one that has set the process's timer."""
+
+    def __init__(
+        self,
+        authors: Authors,
+        seconds: Callable[[], float] = time.monotonic,
+        *,
+        blocking_max: float = BLOCKING_MAX,
+        stuck_after: float = STUCK,
+    ) -> None:
+        """`seconds` is the clock."""
+        self._authors = authors
+        self._seconds = seconds
+        self._blocking_max = blocking_max
+        self._stuck_after = stuck_after
+        self._step: Step | None = None
+        """The outermost step that was announced."""
+        self._unannounced: _Unannounced | None = None
+        self._to_report: list[_Unannounced] = []
+        self._iteration_began: float | None = None
+        """None while the reactor waits, or if it does not report its iterations."""
+        self._timer = math.inf
+        """The seconds to which the timer was set, unless it has rung or is off."""
+        self._feed: Callable[[], None] = lambda: None
+        self._feed_interval = math.inf
+        self._thread = threading.current_thread()
+        if self._thread is threading.main_thread() and not signal.getsignal(signal.SIGALRM):
+            signal.signal(signal.SIGALRM, _rung)
+
+    def begin(self, plugin: str, call: HookCall, time_max: float) -> Step:
+        """Begin a step, which is interrupted after `time_max` seconds."""
+        step = Step(plugin, call, time_max, self._seconds())
+        if self._step is None:
+            self._step = step
+            if self._timer > self._blocking_max:
+                self._set_timer(self._blocking_max)
+        return step
+
+    def end(self, step: Step) -> float:
+        """End a step, and return the seconds that it took."""
+        took = self._seconds() - step.began
+        if self._step is step:
+            self._step = None
+            self._set_idle_timer()
+        elif self._step is not None:
+            step.place = self._step.place
+        return took
+
+    @contextmanager
+    def loading(self, plugin: str, what: str, hook_timeout: float) -> Iterator[None]:
+        """Run code that imports or builds a plugin. Raises UnavailableError after its time."""
+        step = self.begin(plugin, HookCall(what), max(LOAD_TIME, hook_timeout))
+        try:
+            yield
+        except Interrupted as error:
+            place = " ".join(step.last_place.split()[-40:])
+            raise UnavailableError(f"plugin {plugin!r}: {what} {error}; at {place}") from None
+        finally:
+            self.end(step)
+
+    def keep_fed(self, feed: Callable[[], None], interval: float) -> Callable[[], None]:
+        """Call `feed` at least every `interval` seconds while a step blocks within its limit.
+
+        The reactor cannot feed the service manager's watchdog then, though the daemon will recover.
+        The signal's handler does it, and so does a thread: a library that waits in C runs no
+        handlers, and one that computes in C may run handlers but no other thread.
+
+        Return a function that ends the thread.
+        """
+        self._feed, self._feed_interval = feed, interval
+        is_over = threading.Event()
+
+        def feed_in_thread() -> None:
+            while not is_over.wait(interval):
+                if self._will_recover():
+                    feed()
+
+        threading.Thread(target=feed_in_thread, name="watchdog", daemon=True).start()
+        return is_over.set
+
+    # For the reactor.
+
+    def iteration_began(self) -> None:
+        """Look for unannounced steps from now on."""
+        self._iteration_began = self._seconds()
+        self._set_idle_timer()
+
+    def iteration_ended(self, *, will_wait: bool) -> None:
+        """Report the unannounced steps that were stalls. A process that waits is not woken."""
+        self._iteration_began = None
+        if will_wait:
+            self._set_idle_timer()
+        self._end_unannounced()
+        while self._to_report:
+            step = self._to_report.pop(0)
+            took = step.seen_at + LOOK_INTERVAL / 2 - step.began
+            step.author.blocked(step.call, took, step.place, was_interrupted=bool(step.last_place))
+
+    # The timer.
+
+    def _set_idle_timer(self) -> None:
+        """Set the timer as it must be outside of announced steps."""
+        if self._iteration_began is None:
+            self._set_timer(math.inf)
+        elif self._timer > LOOK_INTERVAL:
+            self._set_timer(LOOK_INTERVAL)
+
+    def _set_timer(self, seconds: float) -> None:
+        # A plugin may have taken the signal. `signal.getsignal` would take ten times as long.
+        if _signal.getsignal(signal.SIGALRM) is _rung and self._thread is threading.main_thread():
+            Watchdog._ringing, self._timer = self, seconds
+            signal.setitimer(signal.ITIMER_REAL, 0 if seconds == math.inf else seconds)
+
+    def _ring(self, frame: FrameType | None) -> None:
+        """Runs inside the signal's handler, and raises there to interrupt the step."""
+        self._timer = math.inf
+        now = self._seconds()
+        if self._step is None and self._iteration_began is not None:
+            self._look_for_unannounced(frame, now)
+        step = self._step or self._unannounced
+        if step is None:
+            self._set_idle_timer()
+            return
+        took = now - step.began
+        if took < self._blocking_max:
+            wait = self._blocking_max - took
+        else:
+            self._note_stall(step, took, frame)
+            wait = min(min(step.next_report, step.time_max) - took, self._feed_interval)
+            if took >= step.time_max and (error := self._safe_error(step, frame)) is not None:
+                step.last_place = _place(frame)
+                self._set_timer(_CLEANUP_TIME)
+                raise error(f"blocked the daemon for {took:.1f} s; set own_process = true")
+        if step is self._unannounced:
+            wait = min(wait, LOOK_INTERVAL)  # only a look shows that it has ended
+        self._set_timer(max(wait, _RETRY))
+
+    def _note_stall(self, step: Step, took: float, frame: FrameType | None) -> None:
+        if not step.place:
+            step.place, step.next_report = _place(frame), self._stuck_after
+        if step is self._step and took < step.time_max:
+            self._feed()
+        if took >= step.next_report:
+            step.next_report = 2 * took
+            log.error(
+                "plugin %s: %s holds up the daemon, for %.0f s so far; it is here:",
+                step.plugin, step.call, took, extra={"details": _place(frame)},
+            )  # fmt: skip
+
+    def _look_for_unannounced(self, frame: FrameType | None, now: float) -> None:
+        calls = self._authors.on_stack(frame)
+        if self._unannounced is not None and calls and calls[-1][0] is self._unannounced.entry:
+            self._unannounced.seen_at = now
+            return
+        self._end_unannounced()
+        if calls:
+            self._unannounced = _Unannounced(*calls[-1], now)
+
+    def _end_unannounced(self) -> None:
+        step, self._unannounced = self._unannounced, None
+        if step is not None and step.place:
+            self._to_report.append(step)
+
+    def _safe_error(self, step: Step, frame: FrameType | None) -> type[BaseException] | None:
+        """Return an exception that reaches serfd only where it has called the plugin, or None."""
+        is_foreign = is_plugin = False
+        callee = ""
+        for each in callers(frame):
+            module = module_of(each)
+            package = module.partition(".")[0]
+            if module == "serfd.host.nested_loops" and callee.startswith("asyncio."):
+                package = "asyncio"
+            if module in _CALLERS:
+                return Interrupted if is_foreign else None
+            if package in _NOT_INTERRUPTED:
+                if not is_plugin:
+                    return None
+                # Those who call a plugin's functions, such as `Watches`, expect an Exception.
+                # Twisted catches everything, so a callback that has swallowed that gets the other.
+                return Interrupted if package == "twisted" and step.last_place else TimeoutError
+            is_generated = each.f_code.co_filename.startswith("<")
+            is_foreign |= package not in sys.stdlib_module_names and not is_generated
+            is_plugin |= module.startswith("serfd_plugin_") or self._authors.of(each) is not None
+            callee = module
+        return None
+
+    # The thread.
+
+    def _will_recover(self) -> bool:
+        """Whether code of a plugin is running, and is not yet due to be interrupted."""
+        now, step, began = self._seconds(), self._step or self._unannounced, self._iteration_began
+        if step is not None:
+            return now - step.began < step.time_max
+        if began is None:
+            return False
+        calls = self._authors.on_stack(sys._current_frames().get(self._thread.ident or 0))
+        return bool(calls) and now - began < calls[-1][1].time_max
+
+
+def _rung(number: int, frame: FrameType | None) -> None:
+    if Watchdog._ringing is not None:
+        Watchdog._ringing._ring(frame)
+
+
+def _place(frame: FrameType | None) -> str:
+    """Return the innermost calls, without those of serfd that called the plugin."""
+    stack = traceback.extract_stack(frame)
+    own = [n for n, call in enumerate(stack) if call.filename.startswith(_HOST)]
+    return "".join(traceback.format_list(stack[own[-1] + 1 if own else 0 :][-FRAMES_MAX:]))

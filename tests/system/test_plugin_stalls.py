@@ -1,0 +1,79 @@
+"""Code of a plugin that blocks a real daemon is named and interrupted, however it was entered."""
+
+import pytest
+
+from tests.system.processes import until
+
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
+
+BLOCKER = """
+import asyncio, socket, threading, time
+from twisted.internet.defer import Deferred
+from serfd.hooks import hookimpl
+
+def block(*_):
+    for _ in range(60):
+        try: time.sleep(1)
+        except Exception:
+            if not STUBBORN: raise
+
+async def coroutine():
+    block()
+
+class Blocking(asyncio.Protocol):
+    def data_received(self, data): block()
+
+async def protocol(agent, loop):
+    ours, theirs = socket.socketpair()
+    await loop.create_connection(Blocking, sock=ours)
+    theirs.send(b"x")
+
+async def listener(agent, loop):
+    end = agent.follow(lambda event: event.name == "heard" and (end(), block()))
+    agent.reactor.callLater(0, agent.user_event, "heard", coalesce=False)
+
+def in_thread(function):
+    threading.Thread(target=function).start()
+
+WAYS = {
+    "timer": lambda agent, loop: agent.reactor.callLater(0, block),
+    "stubborn": lambda agent, loop: agent.reactor.callLater(0, block),
+    "deferred": lambda agent, loop: agent.sleep(0).addCallback(block),
+    "twisted-coroutine": lambda agent, loop: agent.sleep(0).addCallback(
+        lambda _: Deferred.fromCoroutine(coroutine())),
+    "thread-callback": lambda agent, loop: in_thread(lambda: loop.call_soon_threadsafe(block)),
+    "thread-coroutine": lambda agent, loop: in_thread(
+        lambda: asyncio.run_coroutine_threadsafe(coroutine(), loop)),
+    "protocol": lambda agent, loop: loop.create_task(protocol(agent, loop)),
+    "listener": lambda agent, loop: loop.create_task(listener(agent, loop)),
+}
+
+@hookimpl
+async def user_event(event, agent):
+    global STUBBORN
+    if event.name in WAYS:
+        STUBBORN = event.name == "stubborn"
+        WAYS[event.name](agent, asyncio.get_running_loop())
+"""
+WAYS = [
+    "timer", "stubborn", "deferred", "twisted-coroutine", "thread-callback", "thread-coroutine",
+    "protocol", "listener",
+]  # fmt: skip
+
+
+def test_each_way_is_under_the_plugins_limit(agents, tmp_path):
+    (tmp_path / "blocker.py").write_text(BLOCKER)
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"blocker": {"hook_timeout": "300ms"}}}
+    agent = agents.start("serfd", "n1", config=config)
+
+    def stalls_in_block():
+        reports = agent.log().split("[WARN] hooks.hook_caller: plugin blocker: ")[1:]
+        return sum("time.sleep(1)" in each.partition("[ERR]")[0] for each in reports)
+
+    for before, way in enumerate(WAYS):
+        with agent.client() as client:
+            client.event(way, coalesce=False)
+        until(f"{way} is interrupted", lambda before=before: stalls_in_block() > before)
+    with agent.client() as client:
+        client.leave()
+    assert agent.exit_code() == 0
