@@ -165,7 +165,10 @@ class Client:
 
         Raises: QueryClosed, AlreadyAnswered, TooLong.
         """
-        run(self._session.answer(query, payload))
+        if isinstance(query.connection, Connection):  # the program has read it from `dial`
+            query.connection.respond(query.number, payload)
+        else:
+            run(self._session.answer(query, payload))
 
     def stream(self, types: str = "*") -> Events:
         """Return the events from now on: `member-join,user:deploy,query` (spec/rpc 6)."""
@@ -178,7 +181,7 @@ class Client:
         try:
             while True:
                 line = run(lines.__anext__())
-                # None is dropped, since the socket is read only when no line waits.
+                # The socket is read only when no line waits, so `Dropped` cannot occur.
                 assert isinstance(line, str)
                 yield line
         finally:

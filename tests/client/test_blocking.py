@@ -181,6 +181,7 @@ def test_the_raw_connections_of_a_client_are_logged_in() -> None:
     def use(serf: Client) -> None:
         with serf.dial() as other:
             assert other.members() == [member("n1")]
+            serf.respond(Query({"Name": "load", "ID": 1}, other))
         with serf.reconnect() as own:
             assert own.members() == [member("n1")]
             serf.event("on the same connection")
@@ -189,7 +190,7 @@ def test_the_raw_connections_of_a_client_are_logged_in() -> None:
     agent = with_agent(use, token="sekret")
     assert [name for name, _ in agent.received] == [
         "handshake", "auth",
-        "handshake", "auth", "members",
+        "handshake", "auth", "members", "respond",
         "handshake", "auth", "members", "event",
         "handshake", "auth", "event",
     ]  # fmt: skip
