@@ -3,6 +3,7 @@
 It needs none of the development tools, since `make demo` runs without them.
 """
 
+import atexit
 import os
 import random
 import signal
@@ -91,6 +92,12 @@ def _reserve(port: int) -> bool:
 def command_of(kind: Kind, programs: Path = BIN) -> list[str]:
     """Return the command that runs an agent; `programs` is the folder of serfd."""
     return ["serf", "agent"] if kind == "serf" else [str(programs / "serfd")]
+
+
+@atexit.register
+def _release_ports() -> None:
+    while _reservations:
+        _reservations.pop().close()
 
 
 class Seen(NamedTuple):
