@@ -8,28 +8,24 @@ gives the node the tag health=passing, or health=critical after three checks tha
 """
 
 import re
-from collections.abc import Mapping, Sequence
-from functools import cached_property
+from collections.abc import Mapping
 from typing import Annotated
 
 from serfd.hooks import (
     Agent,
     CheckPlan,
     CheckSettings,
-    Health,
     HttpAnswer,
     HttpRequest,
-    Member,
     Meta,
+    NodeChecks,
     Query,
-    Rounds,
     Seconds,
     Struct,
     hookimpl,
 )
 
-from .announcer import TAG, Announcer, Maintenance, state_file
-from .reports import answer_query, answer_request
+from .routes import answer_query, answer_request
 
 RATE_MAX = 5.0
 """Checks that may start per second."""
@@ -38,7 +34,7 @@ _NAME = re.compile("[A-Za-z0-9_.-]{1,64}")
 
 
 class Plugin:
-    """Runs the checks, and announces the worst result."""
+    """Passes its checks to the registry, which runs them and announces the worst result."""
 
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The table [plugins.health]."""
@@ -92,88 +88,40 @@ class Plugin:
 
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
-        self._maintenance = Maintenance(agent)
-        self._announcer = Announcer(agent)
         self._settings = settings
-        self._registered: list[Health] = []
-        """The status of the checks that programs have registered for the node, if any."""
-        self._is_complete = False
-        """Whether every check has had a result."""
 
-    @cached_property
-    def _rounds(self) -> Rounds:
-        """Made at the start, when a plugin that this one replaces has stored its reports."""
-        file = state_file(self._agent, "reports.json")
-        return Rounds(self._agent, lambda _: self._changed(), rate=RATE_MAX, file=file)
+    @property
+    def _checks(self) -> NodeChecks:
+        return self._agent.registry.node_checks(self._agent.plugin)
 
     @hookimpl
     def first_tags(self) -> Mapping[str, str]:
         """Be critical until every check has run, or in maintenance as before the restart."""
-        return {TAG: "maint" if self._maintenance.is_remembered() else Health.CRITICAL.text}
+        return self._checks.first_tags()
 
     @hookimpl
     def start(self) -> None:
         """Start the checks."""
-        self._maintenance.follow_tag()
-        self._unfollow = self._agent.registry.follow_node_checks(self._registered_changed)
+        self._checks.start(self._agent.failed, rate=RATE_MAX)
         self.reload(self._settings)
-
-    @hookimpl
-    def member_update(self, members: Sequence[Member]) -> None:
-        """Notice the start or the end of maintenance, which is a tag set by hand."""
-        if any(member.name == self._agent.name for member in members) and (
-            self._maintenance.follow_tag()
-        ):
-            self._announcer.forget()
-            self._changed()
 
     @hookimpl
     def reload(self, settings: Settings) -> None:
         """Run the checks with the new settings; each keeps its status until its next result."""
         self._settings = settings
-        self._announcer.hold = settings.hold
-        self._rounds.reread_authorities()
-        self._rounds.run(settings.plans())
-        self._changed()
+        self._checks.run(settings.plans(), hold=settings.hold, tag_each=settings.services)
 
     @hookimpl
     async def stop(self) -> None:
         """End the checks under way."""
-        self._unfollow()
-        await self._rounds.stop()
+        await self._checks.stop()
 
     @hookimpl
     def http_request(self, request: HttpRequest) -> HttpAnswer | None:
         """Return the results, or take the status that a program reports."""
-        return answer_request(request, self._rounds, self._worst())
+        return answer_request(request, self._checks)
 
     @hookimpl
     def query(self, query: Query) -> str | None:
         """Do the same for the query `_health`."""
-        return answer_query(query, self._rounds) if query.name == "_health" else None
-
-    def _registered_changed(self, status: str) -> None:
-        self._registered = [Health[status.upper()]] if status else []
-        self._changed()
-
-    def _changed(self) -> None:
-        """Announce the status of this node, if it is known."""
-        worst = self._worst()
-        if worst is None:
-            if TAG in self._agent.tags:
-                return
-            worst = Health.CRITICAL  # maintenance has ended, and a node without the tag seems well
-        self._agent.metrics.gauge("status", worst)
-        tagged = self._rounds.verdicts if self._settings.services else {}
-        unwell = {name: each.health for name, each in tagged.items() if each.health}
-        self._announcer.announce(worst, unwell)
-
-    def _worst(self) -> Health | None:
-        """Return the worst status; None until each check has had a result.
-
-        Later, a check that a reload has added counts from its first result on.
-        """
-        verdicts = self._rounds.verdicts.values()
-        known = [each.health for each in verdicts if each.health is not None]
-        self._is_complete |= len(known) == len(self._settings.checks)
-        return max(known + self._registered, default=None) if self._is_complete else None
+        return answer_query(query, self._checks) if query.name == "_health" else None

@@ -2,48 +2,35 @@
 
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
-from random import Random
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, gatherResults, succeed
 
 from serfd import __version__
 from serfd.agent.history import History
-from serfd.agent.problem_list import ProblemList
 from serfd.agent.registry import Registry
+from serfd.agent.running_node import NodeDriver, RunningNode
 from serfd.agent.watches import Watches
-from serfd.config.durations import Seconds
 from serfd.config.settings import Config
-from serfd.effects import Address, Command
+from serfd.effects import Address
 from serfd.errors import CommandError, JoinFailed
 from serfd.events import (
-    Event,
     Member,
-    MemberEvent,
-    Query,
     QueryAnswer,
     QueryDone,
-    Service,
     Status,
     Trust,
-    UserEvent,
 )
 from serfd.gossip.votes import Ballot, Vote
-from serfd.limits import event_lines
 from serfd.logs.ring import LogRing
-from serfd.metrics import Metrics
 from serfd.net.resolve import resolve
-from serfd.net.threads import FILES, ThreadPools, Threads
 from serfd.problems import Diagnosis, NodeProblem
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.query_values import EVERYBODY, QueryParams
-from serfd.storage.tags_file import save_tags
-from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.telemetry.process_figures import runtime_stats
-from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.gossip.examiner import Listener, TestPing
@@ -51,31 +38,7 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.serf.joins import Joined
     from serfd.serf.node import Node
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 _log = logging.getLogger("serfd.agent")
-
-
-class NodeDriver(Protocol):
-    """What the agent needs of `serfd.net.driver.Driver`; a simulated node has another driver."""
-
-    internal_errors: int
-    send_errors: int
-
-    def run(
-        self, ask: Callable[Concatenate[float, P], Command[T]], *args: P.args, **kwargs: P.kwargs
-    ) -> "Deferred[T]":
-        """Run a command on the node; fires with its result, or fails with a CommandError."""
-
-    def ask(
-        self,
-        ask: Callable[Concatenate[float, P], Command[T]],
-        answered: Callable[[Any], None],
-        *args: P.args,
-        **kwargs: P.kwargs,
-    ) -> "Deferred[T]":
-        """Like `run`; `answered` is called with each answer that arrives before the result."""
 
 
 class PluginStats(Struct, frozen=True):
@@ -119,8 +82,11 @@ class PluginStats(Struct, frozen=True):
     """Events given up because the process ended on each attempt; they also count as `lost`."""
 
 
-class Agent:
+class Agent(RunningNode):
     """The node as RPC and plugins see it. All results are plain values or Deferreds."""
+
+    log_suffix = ""
+    """Added to the names of the plugins' loggers, to tell simulated nodes apart."""
 
     def __init__(
         self,
@@ -142,24 +108,15 @@ class Agent:
             port: the bound gossip port.
             shut_down: stops the daemon.
         """
+        super().__init__(config, node, driver, reactor, port=port)
         self._config = config
-        self._node = node
-        self._driver = driver
-        self.reactor = reactor
-        """Twisted's. It is `Any` because plugins pass it to functions of Twisted, each of which
-        asks for another interface."""
-        self.threads: Threads = ThreadPools(reactor)
         self._port = port
         self._shut_down = shut_down
         self.started_at = reactor.seconds()
         """When the daemon started, on the reactor's clock."""
         self._started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        self.random = Random()
-        """The plugins' source of randomness; a simulated node seeds it."""
-        self._event_lines = event_lines(_log)
         self._sessions: dict[int, Callable[[Vote], None]] = {}
         self._handed_over: dict[str, object] = {}
-        self._listeners: list[Callable[[Event], None]] = []
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
         """Returns each plugin's numbers; set by the daemon, which has the plugin host."""
         self.before_leave: Callable[[], Deferred[None]] = lambda: succeed(None)
@@ -169,32 +126,12 @@ class Agent:
         self.watches = Watches(node, lambda: node.trust)
         self.examine: Callable[[str, Callable[[str], None]], Deferred[Diagnosis]]
         """`Doctor.examine`. Set by the daemon too."""
-        self.problem_list = ProblemList(self, node, driver, port)
         self.history = History(self)
-        self.registry = Registry(self)
+        self.registry = Registry(self, self.history.add)
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None
         """Fires when the plugins are prepared; None before the first leave."""
-
-    @property
-    def name(self) -> str:
-        """This node's name."""
-        return self._node.name
-
-    @property
-    def tags(self) -> Mapping[str, str]:
-        """This node's current tags."""
-        return self._node.tags
-
-    @property
-    def metrics(self) -> Metrics:
-        """The node's counters and measurements; plugins may add their own."""
-        return self._node.metrics
-
-    def wall_clock(self) -> float:
-        """Return the seconds since 1970."""
-        return time.time()  # noqa: TID251 - a date, not a duration
 
     def members(self) -> list[Member]:
         """Return all known members: alive, leaving, left and failed, including this node."""
@@ -286,37 +223,6 @@ class Agent:
         """Declare that a failed member has left; with `prune`, forget it completely."""
         return self._driver.run(self._node.force_leave, name, prune=prune)
 
-    def update_tags(
-        self, tags: Mapping[str, str], *, delete: Sequence[str] = ()
-    ) -> "Deferred[None]":
-        """Delete the tags in `delete`, then set `tags`, and announce the result.
-
-        If there is a tags file, it is written first. Fails with CommandError, and changes nothing,
-        if the tags would be too long or the file cannot be written.
-        """
-        return Deferred.fromCoroutine(self._update_tags(tags, delete))
-
-    def publish_services(self, services: Sequence[Service]) -> None:
-        """Replace this node's services, which `check_services` has accepted."""
-        _ = self._driver.run(self._node.publish_services, services).addErrback(
-            lambda why: _log.warning("cannot publish the services: %s", why.getErrorMessage())
-        )
-
-    def check_services(self, services: Sequence[Service]) -> None:
-        """Raise CommandError if this node cannot have these services."""
-        self._node.check_services(services)
-
-    def check_tags(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> None:
-        """Raise CommandError if `update_tags` with these arguments would make the tags too long."""
-        self._node.tags_after(tags, delete=delete)
-
-    def tags_room(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> int:
-        """Return how many bytes `update_tags` with these arguments would leave for more tags.
-
-        A negative number says by how many bytes the tags would be too long.
-        """
-        return self._node.tags_room(tags, delete=delete)
-
     def user_event(
         self, name: str, payload: bytes = b"", *, coalesce: bool = True
     ) -> "Deferred[None]":
@@ -340,10 +246,6 @@ class Agent:
         be sent; cancelling it ends the query. A timeout of more than a day is reduced to a day.
         """
         return self._driver.ask(self._node.query, answered, name, payload, params)
-
-    def respond(self, query: Query, payload: bytes) -> "Deferred[None]":
-        """Answer a query, once and before its deadline. Fails with CommandError."""
-        return self._driver.run(self._node.respond, query, payload)
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
         """Send a ballot about a lease to members, unless the daemon is ending."""
@@ -374,11 +276,7 @@ class Agent:
 
     def problems(self) -> list[NodeProblem]:
         """Return what is wrong with this node now, errors first."""
-        return self.problem_list.current()
-
-    def report_problem(self, problem: NodeProblem) -> Callable[[], None]:
-        """List a problem until the result is called."""
-        return self.problem_list.report(problem)
+        return self.problem_list.current(_problems_of(self.plugins()))
 
     def record(self, kind: str, text: str, member: str = "") -> None:
         """Add an entry about a member, by default this node, to the history."""
@@ -416,70 +314,13 @@ class Agent:
             **({"plugins": {each.name: _summary(each) for each in plugins}} if plugins else {}),
         }
 
-    def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]:
-        """Call `listener` with every event from now on. Returns a function that ends this."""
-        self._listeners.append(listener)
-
-        def end() -> None:
-            if listener in self._listeners:
-                self._listeners.remove(listener)
-
-        return end
-
-    def in_thread(
-        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
-    ) -> "Deferred[T]":
-        """Run blocking code in one of the threads for serfd's own files; fires with its result."""
-        return self.threads.run(FILES, function, *args, **kwargs)
-
-    def run(
-        self,
-        argv: Sequence[str],
-        *,
-        stdin: bytes = b"",
-        env: Mapping[str, str],
-        timeout: Seconds | None,
-        output_max: int,
-        pid_file: str = "",
-    ) -> "Deferred[ProcessResult]":
-        """Run a program in its own process group; fires when it has ended, whatever its status.
-
-        Fails with OSError if the program cannot be started.
-
-        Args:
-            argv: the program and its arguments.
-            stdin: the bytes that it reads on stdin.
-            env: its environment.
-            timeout: after this time the whole process group gets SIGTERM, and SIGKILL 5 s later.
-            output_max: bytes kept of the end of stdout and of the end of stderr.
-            pid_file: keeps the program from running twice; see `run_process`.
-        """
-        return run_process(
-            self.reactor,
-            argv,
-            stdin=stdin,
-            env=env,
-            timeout=timeout,
-            output_max=output_max,
-            pid_file=pid_file,
-        )
+    def stop(self) -> Deferred[Any]:
+        """End all checks, after the plugins have stopped; fires when all files are written."""
+        return gatherResults([self.registry.stop(), self._tags_file.stop()])
 
     def shut_down(self) -> None:
         """Stop the daemon; called after an RPC client's leave."""
         self._shut_down()
-
-    def publish(self, event: Event) -> None:
-        """Pass an event to all listeners, even if one of them raises. Called by the driver."""
-        kind, now = type(event).__name__, self.reactor.seconds()
-        self._event_lines(logging.INFO, kind, now, "Received event: %s", _shown(event))
-        failed: Exception | None = None
-        for listener in tuple(self._listeners):
-            try:
-                listener(event)
-            except Exception as error:  # noqa: BLE001 - raised below, after the other listeners
-                failed = error
-        if failed is not None:
-            raise failed
 
     # Steps.
 
@@ -490,11 +331,6 @@ class Agent:
     def _end_preparation(self) -> None:
         if self._may_leave is not None and not self._may_leave.called:
             self._may_leave.callback(None)
-
-    async def _update_tags(self, tags: Mapping[str, str], delete: Sequence[str]) -> None:
-        if self._config.tags_file:
-            save_tags(self._config.tags_file, self._node.tags_after(tags, delete=delete))
-        await self._driver.run(self._node.update_tags, tags, delete=delete)
 
     async def _join(self, texts: Sequence[str], *, replay: bool) -> int:
         if not texts:
@@ -528,15 +364,15 @@ class Agent:
         raise JoinFailed(text)
 
 
-def _shown(event: Event) -> str:
-    """Return `member-join`, `user-event: deploy` or `query: load`, as Serf logs (spec/agent 6)."""
-    match event:
-        case MemberEvent():
-            return event.name
-        case UserEvent():
-            return f"user-event: {escape_line(cut(event.name))}"
-        case Query():
-            return f"query: {escape_line(cut(event.name))}"
+def _problems_of(plugins: Sequence[PluginStats]) -> Iterator[NodeProblem]:
+    for plugin in plugins:
+        if plugin.state == "failing":
+            cause = f"plugin {plugin.name} is failing: see serfctl plugins"
+            yield NodeProblem("plugin", cause, "correct it and reload serfd", "error")
+        if plugin.is_stalling:
+            cause = f"plugin {plugin.name} blocked the daemon in {plugin.stalled_hook}"
+            remedy = f"set own_process = true in [plugins.{plugin.name}]"
+            yield NodeProblem("stall", cause, remedy)
 
 
 def _summary(plugin: PluginStats) -> str:

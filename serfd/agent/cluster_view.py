@@ -234,7 +234,8 @@ class ClusterAgent(ClusterView):
     ) -> "Deferred[None]":
         """Delete some tags of this node, then set others; fires when that has been gossiped.
 
-        Without `tags_file`, a restart brings back the tags of the configuration.
+        Without `tags_file`, a restart brings back the tags of the configuration. If that file
+        cannot be written, the tags are announced all the same, and the command fails.
         """
         return self._agent.update_tags(tags, delete=delete)
 

@@ -120,7 +120,7 @@ class EmbeddedNode:
             self._join = ClusterJoin(self.agent, config, reactor, rng=Random())
             self._join.listen()
         except ConfigError:
-            _ = self.agent.registry.stop()
+            _ = self.agent.stop()
             self._node.stop()
             raise
         self._node.start()
@@ -175,7 +175,7 @@ class EmbeddedNode:
 
     def _end(self, why: Exception) -> None:
         self._ended = why
-        _ = self.agent.registry.stop()
+        _ = self.agent.stop()
         for events in tuple(self._streams):
             events.end(why)
 

@@ -13,11 +13,11 @@ from twisted.internet.task import deferLater
 
 from serfd import __version__
 from serfd.agent.differences import Difference, differences
+from serfd.agent.running_node import RunningNode
 from serfd.events import Event, MemberEvent, MemberEventKind
 from serfd.problems import HistoryEntry, ProblemSlot, printable, unwritable
 
 if TYPE_CHECKING:
-    from serfd.agent.agent import Agent
     from serfd.storage.history_file import HistoryFile
 
 FILE = "history.sqlite"
@@ -35,7 +35,7 @@ _log = logging.getLogger("serfd.agent")
 class History:
     """Records the changes of members, and what other parts tell it."""
 
-    def __init__(self, agent: "Agent") -> None:
+    def __init__(self, agent: RunningNode) -> None:
         self._agent = agent
         self._memory: deque[HistoryEntry] = deque(maxlen=MEMORY_MAX)
         self._file: HistoryFile | None = None

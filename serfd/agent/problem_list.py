@@ -1,6 +1,6 @@
 """The one list of this node's current problems (docs/troubleshooting.md)."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from serfd.effects import Address
@@ -9,8 +9,7 @@ from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.problems import NodeProblem, printable
 from serfd.text import cut, escape_line
 
-if TYPE_CHECKING:
-    from serfd.agent.agent import Agent, NodeDriver
+if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.serf.node import Node
 
 REPORTED_MAX = 1024
@@ -52,10 +51,9 @@ class Withdrawal:
 class ProblemList:
     """Reads problems off the node's state, and holds those that others report."""
 
-    def __init__(self, agent: "Agent", node: "Node", driver: "NodeDriver", port: int) -> None:
-        self._agent = agent
+    def __init__(self, node: "Node", port: int, internal_errors: Callable[[], int]) -> None:
         self._node = node
-        self._driver = driver
+        self._internal_errors = internal_errors
         self._reported: dict[Withdrawal, NodeProblem] = {}
         self.bound = Address("", port)
         self.join_error = ""
@@ -80,14 +78,15 @@ class ProblemList:
             self._reported[withdrawal] = self._printable(problem)
         return withdrawal
 
-    def current(self) -> list[NodeProblem]:
+    def current(self, of_plugins: Iterable[NodeProblem]) -> list[NodeProblem]:
         """Return all problems, errors first."""
-        found = map(self._printable, (*self._of_network(), *self._of_view(), *self._of_process()))
+        of_node = (*self._of_network(), *self._of_view(), *self._of_process())
+        found = map(self._printable, (*of_node, *of_plugins))
         return sorted((*found, *self._reported.values()), key=lambda each: each.severity)
 
     def on_loopback(self) -> NodeProblem | None:
         """Return the problem if members on other machines cannot reach this node's address."""
-        table = self._agent.table
+        table = self._node.memberlist.table
         remote = (peer for peer in table if not peer.addr.startswith(_LOOPBACK_PREFIXES))
         hosts = (peer.address.host for peer in remote if peer is not table.local)
         return loopback_problem(self.bound, self.advertised, hosts)
@@ -96,7 +95,7 @@ class ProblemList:
         if problem.severity not in ("error", "warning"):
             raise ValueError(f"the severity is {problem.severity!r}, expected error or warning")
         kind, cause, remedy = map(printable, (problem.kind, problem.cause, problem.remedy))
-        nodes = tuple(map(escape_line, problem.nodes or [self._agent.name]))
+        nodes = tuple(map(escape_line, problem.nodes or [self._node.name]))
         return NodeProblem(kind, cause, remedy, problem.severity, nodes)
 
     def _of_network(self) -> Iterator[NodeProblem]:
@@ -108,27 +107,28 @@ class ProblemList:
         is_explained = any(
             each.kind in ("udp", "address") and each.severity == "error" for each in self.examined
         )
-        if is_deaf and self._agent.table.anyone_else and not is_explained:
+        if is_deaf and self._node.memberlist.table.anyone_else and not is_explained:
             remedy = f"check that {self.advertised} leads here and is open for UDP; {_DOCTOR}"
             yield NodeProblem("udp", "no UDP arrives, although TCP works", remedy, "error")
         if accusers := self.symptoms.accusers:
             cause = f"this node keeps being suspected, lately by {', '.join(accusers)}"
             yield NodeProblem("suspected", cause, f"look for stalls in serfctl history; {_DOCTOR}")
         if name := self._node.layer.other_keys.recent:
-            nodes = (name,) if self._agent.trust else (self._agent.name, name)
+            nodes = (name,) if self._node.trust else (self._node.name, name)
             cause = f"{name} and this node have no key in common"
             yield NodeProblem("key", cause, _SAME_KEY, nodes=nodes)
 
     def _of_view(self) -> Iterator[NodeProblem]:
-        agent, memberlist = self._agent, self._node.memberlist
-        trust = agent.trust
+        trust, memberlist = self._node.trust, self._node.memberlist
         if trust is Trust.LEFT:
             cause = f"it is {self._node.stage.name.lower()}"
             yield NodeProblem("left", cause, "restart serfd to join again", "error")
             return
         if self._node.layer.trust_rule.is_isolated:
-            failed = agent.status_counts()[Status.FAILED]
-            cause = "isolated, no other member is alive" + f": {failed} failed" * bool(failed)
+            failed = self._node.status_counts()[Status.FAILED]
+            cause = "isolated, no other member is alive"
+            if failed:
+                cause += f": {failed} failed"
             remedy = f"{_DOCTOR}; serfctl force-leave removes members that are gone for good"
             yield NodeProblem("isolated", cause, remedy, "error")
         elif trust is Trust.ISOLATED:
@@ -151,17 +151,9 @@ class ProblemList:
         if (score := self._node.memberlist.health_score) > HEALTH_SCORE_FINE:
             cause = f"health score {score}: it is slow, or its network loses packets"
             yield NodeProblem("slow", cause, f"check the machine's load; {_DOCTOR}", "error")
-        if count := self._driver.internal_errors:
+        if count := self._internal_errors():
             cause = f"{count} internal errors: see its log"
             yield NodeProblem("bug", cause, "report the traceback, and restart serfd", "error")
-        for plugin in self._agent.plugins():
-            if plugin.state == "failing":
-                cause = f"plugin {plugin.name} is failing: see serfctl plugins"
-                yield NodeProblem("plugin", cause, "correct it and reload serfd", "error")
-            if plugin.is_stalling:
-                cause = f"plugin {plugin.name} blocked the daemon in {plugin.stalled_hook}"
-                remedy = f"set own_process = true in [plugins.{plugin.name}]"
-                yield NodeProblem("stall", cause, remedy)
 
 
 def stream_problem(peer: str, error: str) -> NodeProblem:

@@ -1,26 +1,34 @@
-"""`Registry`: this node's instances of services. It checks, publishes and stores them."""
+"""`Registry`: this node's instances of services and all its checks: it runs and stores them.
+
+`NodeChecks` holds the checks of a plugin, `NodeHealth` writes the tag `health`, and `Maintenance`
+knows what is withdrawn on purpose. Every change is announced first and stored afterwards, so a disk
+that is full or hangs never holds back a withdrawal.
+"""
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, gatherResults
 
+from serfd.agent import services_file
+from serfd.agent.batched_call import BatchedCall
+from serfd.agent.check_owner import NodeCheckOwner, Record
 from serfd.agent.definitions import NODE, RATE_MAX, Definitions
+from serfd.agent.maintenance import Maintenance
+from serfd.agent.node_checks import NodeChecks
 from serfd.agent.node_health import MAINTENANCE, TAG, NodeHealth
+from serfd.agent.running_node import RunningNode
 from serfd.checks.verdict import Health, one_line
-from serfd.config.durations import Seconds
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import CommandError, ConfigError
 from serfd.events import Event, MemberEvent, MemberEventKind, Query, Service
 from serfd.storage.state_file import StateFile
-from serfd.subprocesses.process import ProcessResult, inherited_environment
 
 if TYPE_CHECKING:
-    from serfd.agent.agent import Agent
     from serfd.checks.rounds import Rounds
 
 T = TypeVar("T")
@@ -54,16 +62,22 @@ class Registry:
 
     A method that changes something raises ValueError for invalid arguments, LookupError for an
     unknown id, and CommandError past a limit or for what the configuration declares; then nothing
-    has changed. Otherwise the change holds at once, and the Deferred fires when it is stored.
+    has changed. Otherwise the change holds at once, and the Deferred fires when it is stored. It
+    fails with CommandError if the disk is full or hangs; the change holds all the same.
     """
 
-    def __init__(self, agent: "Agent") -> None:
-        self._agent = agent
-        self._owner = _CheckOwner(agent)
-        self._node = NodeHealth(agent)
+    def __init__(self, node: RunningNode, record: Record) -> None:
+        self._node = node
+        self._record = record
+        self._owner = NodeCheckOwner(node, record, _log, _METRICS.__getitem__)
+        self._health = NodeHealth(node)
+        self._maintenance = Maintenance(node, self._health, record, lambda: self._file.save_soon())
+        self._node_checks: dict[str, NodeChecks] = {}
+        """By plugin."""
         self._configured = self._registered = self._all = Definitions()
-        self._file = StateFile(None, dict, agent.in_thread, agent.reactor)
-        self._reports: Path | None = None
+        self._state_dir: Path | None = None
+        self._file = StateFile(None, dict, node.in_thread, node.reactor)
+        self._announcement = BatchedCall(node.reactor, self._publish)
         self._rounds: Rounds | None = None
         self._published: Sequence[Service] = []
         self._statuses: dict[str, Health] = {}
@@ -96,7 +110,7 @@ class Registry:
         """Add or replace a check, which needs an `id`; without `instance`, of the whole node."""
         self._check_exists(instance)
         check = convert(table, ServiceCheck)
-        return self._change(self._registered.with_check(check.id, instance, check))
+        return self._change(self._registered.with_checks([(check.id, instance, check)]))
 
     def deregister_check(self, check: str) -> Deferred[None]:
         """Remove a check, if it exists."""
@@ -114,25 +128,21 @@ class Registry:
         if not self._rounds.is_reported(name):
             raise CommandError(f"the check {name!r} has no ttl, so serfd runs it itself")
         self._rounds.report(name, _STATUSES[status], note)
+        self._announcement.flush()
 
     def set_maintenance(self, instance: str, *, enable: bool, reason: str = "") -> Deferred[None]:
         """Withdraw an instance or bring it back; without `instance`, the whole node."""
         self._check_exists(instance)
-        reasons = _without(self._registered.maintenance, instance)
         if enable:
-            reasons[instance] = one_line(reason)
-        if instance == NODE:
-            self._node.set_maintenance(enable=enable)
-        stored = self._change(self._registered._replace(maintenance=reasons))
-        what = f"begins: {reasons[instance] or 'no reason given'}" if enable else "ends"
-        _log.info("maintenance of %s %s", repr(instance) if instance else "this node", what)
-        self._agent.record("maint", f"maintenance of {instance or 'the node'} {what}")
-        return stored
+            self._maintenance.begin(instance, reason)
+        else:
+            self._maintenance.end(instance)
+        self._publish()
+        return self._file.commit()
 
     def maintenance(self) -> Mapping[str, str]:
         """Return the reason for each instance in maintenance; the node's id is empty."""
-        by_hand = {NODE: ""} if self._node.is_in_maintenance else {}
-        return {**by_hand, **self._all.maintenance}
+        return self._maintenance.current()
 
     def checks(self) -> list[CheckStatus]:
         """Return all checks with their latest output, sorted by id."""
@@ -145,29 +155,46 @@ class Registry:
             found.append(CheckStatus(check, instance, plan.kind, status, output, *texts))
         return found
 
-    def follow_node_checks(self, listener: Callable[[str], object]) -> Callable[[], None]:
-        """For a plugin that writes the tag `health`: get the status of registered node checks."""
-        return self._node.follow(listener)
+    def node_checks(self, plugin: str) -> NodeChecks:
+        """Return the checks by which a plugin sets the tag `health`; pass `agent.plugin`.
 
-    # For the daemon.
+        They log and count under the plugin's name, and keep their reports in its `state_dir`.
+        """
+        if plugin not in self._node_checks:
+            logger = logging.getLogger(f"serfd.plugins.{plugin}")
+            owner = NodeCheckOwner(
+                self._node, self._record, logger, lambda name: f"plugins.{plugin}.{name}"
+            )
+            self._node_checks[plugin] = NodeChecks(
+                plugin, self._path(plugin), owner, self._health, self._maintenance
+            )
+        return self._node_checks[plugin]
+
+    # For the daemon, and for plugins written for 0.3.0.
+
+    def follow_node_checks(self, listener: Callable[[str], object]) -> Callable[[], None]:
+        """Leave the tag `health` to a plugin that writes it itself, until the result is called.
+
+        `listener` gets the worst status of the node's registered checks; empty without any.
+        """
+        return self._health.leave_tag_to(listener)
 
     def start(self, tables: Mapping[str, ServiceSettings], state_dir: str) -> None:
         """Publish these instances, and those stored in `state_dir`. Raises ConfigError."""
-        if state_dir:
-            folder = Path(state_dir)
-            self._reports = folder / "service-reports.json"
-            self._file = StateFile(
-                folder / "services.json",
-                lambda: self._registered.as_json(),
-                self._agent.in_thread,
-                self._agent.reactor,
-            )
-            self._file.problem.connect(self._agent.report_problem)
-            self._registered = self._file.load(Definitions.from_json) or Definitions()
-        if NODE in self._registered.maintenance:
-            self._node.set_maintenance(enable=True)
+        self._state_dir = Path(state_dir) if state_dir else None
+        self._file = StateFile(
+            self._path(services_file.FILE),
+            lambda: services_file.as_json(self._registered, self._maintenance.reasons),
+            self._node.in_thread,
+            self._node.reactor,
+        )
+        self._file.problem.connect(self._node.report_problem)
+        if (stored := self._file.load(services_file.from_json)) is not None:
+            self._registered, reasons = stored
+            self._maintenance.resume(reasons)
         self.prepare(tables)()
-        _ = self._agent.subscribe(self._happened)
+        _ = self._node.subscribe(self._happened)
+        self._node.built_in_queries.add("_checks", self._answer)
 
     def prepare(self, tables: Mapping[str, ServiceSettings]) -> Callable[[], None]:
         """Return a function, to be called at once, that declares these. Raises ConfigError."""
@@ -179,35 +206,45 @@ class Registry:
             raise ConfigError(str(error)) from None
         except CommandError as error:
             count = len(self._registered.instances)
-            others = f" and the {count} registered instances in services.json" * bool(count)
+            others = f" and the {count} registered instances in services.json" if count else ""
             raise ConfigError(f"[services]{others}: {error}") from None
 
         def declare() -> None:
             if self._rounds is not None:
                 self._rounds.reread_authorities()
-            has_changed = registered != self._registered
+            for checks in self._node_checks.values():
+                checks.reread_authorities()
+            before = self._registered, dict(self._maintenance.reasons)
             self._take(configured, registered)
-            if has_changed:
+            if before != (self._registered, self._maintenance.reasons):
                 self._file.save_soon()
 
         return declare
 
     def stop(self) -> Deferred[Any]:
         """End all checks; fires when their reports are stored."""
+        self._announcement.flush()
         while self._removals:
             self._removals.popitem()[1]()
-        return gatherResults([self._file.stop(), *([self._rounds.stop()] if self._rounds else [])])
+        stopped = [checks.stop() for checks in self._node_checks.values()]
+        if self._rounds is not None:
+            stopped.append(self._rounds.stop())
+        return gatherResults([self._file.stop(), *stopped])
 
     # Steps.
 
+    def _path(self, name: str) -> Path | None:
+        return None if self._state_dir is None else self._state_dir / name
+
     def _check_exists(self, instance: str) -> None:
         if instance == NODE:
-            self._agent.check_tags({TAG: Health.CRITICAL.text})
+            self._node.check_tags({TAG: Health.CRITICAL.text})
         elif instance not in self._all.instances:
             raise LookupError(f"this node has no instance {one_line(instance)!r}")
 
     def _check_room(self, wanted: Definitions) -> None:
-        self._agent.check_services(_services(wanted, dict.fromkeys(wanted.checks, Health.CRITICAL)))
+        statuses = dict.fromkeys(wanted.checks, Health.CRITICAL)
+        self._node.check_services(_services(wanted, statuses, ()))
 
     def _change(self, registered: Definitions) -> Deferred[None]:
         configured = self._configured
@@ -224,10 +261,10 @@ class Registry:
             _log.info("instance %r is %s", instance, what)
         self._configured, self._registered = configured, registered
         self._all = registered.together_with(configured)
+        self._maintenance.keep_only(self._all.instances)
         if self._rounds is None and self._all.checks:
-            from serfd.checks.rounds import Rounds  # a node without checks needs no HTTP client
-
-            self._rounds = Rounds(self._owner, self._checked, rate=RATE_MAX, file=self._reports)
+            file = self._path("service-reports.json")
+            self._rounds = self._owner.rounds(self._checked, rate=RATE_MAX, file=file)
         if self._rounds is not None:
             self._rounds.run({check: each.plan for check, each in self._all.checks.items()})
         self._publish()
@@ -239,17 +276,18 @@ class Registry:
 
     def _checked(self, check: str) -> None:
         if self._status(check) is not self._statuses[check]:
-            self._publish()
+            self._announcement.request()
 
     def _publish(self) -> None:
         checks = self._all.checks
         self._statuses = statuses = {check: self._status(check) for check in checks}
         self._plan_removals()
-        if (services := _services(self._all, statuses)) != self._published:
-            self._agent.publish_services(services)
+        services = _services(self._all, statuses, self._maintenance.reasons)
+        if services != self._published:
             self._published = services
+            self._node.publish_services(services)
         of_node = [statuses[check] for check, each in checks.items() if each.instance == NODE]
-        self._node.announce(max(of_node).text if of_node else "")
+        self._health.set_registered(max(of_node, default=None))
 
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {
@@ -266,8 +304,8 @@ class Registry:
         _log.warning("check %r has been critical for %g s: removing its instance", check, after)
         _ = self.deregister(self._all.checks[check].instance).addErrback(_logged_already)
 
-    def _answer(self, query: Query) -> None:
-        """Answer with the checks that do not pass; the payload may name an instance."""
+    def _answer(self, query: Query) -> bytes:
+        """Answer `_checks` with the checks that do not pass; the payload may name an instance."""
         wanted = query.payload.decode(errors="replace")
         statuses = {
             check: status
@@ -275,54 +313,23 @@ class Registry:
             if not wanted or self._all.checks[check].instance in (wanted, NODE)
         }
         summary = "{}" if self._rounds is None else self._rounds.summary(statuses)
-        _ = self._agent.respond(query, summary.encode()).addErrback(
-            lambda why: _log.debug("cannot answer _checks: %s", why.getErrorMessage())
-        )
+        return summary.encode()
 
     def _happened(self, event: Event) -> None:
-        """Answer `_checks`, and follow the tag `health`, which people can change too."""
-        if isinstance(event, Query) and event.name == "_checks":
-            self._answer(event)
-        elif (
+        """Follow the tag `health`, which people can change too."""
+        if (
             isinstance(event, MemberEvent)
             and event.kind is MemberEventKind.UPDATE
-            and any(member.name == self._agent.name for member in event.members)
+            and any(member.name == self._node.name for member in event.members)
         ):
-            self._node.restore()
-            if NODE in self._registered.maintenance and not self._node.is_in_maintenance:
-                _ = self.set_maintenance(NODE, enable=False).addErrback(_logged_already)
+            has_plugin = any(checks.is_running for checks in self._node_checks.values())
+            self._maintenance.follow_tag(remember=has_plugin)
+            self._health.tags_changed()
 
 
-class _CheckOwner:
-    """The agent as checks use it."""
-
-    logger = _log
-
-    def __init__(self, agent: "Agent") -> None:
-        self._agent = agent
-        self.reactor, self.random = agent.reactor, agent.random
-        self.wall_clock, self.in_thread = agent.wall_clock, agent.in_thread
-        self.report_problem, self.record = agent.report_problem, agent.record
-        self.metrics = self
-
-    def count(self, name: str, by: float = 1) -> None:
-        self._agent.metrics.count(_METRICS[name], by)
-
-    def sample(self, name: str, value: float) -> None:
-        self._agent.metrics.sample(_METRICS[name], value)
-
-    def later(self, delay: float, function: Callable[..., None], *args: Any) -> Callable[[], None]:
-        call = self.reactor.callLater(delay, function, *args)
-        return lambda: call.cancel() if call.active() else None
-
-    def run(
-        self, argv: Sequence[str], *, timeout: float, output_max: int
-    ) -> Deferred[ProcessResult]:
-        env = inherited_environment()
-        return self._agent.run(argv, env=env, timeout=Seconds(timeout), output_max=output_max)
-
-
-def _services(defined: Definitions, statuses: Mapping[str, Health]) -> list[Service]:
+def _services(
+    defined: Definitions, statuses: Mapping[str, Health], in_maintenance: Container[str]
+) -> list[Service]:
     """Return the instances as the catalog has them, sorted so that equal hosts are equal."""
     checks: dict[str, list[str]] = {}
     for check in sorted(defined.checks):
@@ -335,7 +342,7 @@ def _services(defined: Definitions, statuses: Mapping[str, Health]) -> list[Serv
             Service(
                 id=instance, name=each.name, port=each.port, address=each.address, tags=each.tags,
                 meta=each.meta, weight=each.weight, checks=own,
-                health=MAINTENANCE if instance in defined.maintenance else worst.text,
+                health=MAINTENANCE if instance in in_maintenance else worst.text,
             )
         )  # fmt: skip
     return services

@@ -73,6 +73,8 @@ class Rounds:
         """End all checks; fires when the reports are stored."""
         for name in self._plans:
             self._halt(name)
+        while self._problems:
+            self._problems.popitem()[1].set(None)
         self._plans = {}
         return self._reports.stop()
 

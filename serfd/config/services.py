@@ -73,7 +73,7 @@ class ServiceSettings(
         named = self.checks if isinstance(self.checks, Mapping) else {}
         listed = [] if self.check is None else [self.check]
         listed += self.checks if isinstance(self.checks, tuple) else ()
-        found = [(f":{n}" * (len(listed) > 1), check) for n, check in enumerate(listed, 1)]
+        found = [(f":{n}" if len(listed) > 1 else "", check) for n, check in enumerate(listed, 1)]
         found += [(f":{name}", check) for name, check in named.items()]
         return [(check.id or f"service:{instance}{end}", check) for end, check in found]
 

@@ -138,7 +138,7 @@ class Doctor:
             each if len(each.nodes) == 1 else structs.replace(each, severity="warning")
             for each in self._own(found)
         ]
-        for each in problems.current():
+        for each in self._agent.problems():
             if each.kind not in known and each in problems.examined:
                 _log.warning("%s; on %s, %s", each.cause, " or ".join(each.nodes), each.remedy)
                 self._agent.record("problem", each.cause)

@@ -10,6 +10,7 @@ from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
 from serfd.agent.catalog import Catalog, ServiceRule
 from serfd.agent.differences import differences
+from serfd.agent.node_checks import CheckResult, NodeChecks
 from serfd.agent.registry import CheckStatus
 from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.watches import Watch
@@ -152,6 +153,8 @@ __all__ = [
     "CheckStatus",
     "CheckSettings",
     "CheckPlan",
+    "NodeChecks",
+    "CheckResult",
     "Rounds",
     "Health",
     "RunQueues",

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.python.failure import Failure
 
 from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.mailbox import Journal, Mailbox
@@ -340,13 +339,9 @@ class PluginHost:
                 raise ConfigError(f"plugin {plugin.name!r}: {FIRST_TAGS}: {error}") from None
         if not tags:
             return
-        refused: list[Failure] = []
-        # If the tags file cannot be written, the Deferred has failed already. Otherwise it fires
-        # when the tags have been gossiped, which must not delay the start.
-        _ = self._agent.update_tags(tags).addErrback(refused.append)
-        if refused:
-            cause = refused[0].value
-            raise ConfigError(f"{FIRST_TAGS}: {cause}") from cause
+        # The tags hold at once. The start waits neither for gossip nor for the tags file, which
+        # reports its own problem: on a full disk, too, a node must be able to say it is critical.
+        _ = self._agent.update_tags(tags).addErrback(lambda failure: failure.trap(CommandError))
 
     async def _prepare_leave(self) -> None:
         await deferLater(self._clock, 0)  # a hook may have called for the leave

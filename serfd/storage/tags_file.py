@@ -5,8 +5,7 @@ import logging
 import re
 from collections.abc import Mapping
 
-from serfd.errors import CommandError, ConfigError
-from serfd.storage.atomic_file import write_atomically
+from serfd.errors import ConfigError
 from serfd.user_files import read_text, syntax_hint
 
 _SHOWN_MAX = 60
@@ -35,13 +34,10 @@ def load_tags(file: str) -> dict[str, str]:
     return tags
 
 
-def save_tags(file: str, tags: Mapping[str, str]) -> None:
-    """Replace the file, which only its owner may read. Raises CommandError."""
+def encode_tags_file(tags: Mapping[str, str]) -> bytes:
+    """Return the content of the file, byte for byte as Serf writes it."""
     lines = ",\n".join(f"  {_quoted(key)}: {_quoted(tags[key])}" for key in sorted(tags))
-    try:
-        write_atomically(file, f"{{\n{lines}\n}}".encode() if tags else b"{}")
-    except OSError as error:
-        raise CommandError(f"cannot write the tags file {file}: {error.strerror}") from None
+    return f"{{\n{lines}\n}}".encode() if tags else b"{}"
 
 
 def _decode(text: str) -> dict[str, str]:

@@ -16,7 +16,7 @@ from heapq import nlargest
 from twisted.internet.defer import DeferredLock
 
 from serfd.agent.selection import Selection
-from serfd.errors import CommandError
+from serfd.errors import CommandError, NotStored
 from serfd.events import Event, Member, MemberEvent, MemberEventKind, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.toolkit.lease import Lease
@@ -409,6 +409,8 @@ class Owners:
             return
         try:
             await self._agent.update_tags(new, delete=old)
+        except NotStored:
+            pass  # the tags are announced, and the tags file reports its own problem
         except CommandError as error:
             self._refused |= new.keys()
             names = ", ".join(new)

@@ -20,6 +20,7 @@ from serfd.net.driver import Driver
 from serfd.serf.node import Node
 from serfd.storage.tags_file import load_tags
 from serfd.wire.sealing import Keyring
+from tests.plugins.agents import agent_in
 
 
 class Resolver:
@@ -144,35 +145,28 @@ def test_a_command_with_invalid_arguments_fails() -> None:
     assert "512" in str(error)
 
 
-def test_tags_are_saved_before_their_event(tmp_path: Path) -> None:
+def test_tags_are_stored_when_their_command_ends(serf_cluster, tmp_path: Path) -> None:
     file = tmp_path / "tags.json"
-    agent, reactor = start_agent(tags_file=str(file))
+    cluster = serf_cluster(2, tags_file=file)
+    agent = agent_in(cluster)
     in_the_file: list[dict[str, str]] = []
-    agent.subscribe(lambda event: in_the_file.append(load_tags(str(file))))
     for tags, delete in ({"a": "1", "b": "2"}, []), ({"c": "3"}, ["a"]):
         updated = agent.update_tags(tags, delete=delete)
-        reactor.advance(1)
-        assert outcome(updated) is None
+        updated.addCallback(lambda _: in_the_file.append(load_tags(str(file))))
+        cluster.run(1)
     assert in_the_file == [{"a": "1", "b": "2"}, {"b": "2", "c": "3"}]
     assert dict(agent.tags) == {"b": "2", "c": "3"}
+    assert file.stat().st_mode & 0o777 == 0o600
 
 
-def test_tags_that_are_too_long_or_cannot_be_saved_change_nothing(tmp_path: Path) -> None:
+def test_tags_that_are_too_long_change_nothing(serf_cluster, tmp_path: Path) -> None:
     file = tmp_path / "tags.json"
-    agent, reactor = start_agent(tags_file=str(file))
-    updated = agent.update_tags({"a": "1"})
-    reactor.advance(1)
-    assert outcome(updated) is None
+    agent = agent_in(serf_cluster(1, tags_file=file))
+    agent.update_tags({"a": "1"})
     assert str(outcome(agent.update_tags({"a": "x" * 600}))) == (
         "Encoded length of tags exceeds limit of 512 bytes"
     )
-    assert load_tags(str(file)) == {"a": "1"}
-    (tmp_path / "tags.json.new").mkdir()
-    assert str(outcome(agent.update_tags({"a": "2"}))) == (
-        f"cannot write the tags file {file}: Is a directory"
-    )
-    assert dict(agent.tags) == {"a": "1"}
-    assert load_tags(str(file)) == {"a": "1"}
+    assert dict(agent.tags) == load_tags(str(file)) == {"a": "1"}
 
 
 def test_tags_can_be_checked_without_changing_them() -> None:

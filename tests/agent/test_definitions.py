@@ -5,6 +5,7 @@ import json
 import pytest
 
 from serfd.agent.definitions import Definitions
+from serfd.agent.services_file import as_json, from_json
 from serfd.config.durations import Seconds
 from serfd.config.services import ServiceCheck, ServiceSettings
 
@@ -15,10 +16,10 @@ def test_spaces_and_joiners_are_stored_in_a_form_that_0_3_0_accepts():
     settings = ServiceSettings(
         tags=(TEXT,), meta={TEXT: TEXT}, check=ServiceCheck(ttl=Seconds(5.0))
     )
-    registered = Definitions(maintenance={TEXT: "why"}).with_instance(TEXT, settings)
-    stored = json.dumps(registered.as_json(), ensure_ascii=False)
+    registered = Definitions().with_instance(TEXT, settings), {TEXT: "why"}
+    stored = json.dumps(as_json(*registered), ensure_ascii=False)
     assert stored.isprintable()
-    assert Definitions.from_json(json.loads(stored)) == registered
+    assert from_json(json.loads(stored)) == registered
 
 
 def test_a_name_must_fit_with_its_escapes():

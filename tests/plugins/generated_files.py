@@ -65,7 +65,7 @@ class Node(Agent):
         self.seen: dict[str, Member] = {}
         self.watches = Watches(self, lambda: self.trust)
         self.history = History(self)
-        self.problem_list = ProblemList(self, None, None, 0)
+        self.problem_list = ProblemList(self, 0, lambda: 0)
         self.put(member("me", 1))
 
     @property

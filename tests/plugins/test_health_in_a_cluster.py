@@ -197,17 +197,6 @@ def test_maintenance_set_by_hand_is_kept_until_somebody_ends_it(serf_cluster):
     assert tag(cluster) == "passing"
 
 
-def test_maintenance_begins_even_if_it_cannot_be_written_down(serf_cluster):
-    cluster = serf_cluster(2)
-    cluster.load("health", checks=TTL)
-    folder = cluster.plugin("health")._agent.state_dir
-    (folder / "maint.new").mkdir()
-    cluster.update_tags("n1", health="maint")
-    cluster.run(60)
-    assert tag(cluster) == "maint"
-    assert "a restart undoes it: " in cluster.log
-
-
 def test_a_node_is_critical_if_maintenance_ends_before_its_checks_have_run(serf_cluster):
     cluster = serf_cluster(2)
     cluster.load("health", checks=TTL)

@@ -19,7 +19,7 @@ from serfd.metrics import Metrics
 from serfd.serf.snapshot import Remembered, replay
 from serfd.storage.keyring_file import RETRY_AFTER, KeyringFile, load_keyring
 from serfd.storage.snapshot_file import FLUSH_WITHIN, SnapshotFile
-from serfd.storage.tags_file import load_tags, save_tags
+from serfd.storage.tags_file import encode_tags_file, load_tags
 from tests.disk import Crash, Disk, recorded
 from tests.storage.test_snapshot_file import Threads
 
@@ -64,7 +64,10 @@ def _admitted(path: str) -> int:
 
 FILES = {
     "keyring": Whole(_write_keyring, lambda path: load_keyring(path)[0][0]),
-    "tags": Whole(lambda path, state: save_tags(path, {"state": str(state)}), _read_tags),
+    "tags": Whole(
+        lambda path, state: write_atomically(path, encode_tags_file({"state": str(state)})),
+        _read_tags,
+    ),
     "requests of the runner": Whole(_admit, _admitted),
     "a plugin's own": Whole(
         lambda path, state: write_atomically(path, b"%d" % state),

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from serfd.errors import CommandError, ConfigError
-from serfd.storage.tags_file import load_tags, save_tags
+from serfd.errors import ConfigError
+from serfd.storage.tags_file import encode_tags_file, load_tags
 from serfd.user_files import SIZE_MAX
 
 # What a real agent (0.9.4) wrote when it got these tags on its command line.
@@ -23,13 +23,8 @@ WRITTEN = (
 
 
 @pytest.mark.parametrize(("tags", "written"), [(TAGS, WRITTEN), ({}, b"{}")])
-def test_tags_are_written_as_a_real_agent_writes_them(
-    tmp_path: Path, tags: dict[str, str], written: bytes
-) -> None:
-    file = tmp_path / "tags.json"
-    save_tags(str(file), tags)
-    assert file.read_bytes() == written
-    assert file.stat().st_mode & 0o777 == 0o600
+def test_tags_are_written_as_a_real_agent_writes_them(tags: dict[str, str], written: bytes) -> None:
+    assert encode_tags_file(tags) == written
 
 
 TEXT = st.text()  # without surrogates, which a UTF-8 file cannot contain
@@ -38,9 +33,8 @@ TEXT = st.text()  # without surrogates, which a UTF-8 file cannot contain
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.dictionaries(TEXT, TEXT))
 def test_saved_tags_are_loaded(tmp_path: Path, tags: dict[str, str]) -> None:
-    file = str(tmp_path / "tags.json")
-    save_tags(file, tags)
-    assert load_tags(file) == tags
+    (file := tmp_path / "tags.json").write_bytes(encode_tags_file(tags))
+    assert load_tags(str(file)) == tags
 
 
 @pytest.mark.parametrize(
@@ -87,12 +81,3 @@ def test_the_error_names_an_invalid_file(tmp_path: Path, content: bytes, why: st
 def test_the_error_names_a_file_that_cannot_be_read(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=f"^tags_file {tmp_path}: Is a directory"):
         load_tags(str(tmp_path))
-
-
-def test_an_error_of_writing_is_reported_and_the_old_file_stays(tmp_path: Path) -> None:
-    file = tmp_path / "tags.json"
-    save_tags(str(file), {"a": "1"})
-    (tmp_path / "tags.json.new").mkdir()
-    with pytest.raises(CommandError, match=f"^cannot write the tags file {file}: Is a directory"):
-        save_tags(str(file), {"a": "2"})
-    assert load_tags(str(file)) == {"a": "1"}

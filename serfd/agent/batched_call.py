@@ -1,0 +1,42 @@
+"""`BatchedCall`: lets the results of many checks share one announcement."""
+
+from collections.abc import Callable
+from typing import Any
+
+from serfd.limits import Bucket
+
+ANNOUNCEMENT_RATE, ANNOUNCEMENT_BURST = 10.0, 5.0
+"""How often the results of checks are announced, per second and in one moment. Further results
+wait for at most a tenth of a second, and are announced together."""
+
+
+class BatchedCall:
+    """Calls a function on request: at once, unless requests come in a flood.
+
+    An announcement looks at all checks of the node, and reaches every member. When a thousand
+    checks start, or fail for the same reason, one for each of them would stall the daemon.
+    """
+
+    def __init__(self, clock: Any, function: Callable[[], None]) -> None:
+        self._clock = clock
+        self._function = function
+        self._allowance = Bucket(ANNOUNCEMENT_RATE, ANNOUNCEMENT_BURST)
+        self._planned: Any = None
+
+    def request(self) -> None:
+        """Call the function now, or soon."""
+        if self._planned is not None:
+            return
+        if self._allowance.take(self._clock.seconds()):
+            self._function()
+        else:
+            self._planned = self._clock.callLater(1 / ANNOUNCEMENT_RATE, self.flush)
+
+    def flush(self) -> None:
+        """Make the planned call now, if there is one."""
+        planned, self._planned = self._planned, None
+        if planned is not None:
+            if planned.active():
+                planned.cancel()
+            self._allowance.take(self._clock.seconds())
+            self._function()

@@ -1,0 +1,99 @@
+"""`Maintenance`: the instances that are withdrawn on purpose, or the whole node, and why."""
+
+import logging
+from collections.abc import Callable, Container, Mapping
+from pathlib import Path
+
+from twisted.python.failure import Failure
+
+from serfd.agent.check_owner import Record
+from serfd.agent.definitions import NODE
+from serfd.agent.node_health import NodeHealth
+from serfd.agent.running_node import RunningNode
+from serfd.checks.verdict import one_line
+
+_log = logging.getLogger("serfd.services")
+
+
+class Maintenance:
+    """Begins and ends maintenance. The registry stores `reasons`, and publishes the instances.
+
+    The node is in maintenance while it has the tag health=maint, which people can also set and
+    delete by hand. A tag set by hand becomes one of `reasons`, and so outlasts a restart, only
+    while a plugin checks the node. Without one, it is a tag like any other.
+    """
+
+    def __init__(
+        self,
+        node: RunningNode,
+        health: NodeHealth,
+        record: Record,
+        changed_by_hand: Callable[[], None],
+    ) -> None:
+        """`changed_by_hand` is called when `reasons` has followed the tag, and must be stored."""
+        self._node = node
+        self._health = health
+        self._record = record
+        self._changed_by_hand = changed_by_hand
+        self.reasons: dict[str, str] = {}
+        """By the id of the instance, or `NODE`; a reason may be empty."""
+        self._old_files: set[Path] = set()
+        """The empty files by which the health plugin of 0.2.0 and 0.3.0 remembered the tag."""
+
+    def current(self) -> Mapping[str, str]:
+        """Return `reasons`, and the node also if its tag is not remembered."""
+        by_hand = {NODE: ""} if self._health.is_in_maintenance else {}
+        return {**by_hand, **self.reasons}
+
+    def resume(self, reasons: Mapping[str, str]) -> None:
+        """Continue the maintenance that was stored."""
+        self.reasons = dict(reasons)
+        if NODE in reasons:
+            self._health.begin_maintenance()
+
+    def begin(self, instance: str, reason: str) -> None:
+        """Withdraw an instance or the node; if it is withdrawn already, replace the reason."""
+        self.reasons[instance] = one_line(reason)
+        self._log(instance, f"begins: {self.reasons[instance] or 'no reason given'}")
+        if instance == NODE:
+            self._health.begin_maintenance()
+
+    def end(self, instance: str) -> None:
+        """Let the checks decide again."""
+        self.reasons.pop(instance, None)
+        self._log(instance, "ends")
+        if instance == NODE:
+            self._health.end_maintenance()
+            self._remove_old_files()
+
+    def keep_only(self, instances: Container[str]) -> None:
+        """Forget the maintenance of instances that are gone."""
+        self.reasons = {k: v for k, v in self.reasons.items() if k == NODE or k in instances}
+
+    def follow_tag(self, *, remember: bool) -> None:
+        """Notice that somebody has deleted health=maint or, with `remember`, has set it."""
+        if NODE in self.reasons and not self._health.is_in_maintenance:
+            self.end(NODE)
+            self._changed_by_hand()
+        elif remember and NODE not in self.reasons and self._health.is_in_maintenance:
+            self.begin(NODE, "")
+            self._changed_by_hand()
+
+    def take_over(self, old_file: Path) -> None:
+        """Remove a file of an earlier release when the maintenance that it stands for has ended."""
+        self._old_files.add(old_file)
+        if not self._health.is_in_maintenance:
+            self._remove_old_files()
+
+    def _log(self, instance: str, what: str) -> None:
+        _log.info("maintenance of %s %s", repr(instance) if instance else "this node", what)
+        self._record("maint", f"maintenance of {instance or 'the node'} {what}")
+
+    def _remove_old_files(self) -> None:
+        while self._old_files:
+            removed = self._node.in_thread(self._old_files.pop().unlink, missing_ok=True)
+            _ = removed.addErrback(_not_removed)
+
+
+def _not_removed(failure: Failure) -> None:
+    _log.error("A restart will begin maintenance again: %s", failure.getErrorMessage())

@@ -1,0 +1,233 @@
+"""`RunningNode`: what `Agent` and its parts, such as the registry and the history, all use."""
+
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from random import Random
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
+
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+
+from serfd.agent.built_in_queries import BuiltInQueries
+from serfd.agent.problem_list import ProblemList
+from serfd.config.durations import Seconds
+from serfd.config.settings import Config
+from serfd.effects import Command
+from serfd.events import (
+    Event,
+    MemberEvent,
+    Query,
+    Service,
+    UserEvent,
+)
+from serfd.limits import event_lines
+from serfd.metrics import Metrics
+from serfd.net.threads import FILES, ThreadPools, Threads
+from serfd.problems import NodeProblem
+from serfd.storage.state_file import StateFile
+from serfd.storage.tags_file import encode_tags_file
+from serfd.subprocesses.process import ProcessResult, run_process
+from serfd.text import cut, escape_line
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.serf.node import Node
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_log = logging.getLogger("serfd.agent")
+
+
+class NodeDriver(Protocol):
+    """What the agent needs of `serfd.net.driver.Driver`; a simulated node has another driver."""
+
+    internal_errors: int
+    send_errors: int
+
+    def run(
+        self, ask: Callable[Concatenate[float, P], Command[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run a command on the node; fires with its result, or fails with a CommandError."""
+
+    def ask(
+        self,
+        ask: Callable[Concatenate[float, P], Command[T]],
+        answered: Callable[[Any], None],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> "Deferred[T]":
+        """Like `run`; `answered` is called with each answer that arrives before the result."""
+
+
+class RunningNode:
+    """A node with its driver, clock and threads. It announces changes and passes on events."""
+
+    def __init__(
+        self, config: Config, node: "Node", driver: NodeDriver, reactor: Any, *, port: int
+    ) -> None:
+        """See `Agent`."""
+        self._node = node
+        self._driver = driver
+        self.reactor = reactor
+        """Twisted's. It is `Any` because plugins pass it to functions of Twisted, each of which
+        asks for another interface."""
+        self.threads: Threads = ThreadPools(reactor)
+        self.random = Random()
+        """The plugins' source of randomness; a simulated node seeds it."""
+        self._event_lines = event_lines(_log)
+        self._listeners: list[Callable[[Event], None]] = []
+        self.built_in_queries = BuiltInQueries(self.respond)
+        self.problem_list = ProblemList(node, port, lambda: driver.internal_errors)
+        self._has_tags_file = bool(config.tags_file)
+        self._tags_file = StateFile(
+            Path(config.tags_file) if config.tags_file else None,
+            lambda: node.tags,
+            self.in_thread,
+            reactor,
+            encode=encode_tags_file,
+        )
+        self._tags_file.problem.connect(self.report_problem)
+
+    @property
+    def name(self) -> str:
+        """This node's name."""
+        return self._node.name
+
+    @property
+    def tags(self) -> Mapping[str, str]:
+        """This node's current tags."""
+        return self._node.tags
+
+    @property
+    def metrics(self) -> Metrics:
+        """The node's counters and measurements; plugins may add their own."""
+        return self._node.metrics
+
+    def wall_clock(self) -> float:
+        """Return the seconds since 1970."""
+        return time.time()  # noqa: TID251 - a date, not a duration
+
+    def update_tags(
+        self, tags: Mapping[str, str], *, delete: Sequence[str] = ()
+    ) -> "Deferred[None]":
+        """Delete the tags in `delete`, then set `tags`; fires when that is gossiped and stored.
+
+        Fails with CommandError, and changes nothing, if the tags would be too long. Any change may
+        be a withdrawal, so none waits for the disk: if the tags file cannot be written, the tags
+        are announced all the same, and the error is NotStored.
+        """
+        return Deferred.fromCoroutine(self._update_tags(tags, delete))
+
+    def check_tags(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> None:
+        """Raise CommandError if `update_tags` with these arguments would make the tags too long."""
+        self._node.tags_after(tags, delete=delete)
+
+    def tags_room(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> int:
+        """Return how many bytes `update_tags` with these arguments would leave for more tags.
+
+        A negative number says by how many bytes the tags would be too long.
+        """
+        return self._node.tags_room(tags, delete=delete)
+
+    def publish_services(self, services: Sequence[Service]) -> None:
+        """Replace this node's services, which `check_services` has accepted."""
+        _ = self._driver.run(self._node.publish_services, services).addErrback(
+            lambda why: _log.warning("cannot publish the services: %s", why.getErrorMessage())
+        )
+
+    def check_services(self, services: Sequence[Service]) -> None:
+        """Raise CommandError if this node cannot have these services."""
+        self._node.check_services(services)
+
+    def respond(self, query: Query, payload: bytes) -> "Deferred[None]":
+        """Answer a query, once and before its deadline. Fails with CommandError."""
+        return self._driver.run(self._node.respond, query, payload)
+
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]:
+        """List a problem until the result is called."""
+        return self.problem_list.report(problem)
+
+    def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]:
+        """Call `listener` with every event from now on. Returns a function that ends this."""
+        self._listeners.append(listener)
+
+        def end() -> None:
+            if listener in self._listeners:
+                self._listeners.remove(listener)
+
+        return end
+
+    def in_thread(
+        self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run blocking code in one of the threads for serfd's own files; fires with its result."""
+        return self.threads.run(FILES, function, *args, **kwargs)
+
+    def run(
+        self,
+        argv: Sequence[str],
+        *,
+        stdin: bytes = b"",
+        env: Mapping[str, str],
+        timeout: Seconds | None,
+        output_max: int,
+        pid_file: str = "",
+    ) -> "Deferred[ProcessResult]":
+        """Run a program in its own process group; fires when it has ended, whatever its status.
+
+        Fails with OSError if the program cannot be started.
+
+        Args:
+            argv: the program and its arguments.
+            stdin: the bytes that it reads on stdin.
+            env: its environment.
+            timeout: after this time the whole process group gets SIGTERM, and SIGKILL 5 s later.
+            output_max: bytes kept of the end of stdout and of the end of stderr.
+            pid_file: keeps the program from running twice; see `run_process`.
+        """
+        return run_process(
+            self.reactor,
+            argv,
+            stdin=stdin,
+            env=env,
+            timeout=timeout,
+            output_max=output_max,
+            pid_file=pid_file,
+        )
+
+    def publish(self, event: Event) -> None:
+        """Pass an event to all listeners, even if one of them raises. Called by the driver."""
+        kind, now = type(event).__name__, self.reactor.seconds()
+        self._event_lines(logging.INFO, kind, now, "Received event: %s", _shown(event))
+        if isinstance(event, Query):
+            self.built_in_queries.received(event)
+        failed: Exception | None = None
+        for listener in tuple(self._listeners):
+            try:
+                listener(event)
+            except Exception as error:  # noqa: BLE001 - raised below, after the other listeners
+                failed = error
+        if failed is not None:
+            raise failed
+
+    async def _update_tags(self, tags: Mapping[str, str], delete: Sequence[str]) -> None:
+        if not self._has_tags_file:
+            return await self._driver.run(self._node.update_tags, tags, delete=delete)
+        self.check_tags(tags, delete=delete)
+        announced = self._driver.run(self._node.update_tags, tags, delete=delete)
+        try:
+            await gatherResults([announced, self._tags_file.commit()], consumeErrors=True)
+        except FirstError as error:
+            error.subFailure.raiseException()
+
+
+def _shown(event: Event) -> str:
+    """Return `member-join`, `user-event: deploy` or `query: load`, as Serf logs (spec/agent 6)."""
+    match event:
+        case MemberEvent():
+            return event.name
+        case UserEvent():
+            return f"user-event: {escape_line(cut(event.name))}"
+        case Query():
+            return f"query: {escape_line(cut(event.name))}"

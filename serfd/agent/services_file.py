@@ -1,0 +1,57 @@
+"""The content of `services.json`: what programs have registered, and what is in maintenance.
+
+serfd 0.3.0 reads the same format.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from serfd.agent.definitions import Definitions, duration_text
+from serfd.config.load import convert
+from serfd.config.services import ServiceCheck, ServiceSettings
+from serfd.wire.portable_text import escaped, unescaped
+
+FILE = "services.json"
+
+
+class _StoredCheck(msgspec.Struct):
+    instance: str
+    check: ServiceCheck
+
+
+class _Stored(msgspec.Struct):
+    instances: Mapping[str, ServiceSettings]
+    checks: Mapping[str, _StoredCheck]
+    maintenance: Mapping[str, str]
+
+
+def as_json(registered: Definitions, maintenance: Mapping[str, str]) -> Any:
+    """Return plain values; `maintenance` has the reasons by instance."""
+    stored = _Stored(
+        {escaped(k): _with_text(v, escaped) for k, v in registered.instances.items()},
+        {
+            escaped(check): _StoredCheck(escaped(each.instance), each.settings)
+            for check, each in registered.checks.items()
+        },
+        {escaped(instance): reason for instance, reason in maintenance.items()},
+    )
+    return msgspec.to_builtins(stored, enc_hook=duration_text)
+
+
+def from_json(value: Any) -> tuple[Definitions, Mapping[str, str]]:
+    """Return the arguments of `as_json`. Raises ValueError."""
+    stored = convert(value, _Stored)
+    instances = {unescaped(k): _with_text(v, unescaped) for k, v in stored.instances.items()}
+    registered = Definitions(instances).with_checks(
+        (unescaped(check), unescaped(each.instance), each.check)
+        for check, each in stored.checks.items()
+    )
+    return registered, {unescaped(k): reason for k, reason in stored.maintenance.items()}
+
+
+def _with_text(settings: ServiceSettings, change: Callable[[Any], Any]) -> ServiceSettings:
+    name, tags, meta = change((settings.name, settings.tags, settings.meta))
+    return replace(settings, name=name, tags=tags, meta=meta)

@@ -1,0 +1,160 @@
+"""No failure to store holds back a withdrawal, and each such failure is one of the problems."""
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from serfd.errors import NotStored
+from serfd.hooks import Owners
+from serfd.storage.state_file import RETRY, WRITE_TIME_MAX
+from serfd.storage.tags_file import load_tags
+from tests.agent.test_agent import outcome
+from tests.plugins.agents import agent_in
+
+TTL = {"ttl": "1h"}
+FILES = ("tags", "services.json", "service-reports.json", "health/reports.json")
+
+
+class FullDisk:
+    """Lets every write fail: a directory is in the way of the file's next version."""
+
+    def __init__(self, folder):
+        self._obstacles = [folder / f"{name}.new" for name in FILES]
+
+    def fail(self, agent):
+        for each in self._obstacles:
+            each.mkdir(parents=True)
+
+    def recover(self):
+        for each in self._obstacles:
+            each.rmdir()
+
+
+class HangingDisk:
+    """Lets the threads that write the daemon's files wait."""
+
+    def __init__(self, folder):
+        self._waiting = []
+
+    def fail(self, agent):
+        self._threads = agent._agent.threads
+        self._threads.run = self._wait
+
+    def recover(self):
+        del self._threads.run
+        for each in self._waiting:
+            each.callback(None)
+
+    def _wait(self, *args):
+        self._waiting.append(Deferred().addCallback(lambda _: self._threads.run(*args)))
+        return self._waiting[-1]
+
+
+@pytest.fixture(params=[FullDisk, HangingDisk])
+def disk(request, tmp_path):
+    return request.param(tmp_path)
+
+
+@pytest.fixture
+def cluster(serf_cluster, tmp_path):
+    return serf_cluster(2, state_dir=tmp_path, tags_file=tmp_path / "tags")
+
+
+@pytest.fixture
+def agent(cluster):
+    """That of n1, whose checks pass: the plugin's `app`, `disk` of the node, and that of `web`."""
+    cluster.load("health", checks={"app": TTL}, hold="0s")
+    agent = agent_in(cluster)
+    agent.update_tags({"role": "db"})
+    agent.registry.register("web", {"check": TTL})
+    agent.registry.register_check("", TTL | {"id": "disk"})
+    for check in ("web", "disk"):
+        agent.registry.report(check)
+    cluster.query("_health", "app passing")
+    cluster.run(2)
+    return agent
+
+
+def seen(cluster):
+    member = cluster.member("n1", seen_by="n2")
+    services = {each.id: each.health for each in member.services}
+    return {"health": member.tags["health"], "role": member.tags.get("role")} | services
+
+
+def unwritable(agent):
+    return [each.cause for each in agent.problems() if each.kind == "file"]
+
+
+WITHDRAWALS = {
+    "a check of the plugin": (
+        lambda a: a.query("_health", b"app critical") and None,
+        {"health": "critical"},
+    ),
+    "a check of the node": (
+        lambda a: a.registry.report("disk", "critical"),
+        {"health": "critical"},
+    ),
+    "a check of a service": (lambda a: a.registry.report("web", "critical"), {"web": "critical"}),
+    "maintenance": (lambda a: a.registry.set_maintenance("", enable=True), {"health": "maint"}),
+    "that of a service": (
+        lambda a: a.registry.set_maintenance("web", enable=True),
+        {"web": "maint"},
+    ),
+    "that by hand": (lambda a: a.update_tags({"health": "maint"}), {"health": "maint"}),
+    "deregistration": (lambda a: a.registry.deregister("web"), {"web": None}),
+    "a deleted role": (lambda a: a.update_tags({}, delete=["role"]), {"role": None}),
+}
+
+
+@pytest.mark.parametrize("name", WITHDRAWALS)
+def test_a_withdrawal_is_announced_at_once_and_stored_later(cluster, agent, disk, tmp_path, name):
+    withdraw, change = WITHDRAWALS[name]
+    assert seen(cluster) == {"health": "passing", "role": "db", "web": "passing"}
+    disk.fail(agent)
+    results = []
+    if (command := withdraw(agent)) is not None:
+        command.addErrback(lambda failure: results.append(failure.type))
+    cluster.run(1)
+    assert {key: seen(cluster).get(key) for key in change} == change
+    cluster.run(WRITE_TIME_MAX)
+    assert results == ([] if command is None else [NotStored])
+    assert unwritable(agent)[0].startswith(f"cannot write {tmp_path}")
+    disk.recover()
+    cluster.run(RETRY)
+    assert unwritable(agent) == []
+    assert load_tags(str(tmp_path / "tags")) == agent.tags
+    if "role" not in change:  # a simulated node does not read its tags file
+        cluster.fail("n1")
+        cluster.restart("n1")
+        cluster.run(1)
+        assert {key: seen(cluster).get(key) for key in change} == change
+
+
+def test_a_node_starts_as_critical_on_a_full_disk(cluster, agent, tmp_path):
+    cluster.query("_health", "app critical")
+    FullDisk(tmp_path).fail(agent)
+    cluster.restart("n1")
+    assert seen(cluster)["health"] == "critical"
+
+
+def test_an_owner_says_each_time_that_it_is_unfit(cluster, agent, disk):
+    owners = Owners(agent, sticky=True)
+    disk.fail(agent)
+    for is_fit in (False, True, False):
+        owners.set_fit("job", is_fit=is_fit)
+        cluster.run(WRITE_TIME_MAX + 1)
+        tags = cluster.member("n1", seen_by="n2").tags
+        assert any(tag.startswith("unfit") for tag in tags) != is_fit
+    assert cluster.stats("idle").errors == 0
+    disk.recover()
+
+
+def test_a_stop_waits_for_the_tags_file(cluster, agent, tmp_path):
+    disk = HangingDisk(tmp_path)
+    disk.fail(agent)
+    for value in "12":
+        agent.update_tags({"step": value})
+    stopped = agent._agent.stop()
+    assert not stopped.called
+    disk.recover()
+    outcome(stopped)
+    assert load_tags(str(tmp_path / "tags"))["step"] == "2"
