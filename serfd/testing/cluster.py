@@ -88,6 +88,8 @@ class SerfCluster:
             for process in self.simulation.running:
                 self._listen_to(process)
             _ = self._hosts[HOST]  # starts its daemon
+            for name in self.names:
+                self._hosts.give_services(name)
             self._closing = closing.pop_all()
 
     def __enter__(self) -> "SerfCluster":
@@ -218,14 +220,15 @@ class SerfCluster:
         self._listen_to(process)
         if tags:
             self.simulation.update_tags(name, tags)
+        self._hosts.give_services(name)
         self._meet(process)
 
     def leave(self, name: str) -> None:
         """Let a node leave gracefully and stop, with its plugins."""
         process = self._nodes.running(name)
-        if name in self._hosts:
-            self._hosts[name].leave()
-            self.stop(name)
+        if node := self._hosts.node(name):
+            node.leave()
+            node.stop()
         else:
             self._wait.command(self.simulation.leave(name))
         self._wait.until(
@@ -237,8 +240,8 @@ class SerfCluster:
         """Crash a node, whose plugins then miss their `stop`; wait until all others notice."""
         process = self._nodes.running(name)
         self.simulation.kill(name)
-        if name in self._hosts:
-            self._hosts[name].end()
+        if node := self._hosts.node(name):
+            node.end()
         self._wait.until(
             lambda: self._nodes.all_see(process, Status.FAILED),
             f"every node sees that {name} failed",
@@ -252,13 +255,13 @@ class SerfCluster:
         """
         if name not in self.simulation.processes:
             raise ValueError(f"there is no node {name!r} to restart, {self._nodes}")
-        if name in self._hosts and self._hosts[name].is_running:
-            self._hosts[name].stop()
+        node = self._hosts.node(name)
+        if node and node.is_running:
+            node.stop()
         process = self.simulation.restart(name, rejoin=False)
-        if name in self._hosts:
-            self._hosts[name].start(process)
-        else:
-            self._listen_to(process)
+        self._listen_to(process)
+        if node:
+            node.start(process)
         self._meet(process)
 
     def forget(self, name: str) -> None:
@@ -364,7 +367,7 @@ class SerfCluster:
     def answer(self, query: str, answers: Mapping[str, bytes | str]) -> None:
         """Let nodes answer each query of this name from now on: `{"n2": "0.5"}`."""
         for node in answers:
-            if node in self._hosts:
+            if self._hosts.is_for_plugins(node):
                 raise ValueError(f"{node} answers with its plugins")
         self._answers |= {(node, query): _bytes(payload) for node, payload in answers.items()}
 
@@ -408,7 +411,7 @@ class SerfCluster:
         """Let a node send the answers set by `answer`, unless it runs plugins."""
 
         def heard(event: Event) -> None:
-            if isinstance(event, Query) and process.key not in self._hosts:
+            if isinstance(event, Query) and not self._hosts.is_for_plugins(process.key):
                 payload = self._answers.get((process.key, event.name))
                 if payload is not None:
                     self.simulation.respond(process.key, event, payload)
@@ -416,9 +419,9 @@ class SerfCluster:
         process.listeners.append(heard)
 
     def _meet(self, process: Process) -> None:
-        """Let a node join through another, unless it runs plugins; wait until all have met."""
+        """Let a node join through another, unless its daemon does; wait until all have met."""
         peers = self._nodes.peers(process)
-        if peers and process.key not in self._hosts:
+        if peers and self._hosts.node(process.key) is None:
             self._wait.command(self.simulation.join(process.key, peers[0].key))
         self._wait.until(lambda: self._nodes.met(process), f"{process.key} and all others have met")
         self.settle()

@@ -13,7 +13,8 @@ from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 from serfd.testing.nodes import HOST, Nodes
 from serfd.testing.virtual_child import as_built
-from serfd.testing.virtual_daemon import VirtualDaemon
+from serfd.testing.virtual_daemon import JoinOnce, VirtualDaemon
+from serfd.testing.virtual_machine import VirtualMachine
 from serfd.testing.waiting import Waiter
 
 __all__ = ["PluginNode", "PluginNodes"]
@@ -58,21 +59,23 @@ class PluginNode:
 
     def start(self, process: Process) -> None:
         """Start in a daemon's order: plugins collect events, the node joins, plugins start."""
-        self._daemon = daemon = VirtualDaemon(self._simulation, process, self._with(self._tables))
-        peers = self._nodes.peers(process)
-        self._wait.deferred(daemon.agent.join([other.key for other in peers[:1]]))
-        self._wait.deferred(daemon.host.start())
+        peers = [other.key for other in self._nodes.peers(process)]
+        self._daemon = VirtualDaemon(
+            VirtualMachine(self._simulation, process),
+            self._with(self._tables),
+            lambda agent: JoinOnce(agent, peers[:1]),
+        )
+        self._wait.coroutine(self._daemon.start())
         self._wait.settle()
 
     def leave(self) -> None:
         """Let the node leave; its daemon keeps running."""
-        self._wait.deferred(self.daemon.agent.leave())
+        self._wait.deferred(self.daemon.leave())
 
     def stop(self) -> None:
         """Stop the daemon without leaving: waiting events are delivered, then `stop`."""
         try:
-            self._wait.deferred(self.daemon.host.stop())
-            self._wait.deferred(self.daemon.agent.registry.stop())
+            self._wait.coroutine(self.daemon.stop())
         finally:
             self._simulation.stop(self.name)
             self.end()
@@ -80,6 +83,8 @@ class PluginNode:
     def end(self) -> None:
         """Release the daemon, whose process has ended."""
         self.daemon.end()
+        for plugin in self.daemon.plugins:
+            as_built(plugin).forget()
         self._daemon = None
 
     # Plugins.
@@ -132,9 +137,9 @@ class PluginNode:
         return self.plugin(name)
 
     def _reload(self, tables: Tables) -> None:
-        done = self.daemon.reload(self._with(tables))
+        change = self._wait.coroutine(self.daemon.prepare_reload(self._with(tables)))
         self._tables = tables
-        self._wait.deferred(done)
+        self._wait.coroutine(change())
         self._wait.settle()
 
     def _with(self, tables: Tables) -> Config:
@@ -158,7 +163,11 @@ class PluginNode:
 
 
 class PluginNodes:
-    """The nodes that run plugins, or have done so: `n1`, and others from their first plugin on."""
+    """The nodes that have a daemon, or had one. All others are bare nodes of the simulator.
+
+    `n1` always has one. Another node gets one with its first plugin, or at its start if the
+    configuration has services.
+    """
 
     def __init__(
         self,
@@ -175,20 +184,28 @@ class PluginNodes:
         self._config = config
         self._folders = folders
         self._by_name: dict[str, PluginNode] = {}
-
-    def __contains__(self, name: object) -> bool:
-        return name in self._by_name
+        self._only_for_services: set[str] = set()
 
     def __getitem__(self, name: str) -> PluginNode:
         """Return a node, with a daemon from now on. Raises ValueError if it does not run."""
+        self._only_for_services.discard(name)
         if name not in self._by_name:
-            process = self._nodes.running(name)
-            config = self._config if name == HOST else self._without_plugins(name)
-            self._by_name[name] = node = PluginNode(
-                name, self._simulation, self._nodes, self._wait, config, self._folders
-            )
-            node.start(process)
+            self._add(name)
         return self._by_name[name]
+
+    def node(self, name: str) -> PluginNode | None:
+        """Return a node if it has a daemon, or had one."""
+        return self._by_name.get(name)
+
+    def give_services(self, name: str) -> None:
+        """Start a daemon without plugins on a bare node, if the configuration has services."""
+        if self._config.services and name not in self._by_name:
+            self._only_for_services.add(name)
+            self._add(name)
+
+    def is_for_plugins(self, name: str) -> bool:
+        """Whether the test has used a node for plugins, which then answer its queries."""
+        return name in self._by_name and name not in self._only_for_services
 
     @property
     def running(self) -> list[PluginNode]:
@@ -201,12 +218,19 @@ class PluginNodes:
             return act(self[on])
         return [act(self[name]) for name in on]
 
+    def _add(self, name: str) -> None:
+        process = self._nodes.running(name)
+        config = self._config if name == HOST else self._without_plugins(name)
+        self._by_name[name] = node = PluginNode(
+            name, self._simulation, self._nodes, self._wait, config, self._folders
+        )
+        node.start(process)
+
     def _without_plugins(self, name: str) -> Config:
         folder = self._config.state_dir
         return msgspec.structs.replace(
             self._config,
             plugins={},
-            services={},
             event_handlers=[],
             state_dir=str(Path(folder) / name) if folder else "",
         )

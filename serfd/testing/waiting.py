@@ -1,8 +1,8 @@
 """Let virtual time pass until something is true, and fail as soon as a hook does."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -72,6 +72,10 @@ class Waiter:
         if isinstance(result, Failure):
             result.raiseException()
         return result
+
+    def coroutine(self, steps: Coroutine[Any, Any, T]) -> T:
+        """Run the coroutine to its end and return its result, or raise its exception."""
+        return self.deferred(Deferred.fromCoroutine(steps))
 
     def until(self, condition: Callable[[], object], what: str, *, limit: float = 0.0) -> None:
         """Let time pass until the condition holds.

@@ -8,13 +8,16 @@ import sys
 import time
 from collections import Counter
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from multiprocessing import get_context
+from pathlib import Path
 
 from serfd.sim.__main__ import parse_numbers, parse_seeds
 from serfd.sim.seeded_run import fewest_faults
 from serfd.sim.timeline import Timeline
 from serfd.sim.truth import SEEDS_MIN, Shares
+from tests.sweep import plan_files
 from tests.sweep.plan import Plan
 from tests.sweep.run import Run
 
@@ -22,9 +25,13 @@ from tests.sweep.run import Run
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.sweep", description=__doc__)
     add = parser.add_argument
-    add("--seeds", type=parse_seeds, default=range(1, 101), metavar="A-B|COUNT")
-    add("--seed", type=int, help="tell the story of this seed, with as few steps as still fail")
+    add("--seeds", type=parse_seeds, metavar="A-B|COUNT", help="by default 100")
+    add(
+        "--seed", type=int, help="show what happens with this seed, with as few steps as still fail"
+    )
     add("--only", type=parse_numbers, metavar="N,N", help="with --seed: these steps, or `none`")
+    add("--plan", metavar="FILE", help="play this plan; seeds then only decide chance in the run")
+    add("--save", metavar="FILE", help="with --seed: store the reduced plan, for --plan")
     add("--log", action="store_true", help="with --seed: show what the daemons log")
     add("--about", default="", metavar="WORD", help="only complaints that contain this word")
     add("--nodes", type=int, help="by default 3 to 50, by the seed")
@@ -37,6 +44,9 @@ def main():
     sys.unraisablehook = lambda _: None
     gc.disable()
     gc.freeze()
+    if options.plan and options.seed is None and options.seeds is None:
+        options.seed = plan_files.read(options.plan).seed
+    options.seeds = options.seeds or range(1, 101)
     return sweep(options) if options.seed is None else tell(options)
 
 
@@ -46,7 +56,7 @@ def sweep(options):
         results = (pool.imap if pool else map)(partial(_one_of_many, options), options.seeds)
         for seed, (complaints, judged, seconds) in zip(options.seeds, results, strict=True):
             for at, what in complaints.values():
-                print(f"seed {seed} FAILED: {what}; at {at:.1f} s of its story", flush=True)
+                print(f"seed {seed} FAILED: {what}; at {at:.1f} s of its run", flush=True)
             shares.add(judged)
             kinds.update(complaints.keys())
             failed, cpu, done = failed + bool(complaints), cpu + seconds, done + 1
@@ -57,33 +67,53 @@ def sweep(options):
     print(f"{shares}\n{done} seeds, {failed} failed, {cpu:.0f} s of CPU")
     if failed:
         print(", ".join(f"{kind}: {count}" for kind, count in kinds.most_common()))
-        print("the story of one: make sweep SEED=...")
+        print("what happens in one: make sweep SEED=...")
     return bool(failed or (shares.too_low and done >= SEEDS_MIN))
 
 
 def tell(options):
-    plan, only = Plan(options.seed, options.nodes), options.only
-    run = Run(plan, only)
+    whole, only = _plan(options, options.seed), options.only
+    run = Run(_with_only(whole, only))
     if only is None and (kind := next(iter(_by_kind(run, options)), None)):
-        only = fewest_faults(len(plan.steps), lambda few: kind in _by_kind(Run(plan, few), options))
-        run = Run(plan, only)
+        only = fewest_faults(
+            len(whole.steps), lambda few: kind in _by_kind(Run(_with_only(whole, few)), options)
+        )
+        run = Run(_with_only(whole, only))
+    plan = run.plan
+    if options.save:
+        Path(options.save).write_text(plan_files.as_text(plan))
     complaints = _by_kind(run, options).values()
     lines = Timeline.of(run.fleet.history).lines
     if options.log:
         lines += [(at, f"    {one.name}: {one.getMessage()}") for at, one in run.fleet.log]
     lines += [(at, f"FAILED: {what}") for at, what in complaints]
-    print(plan, end="\n\n")
+    print(plan_files.as_text(plan))
     for at, line in sorted(lines, key=lambda line: line[0]):
         print(f"{at:9.3f}  {line}")
     steps = f"--seed {plan.seed} --only {','.join(map(str, only or ())) or 'none'}"
+    if options.plan:
+        steps = f"--plan {options.plan} {steps}"
     print(f"again: python -m tests.sweep {steps} --log" if complaints else "all checks hold")
     return bool(complaints)
+
+
+def _plan(options, seed):
+    if options.plan:
+        return replace(plan_files.read(options.plan), seed=seed)
+    return Plan.drawn(seed, options.nodes)
+
+
+def _with_only(plan, numbers):
+    """Return the plan with the steps that have these numbers; with None, with all."""
+    if numbers is None:
+        return plan
+    return replace(plan, steps=[step for at, step in enumerate(plan.steps) if at in numbers])
 
 
 def _one_of_many(options, seed):
     started_at = time.process_time()
     gc.collect(1)
-    run = Run(Plan(seed, options.nodes))
+    run = Run(_plan(options, seed))
     return _by_kind(run, options), run.shares, time.process_time() - started_at
 
 

@@ -16,10 +16,12 @@ from serfd.sim.inflict import inflict
 from serfd.sim.process import STARTS, End
 from serfd.sim.truth import SHUTS_DOWN
 from serfd.subprocesses.process import ProcessResult
-from serfd.testing.virtual_daemon import EPOCH, VirtualDaemon
+from serfd.testing.virtual_daemon import VirtualDaemon
+from serfd.testing.virtual_machine import EPOCH
 from tests.sweep.audits import Span
 from tests.sweep.outputs import OUTPUTS, File
 from tests.sweep.plan import NAME, WARM_UP
+from tests.sweep.stand_ins import SweptMachine
 
 READ_EVERY = 10.0
 """Seconds after which a client asks a server again though the node's members have not changed."""
@@ -33,7 +35,7 @@ class Machine:
         folder.mkdir()
         self.output = OUTPUTS[fleet.plan.outputs[name]]
         self.edits = Counter()
-        self.daemon = self.joining = self.holding = self.listed = None
+        self.daemon = self.holding = self.listed = None
         self.is_ending = False
         self._fleet = fleet
         self._read_when = None
@@ -45,6 +47,10 @@ class Machine:
 
     def config(self):
         return load([], flags=self._fleet.plan.settings(self.name, self.folder, self.edits))
+
+    async def reload(self):
+        change = await self.daemon.prepare_reload(self.config())
+        await change()
 
     def settle(self):
         self._fleet.pass_time(1e-5)
@@ -69,6 +75,9 @@ class Machine:
         fleet.programs.append(span)
         if program in ("gained", "lost", "once"):
             fleet.record.note(self.name, "runs", f"`{program}`")
+        if program == "once":
+            _, announcement = fleet.log[-1]  # the runner logs the id just before
+            fleet.once_runs.append((self.name, announcement.getMessage()))
         if program == "gained" and self.holding is None:
             self.holding = Span(self.name, "the thing", fleet.now)
             fleet.holdings.append(self.holding)
@@ -114,6 +123,8 @@ class Fleet(Cluster):
         self.plan = plan
         self.machines = {name: Machine(self, name, folder / name) for name in plan.names}
         self.programs, self.holdings = [], []
+        self.once_runs = []
+        """The machine and the runner's line in the log, for each run of the job `once`."""
         self.listings = []
         """Each second: the time, and what each machine that answers lists."""
         self.joined_at = {}
@@ -172,16 +183,18 @@ class Fleet(Cluster):
         self.config = config = machine.config()
         process = super().start(key, **where)
         process.node.clock_read(self.now, EPOCH + self.now)
-        machine.daemon = daemon = VirtualDaemon(self, process, config)
-        self.daemons.append(daemon)
         rng = Random(f"{self.seed} {process.number} joining")
-        machine.joining = joining = ClusterJoin(daemon.agent, config, daemon.reactor, rng=rng)
+        machine.daemon = daemon = VirtualDaemon(
+            SweptMachine(self, process),
+            config,
+            lambda agent: ClusterJoin(agent, config, agent.reactor, rng=rng),
+        )
+        self.daemons.append(daemon)
         machine.is_ending = False
 
         async def begin():
-            await joining.at_start()
-            await daemon.host.start()
-            await joining.in_background()
+            await daemon.start()
+            await daemon.keep_joining()
 
         self._spawn(begin())
         return process
@@ -205,20 +218,18 @@ class Fleet(Cluster):
     def stop_daemon(self, key, *, leaves, back_after):
         machine = self.machines[key]
         machine.is_ending = True
-        machine.joining.stop()
         self.record.note(key, "leaves" if leaves else SHUTS_DOWN)
 
         async def stop():
             if leaves:
-                await machine.daemon.agent.leave()
-            await machine.daemon.host.stop()
-            await machine.daemon.agent.registry.stop()
+                await machine.daemon.leave()
+            await machine.daemon.stop()
             self.after(0, self._end, key, End.LEFT if leaves else End.STOPPED)
             self.after(back_after, self.restart, key)
 
         self._spawn(stop())
 
-    # Errands.
+    # The actions of operators.
 
     def restart_daemon(self, key, seconds):
         if self.machines[key].takes_orders:
@@ -228,7 +239,7 @@ class Fleet(Cluster):
         if (machine := self.machines[key]).takes_orders:
             self.record.note(key, "reloads", changed)
             machine.edits[changed] += 1
-            self._spawn(machine.daemon.reload(machine.config()))
+            self._spawn(machine.reload())
 
     def send_event(self, key):
         if self.machines[key].takes_orders:
@@ -285,6 +296,6 @@ class Fleet(Cluster):
         machine.daemon.end()
         machine.daemon = None
 
-    def _spawn(self, work):
-        deferred = work if isinstance(work, Deferred) else Deferred.fromCoroutine(work)
-        deferred.addErrback(lambda failure: self.after(0, failure.raiseException))
+    def _spawn(self, steps):
+        running = Deferred.fromCoroutine(steps)
+        running.addErrback(lambda failure: self.after(0, failure.raiseException))

@@ -1,9 +1,11 @@
-"""What a seed stands for: the machines, their configuration, and what happens to them."""
+"""A plan of a run: the machines, their configuration, and what happens to them."""
 
+from dataclasses import dataclass, field
 from random import Random
 from typing import NamedTuple
 
-from serfd.sim.faults import Kind, draw_faults
+from serfd.package_files import bundled_plugins
+from serfd.sim.faults import Fault, Kind, draw_faults
 from tests.sweep.outputs import OUTPUTS
 
 SIZES = {(3, 3): 400, (4, 5): 480, (6, 9): 100, (10, 20): 16, (21, 50): 4}
@@ -23,7 +25,7 @@ NAME = "cluster.test"
 """The name that has the addresses of all machines."""
 
 
-class Errand(NamedTuple):
+class Action(NamedTuple):
     """Something that an operator does, also during a fault: a method of `Fleet`."""
 
     at: float
@@ -31,56 +33,95 @@ class Errand(NamedTuple):
     arguments: tuple
 
 
+@dataclass(kw_only=True)
 class Plan:
-    def __init__(self, seed, size=None):
-        self.seed = seed
+    """A seed draws one (`drawn`), or a file stores it. Give a new field a default that is off."""
+
+    seed: int
+    """The seed of chance during the run: latencies, lost packets, and the nodes' own choices."""
+    names: list[str]
+    is_gentle: bool = False
+    """Whether the network stays healthy."""
+    seconds: int
+    """How long steps may happen, after the warm-up."""
+    snapshots: bool = False
+    join: list[str]
+    candidates: list[str]
+    """The machines that may own the resource, run the jobs and post."""
+    backends: list[str]
+    checked: str
+    """The backend that has a health check."""
+    outputs: dict[str, str]
+    """How each machine lists the backends: a key of `OUTPUTS`."""
+    acting: list[str]
+    """The machines that have the plugins owner, runner and webhook."""
+    has_quorum: bool = False
+    sticky: bool = False
+    prefer: list[str] = field(default_factory=list)
+    takes: dict[str, float]
+    """The seconds that each program runs."""
+    durable: bool = False
+    loses_power: bool = False
+    """Whether a crash ends the machine's programs too, or only its daemon."""
+    late: list[str] = field(default_factory=list)
+    """The machine that joins during the run, if any."""
+    half: list[str] = field(default_factory=list)
+    """Machines that find only each other behind the name during the warm-up."""
+    fast: list[str] = field(default_factory=list)
+    """The machines with `fail_after`."""
+    declares: bool = False
+    """Whether backends declare their service, which others then fetch, or have a role."""
+    settle: str = "10s"
+    steps: list[Fault | Action] = field(default_factory=list)
+
+    @classmethod
+    def drawn(cls, seed, size=None):
+        """Return the plan that a seed stands for. Any change here gives seeds another meaning."""
         rng = Random(f"{seed} plan")
         drawn = rng.randint(*rng.choices(list(SIZES), list(SIZES.values()))[0])
-        self.names = names = [f"n{number}" for number in range(size or drawn)]
-        self.is_gentle = rng.random() < 0.3
-        self.seconds = rng.choice((40, 40, 40, 100))
-        self.snapshots = rng.random() < 0.5
-        self.join = rng.choice(([NAME], names)) if len(names) < 10 else names[:5]
-        self.candidates = sorted(rng.sample(names, rng.choice((3, 3, 5)) if names[4:] else 3))
-        self.backends = sorted(rng.sample(names, rng.randint(2, len(names))))
-        self.checked = rng.choice(self.backends)
-        """The backend that has a health check."""
-        self.outputs = {name: rng.choice(sorted(OUTPUTS)) for name in names}
-        self.acting = names if rng.random() < 0.1 else self.candidates
-        """The machines that have the plugins owner, runner and webhook."""
-        self.has_quorum = rng.random() < (0.4 if self.is_gentle else 0.9)
-        self.sticky = rng.random() < 0.4
-        self.prefer = rng.sample(self.candidates, rng.choice((0, 1, 2)))
-        self.takes = {
-            "gained": rng.choice((0.05, 1.0, 4.0)),
-            "lost": rng.choice((0.05, 1.0, 2.8 if self.has_quorum else 9.0)),
-            "once": rng.choice((0.05, 3.0)),
-            "long": 2.5 * TURN,
-            "check": 0.05,
-        }
-        """The seconds that each program runs."""
-        self.durable = rng.random() < 0.5
-        self.loses_power = rng.random() < 0.5
-        """Whether a crash ends the machine's programs too, or only its daemon."""
-        self.late = rng.sample(names, rng.random() < 0.3)
-        """The machine that joins during the story, if any."""
-        can_split = self.join == [NAME] and len(names) >= 4 and not self.late
-        self.half = names[:2] if can_split and rng.random() < 0.05 else []
-        """Machines that find only each other behind the name during the warm-up."""
-        self.steps = [] if self.half else sorted(self._draw_steps(rng), key=lambda step: step.at)
-        self.fast = rng.choice((self.candidates, names[:1])) if rng.random() < 0.06 else []
-        """The machines with `fail_after`."""
-        self.declares = rng.random() < 0.4
-        """Whether backends declare their service, which others then fetch, or have a role."""
-        self.settle = "10s"
-        if self.steps and not self.is_gentle and rng.random() < 0.1:
+        names = [f"n{number}" for number in range(size or drawn)]
+        plan = cls(
+            seed=seed,
+            names=names,
+            is_gentle=(is_gentle := rng.random() < 0.3),
+            seconds=rng.choice((40, 40, 40, 100)),
+            snapshots=rng.random() < 0.5,
+            join=rng.choice(([NAME], names)) if len(names) < 10 else names[:5],
+            candidates=(
+                candidates := sorted(rng.sample(names, rng.choice((3, 3, 5)) if names[4:] else 3))
+            ),
+            backends=(backends := sorted(rng.sample(names, rng.randint(2, len(names))))),
+            checked=rng.choice(backends),
+            outputs={name: rng.choice(sorted(OUTPUTS)) for name in names},
+            acting=names if rng.random() < 0.1 else candidates,
+            has_quorum=(has_quorum := rng.random() < (0.4 if is_gentle else 0.9)),
+            sticky=rng.random() < 0.4,
+            prefer=rng.sample(candidates, rng.choice((0, 1, 2))),
+            takes={
+                "gained": rng.choice((0.05, 1.0, 4.0)),
+                "lost": rng.choice((0.05, 1.0, 2.8 if has_quorum else 9.0)),
+                "once": rng.choice((0.05, 3.0)),
+                "long": 2.5 * TURN,
+                "check": 0.05,
+            },
+            durable=rng.random() < 0.5,
+            loses_power=rng.random() < 0.5,
+            late=rng.sample(names, 1 if rng.random() < 0.3 else 0),
+        )
+        can_split = plan.join == [NAME] and len(names) >= 4 and not plan.late
+        if can_split and rng.random() < 0.05:
+            plan.half = names[:2]
+        else:
+            plan.steps = sorted(plan._draw_steps(rng), key=lambda step: step.at)
+        if rng.random() < 0.06:
+            plan.fast = rng.choice((candidates, names[:1]))
+        plan.declares = rng.random() < 0.4
+        if plan.steps and not is_gentle and rng.random() < 0.1:
             worst = rng.choice(("cut_off_during_start", "cut_off_and_restart_voters"))
-            self.steps.append(Errand(rng.uniform(0, 15), worst, ()))
+            plan.steps.append(Action(rng.uniform(0, 15), worst, ()))
             # Neither `settle` nor the end of `gained` may be what keeps two holders apart.
-            self.settle, self.takes["gained"] = "1s", 7.0
-
-    def __str__(self):
-        return "\n".join(f"{key}: {value}" for key, value in vars(self).items() if key != "steps")
+            plan.settle, plan.takes["gained"] = "1s", 7.0
+        return plan
 
     def _draw_steps(self, rng):
         # In a large cluster, faults that are spread evenly would hardly ever hit a candidate.
@@ -98,25 +139,25 @@ class Plan:
         for fault in faults:
             if fault.kind in (Kind.PARTITION, Kind.DEAF) and rng.random() < 0.4:
                 at = fault.at + rng.uniform(0, fault.lasts)
-                yield Errand(at, "restart_daemon", (rng.choice((fault.who[0], victims[0])), 0.5))
-                yield Errand(fault.at + fault.lasts, "send_event", (fault.who[0],))
+                yield Action(at, "restart_daemon", (rng.choice((fault.who[0], victims[0])), 0.5))
+                yield Action(fault.at + fault.lasts, "send_event", (fault.who[0],))
         for name in self.late:
-            yield Errand(rng.uniform(0, self.seconds), "restart", (name,))
+            yield Action(rng.uniform(0, self.seconds), "restart", (name,))
         for at in moments(1):
-            yield Errand(at, "restart_daemon", (rng.choice(victims), rng.uniform(0.2, 3)))
+            yield Action(at, "restart_daemon", (rng.choice(victims), rng.uniform(0.2, 3)))
         for at in moments(2):
             changed = rng.choice(("", "owner", "runner", "webhook"))
-            yield Errand(at, "reload", (rng.choice(victims), changed))
+            yield Action(at, "reload", (rng.choice(victims), changed))
         for at in moments(6):
-            yield Errand(at / 2 + self.seconds / 2, "send_event", (rng.choice(victims),))
+            yield Action(at / 2 + self.seconds / 2, "send_event", (rng.choice(victims),))
         if rng.random() < 0.3:
-            yield Errand(rng.uniform(0, 10), "stop_receiver", (rng.uniform(5, self.seconds),))
+            yield Action(rng.uniform(0, 10), "stop_receiver", (rng.uniform(5, self.seconds),))
         if rng.random() < 0.15:
-            yield Errand(
+            yield Action(
                 rng.uniform(0, 10), "spoil_file", (rng.choice(victims), rng.random() < 0.5)
             )
         if len(others) > 3 and not self.is_gentle and rng.random() < 0.3:
-            yield Errand(rng.uniform(0, 10), "lose_rack", tuple(others[1:]))
+            yield Action(rng.uniform(0, 10), "lose_rack", tuple(others[1:]))
 
     def settings(self, name, folder, edits):
         """Return a machine's configuration; `edits` counts the changes of each plugin's table."""
@@ -135,6 +176,7 @@ class Plan:
             plugins["health"] = {"checks": {"web": {"command": ["check"], "interval": "10m"}}}
         return {
             "node_name": name, "tags": tags, "retry_join": self.join, "retry_interval": "5s",
+            "plugin_dirs": [bundled_plugins()],  # saves the search among installed packages
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins, **more,
         }  # fmt: skip
 

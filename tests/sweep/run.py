@@ -16,11 +16,11 @@ from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
-from serfd.testing.virtual_daemon import EPOCH
+from serfd.testing.virtual_machine import EPOCH
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
 from tests.sweep.plan import TURN, WARM_UP
-from tests.sweep.stand_ins import stand_ins
+from tests.sweep.stand_ins import logging_to
 
 SETTLING_MAX = 180.0
 """Seconds after the story until all must be well."""
@@ -32,32 +32,30 @@ _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
 class Run:
-    """Plays a plan, or `only` the steps with these numbers, and has the complaints."""
+    """Plays a plan, and has the complaints."""
 
-    def __init__(self, plan, only=None):
+    def __init__(self, plan):
         self.plan, self.shares = plan, Shares()
         self._met_at = inf if plan.half else 0.0
         self._torn = set()
         """The machines that have lost the end of their snapshot."""
         with TemporaryDirectory(prefix="sweep-", dir=_IN_MEMORY) as folder:
             self.fleet = fleet = Fleet(plan, Path(folder))
-            with stand_ins(fleet):
+            with logging_to(fleet):
                 try:
-                    self._play(only)
+                    self._play()
                     self.complaints = sorted(self._audit())
                 except Exception:  # noqa: BLE001 - it must not end a sweep of thousands of seeds
                     self.complaints = [Complaint(fleet.now, f"error: {traceback.format_exc(-6)}")]
                 for daemon in filter(None, (one.daemon for one in fleet.machines.values())):
                     daemon.end()
 
-    def _play(self, only):
+    def _play(self):
         fleet, plan = self.fleet, self.plan
         fleet.boot()
         fleet.watch(WARM_UP - fleet.now)
         fleet.record.note("all", MET)
-        for number, step in enumerate(plan.steps):
-            if only is not None and number not in only:
-                continue
+        for step in plan.steps:
             if isinstance(step, Fault):
                 fleet.after(step.at, self._inflict, step)
             else:
@@ -137,14 +135,11 @@ class Run:
         times = range(2 * TURN, int(WARM_UP + self.plan.seconds), TURN)
         by_id = {sha256(f"once at {EPOCH + at:.0f}".encode()).hexdigest()[:16]: at for at in times}
         runs, missed = {at: [] for at in times}, set()
-        started = {(one.who, one.since) for one in self.fleet.programs if one.what == "once"}
-        for at, record in self.fleet.log:
-            if ".runner." not in record.name:
-                continue
-            line, who = record.getMessage(), record.name.rpartition(".")[2]
-            for turn in filter(None, map(by_id.get, re.findall("[0-9a-f]{16}", line))):
-                if line.startswith("Running") and (who, at) in started:
-                    runs[turn].append(who)
+        for who, line in self.fleet.once_runs:
+            (identity,) = re.findall("[0-9a-f]{16}", line)
+            if identity in by_id:
+                runs[by_id[identity]].append(who)
+        for line in (record.getMessage() for _, record in self.fleet.log):
             if line.startswith("Job 'once' has missed"):
                 dates = map(datetime.fromisoformat, re.findall(r"[\d-]+T[\d:]+Z", line))
                 ends = [date.timestamp() - EPOCH for date in dates]

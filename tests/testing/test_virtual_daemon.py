@@ -17,7 +17,9 @@ from serfd.events import Event, MemberEvent, Query, QueryAnswer, Status, UserEve
 from serfd.serf.query_values import QueryParams
 from serfd.sim.cluster import Cluster
 from serfd.subprocesses.process import ProcessResult
-from serfd.testing.virtual_daemon import VirtualDaemon, VirtualReactor
+from serfd.testing.virtual_daemon import VirtualDaemon
+from serfd.testing.virtual_machine import VirtualMachine
+from serfd.testing.virtual_reactor import VirtualReactor
 
 
 @pytest.fixture
@@ -32,7 +34,7 @@ def reactor(cluster: Cluster) -> VirtualReactor:
 
 @pytest.fixture
 def daemon(cluster: Cluster) -> VirtualDaemon:
-    return VirtualDaemon(cluster, cluster.processes["n1"], cluster.config)
+    return VirtualDaemon(VirtualMachine(cluster, cluster.processes["n1"]), cluster.config)
 
 
 def result_of(deferred: "Deferred[Any]") -> Any:
@@ -133,7 +135,7 @@ def test_the_agent_gets_past_and_current_events(cluster: Cluster, daemon: Virtua
     cluster.update_tags("n2", {"role": "db"})
     cluster.pass_time(1)
     assert [(type(event), event.name) for event in heard] == [(MemberEvent, "member-update")]
-    late = VirtualDaemon(cluster, cluster.processes["n3"], cluster.config)
+    late = VirtualDaemon(VirtualMachine(cluster, cluster.processes["n3"]), cluster.config)
     assert late.agent.members() == cluster.processes["n3"].node.members()
 
 
@@ -174,7 +176,7 @@ def test_a_query_gets_each_answer_when_it_arrives(cluster: Cluster, daemon: Virt
 
 def test_the_agent_joins_by_names_of_nodes(cluster: Cluster, daemon: VirtualDaemon) -> None:
     cluster.start("n4")
-    lonely = VirtualDaemon(cluster, cluster.processes["n4"], cluster.config)
+    lonely = VirtualDaemon(VirtualMachine(cluster, cluster.processes["n4"]), cluster.config)
     joined = lonely.agent.join(["n1", "10.0.0.2", "[fd00::3]"])
     unknown = lonely.agent.join(["nobody"])
     cluster.pass_time(1)
@@ -217,9 +219,9 @@ def test_a_thread_has_finished_when_in_thread_returns(daemon: VirtualDaemon) -> 
 def test_time_in_a_thread_or_program_does_not_count_as_blocking(
     daemon: VirtualDaemon, wait: Callable[[VirtualDaemon], "Deferred[Any]"]
 ) -> None:
-    away = monotonic() - daemon.agent.own_seconds()
+    away = monotonic() - daemon.machine.own_seconds()
     result_of(wait(daemon))
-    assert monotonic() - daemon.agent.own_seconds() - away >= 0.2
+    assert monotonic() - daemon.machine.own_seconds() - away >= 0.2
 
 
 def run(

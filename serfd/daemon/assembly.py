@@ -1,0 +1,168 @@
+"""`Daemon`: an agent with its plugins, services and history, from their start to their stop.
+
+The process (`serfd.daemon.service`), the testing kit and the sweep all run this one assembly. They
+differ in the agent that they pass in, which has their reactor, their driver and their way of
+running programs and threads.
+"""
+
+import logging
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.agent import Agent
+from serfd.agent.mailbox import Journal
+from serfd.config.settings import Config
+from serfd.errors import CommandError
+from serfd.host.guest_loop import GuestLoop
+from serfd.host.host import PluginHost
+from serfd.host.loader import LoadedPlugin, load, load_again
+from serfd.net.ports import Opener
+
+if TYPE_CHECKING:  # imported only by a daemon that has such plugins
+    from serfd.host.child.process import Spawn
+
+_log = logging.getLogger("serfd.agent")
+
+
+class Joining(Protocol):
+    """How the node finds the others; see `serfd.agent.joining.ClusterJoin`."""
+
+    def listen(self) -> None:
+        """Let others find this node. Raises UnavailableError."""
+
+    async def at_start(self) -> None:
+        """Make the joins that the start of the plugins waits for. Raises JoinFailed."""
+
+    async def in_background(self) -> None:
+        """Make the joins that nothing waits for. Raises UnavailableError if it gives up."""
+
+    def stop(self) -> None:
+        """Stop looking for members."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Surroundings:
+    """What a simulated daemon replaces besides its agent. The defaults are the real things."""
+
+    seconds: Callable[[], float] = time.monotonic
+    """The clock that measures how long hooks block."""
+    opener: Opener | None = None
+    """Opens the plugins' ports."""
+    loop: GuestLoop | None = None
+    """The plugins' asyncio loop."""
+    spawn: "Spawn | None" = None
+    """Starts a plugin's own process."""
+    stores_history: bool = True
+    """Whether the history is kept in `state_dir`, or only in memory."""
+
+
+REAL = Surroundings()
+
+
+class Daemon:
+    """Call `load`, then start the node's driver, then call `start` and `keep_joining`."""
+
+    def __init__(
+        self, config: Config, agent: Agent, joining: Joining, surroundings: Surroundings = REAL
+    ) -> None:
+        """Connect a plugin host to the agent. No plugin is loaded yet."""
+        self.config = config
+        """The configuration of the start, or of the last reload."""
+        self.agent = agent
+        self.plugins: list[LoadedPlugin] = []
+        self.host = PluginHost(
+            agent,
+            agent.reactor,
+            hook_timeout=config.hook_timeout,
+            seconds=surroundings.seconds,
+            journal=self._open_journal,
+            opener=surroundings.opener,
+            loop=surroundings.loop,
+        )
+        self._joining = joining
+        self._surroundings = surroundings
+        agent.plugins = self.host.stats
+        agent.before_leave = self.host.prepare_leave
+
+    def load(self) -> None:
+        """Build the plugins and declare the services. Raises ConfigError.
+
+        This comes before the driver starts, so that plugins receive every event, this node's own
+        join included, and no other node sees this one without the tags that plugins give it. What
+        is only read comes first, so that a start that fails has changed nothing.
+        """
+        config, agent = self.config, self.agent
+        self.plugins = load(config, agent, spawn=self._surroundings.spawn)
+        self._joining.listen()
+        agent.history.start(config.state_dir if self._surroundings.stores_history else "")
+        agent.registry.start(config.services, config.state_dir)
+        self.host.attach(self.plugins)
+
+    async def start(self) -> None:
+        """Join `start_join`, then start the plugins. Raises JoinFailed."""
+        await self._joining.at_start()
+        await self.host.start()
+
+    async def keep_joining(self) -> None:
+        """Join `retry_join`. Raises UnavailableError after `retry_max_attempts`."""
+        await self._joining.in_background()
+
+    async def prepare_reload(self, config: Config) -> Callable[[], Coroutine[Any, Any, None]]:
+        """Check a new configuration and build its plugins; return a function that changes to it.
+
+        Raises SerfdError if anything in it is invalid. Then nothing has changed.
+        """
+        agent, old = self.agent, self.config
+        # Only tags that changed in the files, so that tags that were set by RPC stay.
+        changed = {key: value for key, value in config.tags.items() if old.tags.get(key) != value}
+        removed = [key for key in old.tags if key not in config.tags]
+        agent.check_tags(changed, delete=removed)
+        declare_services = agent.registry.prepare(config.services)
+        # Last, because it builds the new plugins.
+        held, spawn = self.host.kept(), self._surroundings.spawn
+        if spawn is None:
+            plugins = await load_again(config, agent, held=held)
+        else:
+            plugins = load(config, agent, held=held, spawn=spawn)  # nothing to wait for
+
+        async def change() -> None:
+            self.config, self.plugins = config, plugins
+            declare_services()
+            await self.host.reload(plugins)
+            if changed or removed:
+                try:
+                    await agent.update_tags(changed, delete=removed)
+                except CommandError as error:
+                    _log.error("Failed to update tags: %s", error)
+
+        return change
+
+    def leave(self) -> Deferred[None]:
+        """Leave the cluster; see `Agent.leave`. The plugins go on until `stop`."""
+        self._joining.stop()
+        return self.agent.leave()
+
+    async def stop(self, end_clients: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Stop the plugins, then write what is left. Afterwards, stop the node's driver.
+
+        `end_clients` is awaited in between: clients are served for as long as plugins run, and
+        what they change must still be stored.
+        """
+        self._joining.stop()
+        await self.host.stop()
+        if end_clients is not None:
+            await end_clients()
+        await self.agent.registry.stop()
+        await self.agent.history.stop()
+
+    def _open_journal(self, plugin: LoadedPlugin) -> Journal:
+        """Open the journal of a durable plugin's mailbox. Raises ConfigError."""
+        from serfd.host.journal import FILE, SqliteJournal  # SQLite takes 1 MB
+
+        journal = SqliteJournal(plugin.agent.state_dir / FILE, self.agent.reactor)
+        journal.problem.connect(self.agent.report_problem)
+        return journal

@@ -1,0 +1,86 @@
+"""`VirtualDriver`: passes commands to a simulated node, and its events to the agent."""
+
+from collections.abc import Callable
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from twisted.internet.defer import Deferred, fail
+
+from serfd.effects import Command
+from serfd.errors import CommandError
+from serfd.events import Event
+from serfd.sim.cluster import Cluster
+from serfd.sim.process import IssuedCommand, Process
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class VirtualDriver:
+    """Connects an agent to its simulated node, in place of `serfd.net.driver.Driver`."""
+
+    internal_errors = 0
+    """Always 0: the simulator raises internal errors."""
+    send_errors = 0
+
+    def __init__(self, cluster: Cluster, process: Process) -> None:
+        self._cluster = cluster
+        self._process = process
+        self._publish: Callable[[Event], None] | None = None
+        self._waiting: dict[IssuedCommand, Deferred[Any]] = {}
+
+    def start(self, publish: Callable[[Event], None]) -> None:
+        """Publish the node's past events, and those to come."""
+        self._publish = publish
+        for _, event in list(self._process.events):
+            publish(event)
+        self._process.listeners.append(publish)
+
+    def stop(self) -> None:
+        """Stop publishing; commands in progress fail."""
+        if self._publish in self._process.listeners:
+            self._process.listeners.remove(self._publish)
+        waiting, self._waiting = self._waiting, {}
+        for deferred in waiting.values():
+            deferred.errback(_gone())
+
+    def run(
+        self, ask: Callable[Concatenate[float, P], Command[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run a command on the node; fires with its result, or fails with a CommandError."""
+        return self.ask(ask, lambda answer: None, *args, **kwargs)
+
+    def ask(
+        self,
+        ask: Callable[Concatenate[float, P], Command[T]],
+        answered: Callable[[Any], None],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> "Deferred[T]":
+        """Like `run`; `answered` is called with each answer that arrives before the result."""
+
+        def forget(_: Deferred[T]) -> None:
+            del self._waiting[issued]
+            issued.on_answer.clear()
+            self._cluster.forget(issued)
+
+        if not self._process.is_running:
+            return fail(_gone())
+        issued = self._cluster.issue(self._process, ask(self._cluster.now, *args, **kwargs))
+        deferred: Deferred[T] = Deferred(forget)
+        self._waiting[issued] = deferred
+        issued.on_answer.append(answered)
+        issued.on_finish.append(self._finished)
+        return deferred
+
+    def _finished(self, issued: IssuedCommand) -> None:
+        deferred = self._waiting.pop(issued, None)
+        if deferred is None:
+            return  # it was cancelled
+        if isinstance(issued.result, CommandError):
+            deferred.errback(issued.result)
+        else:
+            deferred.callback(issued.result)
+
+
+def _gone() -> CommandError:
+    return CommandError("the agent is shutting down")

@@ -1,0 +1,136 @@
+"""`VirtualMachine`: what a simulated daemon runs on, and `VirtualAgent`, which uses it.
+
+Threads and programs are real, and run to their end while virtual time stands still.
+"""
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from itertools import cycle
+from time import monotonic
+from typing import Any, ParamSpec, TypeVar
+
+from twisted.internet.defer import Deferred, execute
+from twisted.internet.process import reapAllProcesses
+
+from serfd.address import GOSSIP_PORT
+from serfd.agent.agent import Agent
+from serfd.config.settings import Config
+from serfd.net.reactor import MonotonicReactor
+from serfd.sim.cluster import Cluster
+from serfd.sim.process import Process
+from serfd.subprocesses.process import ProcessResult, run_process
+from serfd.testing.virtual_driver import VirtualDriver
+from serfd.testing.virtual_reactor import VirtualReactor
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+EPOCH = 1_767_225_600.0
+"""The date at which every simulated cluster starts: 2026-01-01, 00:00 UTC."""
+THREADS = 7
+"""Threads that take turns. The number is odd, so that two alternating calls change threads."""
+POLL_INTERVAL = 0.01
+"""Real seconds between two checks whether a program has ended."""
+
+
+class VirtualThreads:
+    """Threads for which virtual time stands still."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        """The real time that they have taken."""
+        # The threads stay alive: a new thread may get the identity of one that has ended.
+        self._threads = [ThreadPoolExecutor(1) for _ in range(THREADS)]
+        self._turns = cycle(self._threads)
+
+    def run(
+        self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "Deferred[T]":
+        """Run the function to its end, in another thread than the call before.
+
+        So objects that must stay in one thread, such as SQLite's connections, fail as they do in
+        the daemon.
+        """
+        started = monotonic()
+        running = next(self._turns).submit(function, *args, **kwargs)
+        result = execute(running.result)
+        self.seconds += monotonic() - started
+        return result
+
+    def end(self) -> None:
+        """End the threads."""
+        for thread in self._threads:
+            thread.shutdown()
+
+
+class VirtualMachine:
+    """The reactor, driver, threads and programs of one daemon. A subclass may replace each."""
+
+    def __init__(self, cluster: Cluster, process: Process) -> None:
+        self.cluster = cluster
+        self.process = process
+        self.reactor = VirtualReactor(cluster)
+        self.driver = VirtualDriver(cluster, process)
+        self.threads = VirtualThreads()
+        self._seconds_in_programs = 0.0
+
+    def wall_clock(self) -> float:
+        """Return the virtual seconds since 1970, which are the same on all nodes."""
+        return EPOCH + self.reactor.seconds()
+
+    def own_seconds(self) -> float:
+        """Real seconds, without the time that threads and programs took."""
+        return monotonic() - self._seconds_in_programs - self.threads.seconds
+
+    def run_program(self, argv: Sequence[str], **options: Any) -> "Deferred[ProcessResult]":
+        """Run a real program to its end, like `Agent.run`; `timeout` is in real seconds."""
+        started = monotonic()
+        reactor = _real_reactor()
+        result = run_process(reactor, argv, **options)
+        while not result.called:
+            reactor.iterate(POLL_INTERVAL)
+            reapAllProcesses()
+        self._seconds_in_programs += monotonic() - started
+        return result
+
+    def end(self) -> None:
+        """Cancel all timers, fail the commands in progress, and end the threads."""
+        self.reactor.end()
+        self.driver.stop()
+        self.threads.end()
+
+
+class VirtualAgent(Agent):
+    """The daemon's agent on a `VirtualMachine`."""
+
+    def __init__(
+        self, machine: VirtualMachine, config: Config, *, shut_down: Callable[[], None]
+    ) -> None:
+        process = machine.process
+        self._machine = machine
+        super().__init__(
+            config,
+            process.node,
+            machine.driver,
+            machine.reactor,
+            port=GOSSIP_PORT,
+            shut_down=shut_down,
+        )
+        self.threads = machine.threads
+        self.started_at = process.started_at
+        self.random.seed(f"{machine.cluster.seed} {process.key} {process.number} plugins")
+
+    def wall_clock(self) -> float:
+        """Return the machine's time of day."""
+        return self._machine.wall_clock()
+
+    def run(self, argv: Sequence[str], **options: Any) -> "Deferred[ProcessResult]":
+        """Let the machine run a program."""
+        return self._machine.run_program(argv, **options)
+
+
+@cache
+def _real_reactor() -> MonotonicReactor:
+    """A reactor that only runs programs; it is not installed as the global one."""
+    return MonotonicReactor()

@@ -1,0 +1,100 @@
+"""`VirtualReactor`: the clock and the resolver of a simulated node."""
+
+from collections.abc import Callable, Sequence
+from typing import NoReturn
+
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.base import DelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime, IResolutionReceiver
+from zope.interface import implementer
+
+from serfd.sim.cluster import Cluster
+
+
+@implementer(IReactorTime)
+class VirtualReactor:
+    """A Twisted reactor with the clock of a simulated node, and nothing else."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._calls: dict[DelayedCall, None] = {}
+        self._held: list[DelayedCall] | None = None
+
+    def seconds(self) -> float:
+        """Virtual seconds since the cluster started."""
+        return self._cluster.now
+
+    def callLater(
+        self, delay: float, callable: Callable[..., object], *args: object, **kwargs: object
+    ) -> IDelayedCall:
+        """Call after `delay` virtual seconds."""
+        due = self.seconds() + max(0.0, delay)
+        call = DelayedCall(due, callable, args, kwargs, self._forget, self._plan, self.seconds)
+        self._calls[call] = None
+        self._plan(call)
+        return call
+
+    def getDelayedCalls(self) -> Sequence[IDelayedCall]:
+        """Return all pending calls."""
+        return tuple(self._calls)
+
+    @property
+    def nameResolver(self) -> "VirtualReactor":
+        """A resolver that knows the names of the nodes and no others."""
+        return self
+
+    def resolveHostName(self, receiver: IResolutionReceiver, host: str) -> None:
+        """Resolve a node's name to its address; an IP address resolves to itself."""
+        process = self._cluster.processes.get(host)
+        address = process.address.host if process is not None else host
+        if ":" in address:
+            receiver.addressResolved(IPv6Address("TCP", address, 0))
+        elif address.replace(".", "").isdecimal():
+            receiver.addressResolved(IPv4Address("TCP", address, 0))
+        receiver.resolutionComplete()
+
+    def hold(self) -> None:
+        """Delay all calls that become due until `release`."""
+        assert self._held is None, "already held"
+        self._held = []
+
+    def release(self) -> None:
+        """Make the delayed calls, in order."""
+        held, self._held = self._held, None
+        for call in held or ():
+            self._call(call)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether calls are delayed."""
+        return self._held is not None
+
+    def end(self) -> None:
+        """Cancel all pending calls, because the daemon has ended."""
+        for call in list(self._calls):
+            call.cancel()
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(
+            f"agent.reactor.{name} does not exist in a simulated cluster, whose reactor only has a "
+            "clock. Use agent.listen and agent.listen_udp for ports, agent.in_thread for work that "
+            "blocks, and agent.run for programs"
+        )
+
+    def _plan(self, call: DelayedCall) -> None:
+        self._cluster.after(call.getTime() - self.seconds(), self._call, call)
+
+    def _forget(self, call: DelayedCall) -> None:
+        self._calls.pop(call, None)
+
+    def _call(self, call: DelayedCall) -> None:
+        if not call.active():
+            return
+        if call.getTime() > self.seconds():
+            self._plan(call)  # it was postponed
+        elif self._held is not None:
+            self._held.append(call)
+        else:
+            self._forget(call)
+            call.called = 1
+            call.func(*call.args, **call.kw)
