@@ -1,5 +1,9 @@
 """Code of a plugin that blocks a real daemon is named and interrupted, however it was entered."""
 
+import socket
+import sqlite3
+from contextlib import closing
+
 import pytest
 
 from tests.system.processes import until
@@ -77,3 +81,42 @@ def test_each_way_is_under_the_plugins_limit(agents, tmp_path):
     with agent.client() as client:
         client.leave()
     assert agent.exit_code() == 0
+
+
+WAITER = """
+import sqlite3
+from serfd.hooks import hookimpl
+
+def wait(agent):
+    agent.logger.warning("waiting")
+    sqlite3.connect("locked.sqlite", timeout=100).execute("BEGIN EXCLUSIVE")  # runs no handlers
+
+@hookimpl
+def user_event(event, agent):
+    wait(agent) if event.name == "hook" else agent.reactor.callLater(0, wait, agent)
+"""
+
+
+@pytest.mark.parametrize("way", ["hook", "callback"])
+def test_systemds_watchdog_is_fed_while_code_blocks_within_its_limit(agents, tmp_path, way):
+    (tmp_path / "waiter.py").write_text(WAITER)
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"waiter": {"hook_timeout": "5m"}}}
+    env = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "100000", "WATCHDOG_PID": ""}
+    with (
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd,
+        closing(sqlite3.connect(tmp_path / "locked.sqlite")) as database,
+    ):
+        systemd.bind(env["NOTIFY_SOCKET"])
+        systemd.settimeout(30)
+        database.execute("BEGIN EXCLUSIVE")
+        agent = agents.start("serfd", "n1", config=config, env=env)
+        until("it is ready", lambda: b"READY=1" in systemd.recv(4096))
+        with agent.client() as client:
+            client.event(way, coalesce=False)
+        agent.wait_for_log("waiting")
+        systemd.setblocking(False)
+        with pytest.raises(BlockingIOError):  # noqa: PT012 - drop what came before
+            while True:
+                systemd.recv(4096)
+        systemd.settimeout(30)
+        assert [systemd.recv(4096) for _ in range(10)] == [b"WATCHDOG=1"] * 10
