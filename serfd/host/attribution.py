@@ -28,7 +28,7 @@ class Owner(Protocol):
     def adopt(self, task: "asyncio.Task[Any]") -> None:
         """Take charge of a task that the plugin has created."""
 
-    def claim(self, context: Context) -> None:
+    def take_over(self, context: Context) -> None:
         """Become the `OWNER` in a context. Raises RuntimeError if that context is entered."""
 
 

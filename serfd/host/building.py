@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct, structs
 from pluggy import PluginManager, PluginValidationError
@@ -24,14 +24,12 @@ from serfd.host.checking import (
     takes_arguments,
     typed_settings,
 )
+from serfd.host.child.supervisor import Child
 from serfd.host.finding import Found, PluginFile, run_plugin_code
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_modules import forget_module
 from serfd.host.specs import HOOKS, PROJECT
 from serfd.net.load_tls import import_tls
-
-if TYPE_CHECKING:
-    from serfd.host.child.supervisor import Child
 
 FIRST_TAGS = "first_tags"
 
@@ -92,7 +90,7 @@ class LoadedPlugin:
     """Notes for its author about what works but is probably a mistake."""
     is_bundled: bool = False
     """Whether it comes with serfd."""
-    child: "Child | None" = None
+    child: Child | None = None
     """Its own process, which then has the real settings, definition, instance and hooks."""
 
     @property

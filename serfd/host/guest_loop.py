@@ -36,7 +36,7 @@ class _Callback(NamedTuple):
 
 
 class GuestLoop(asyncio.SelectorEventLoop, Guest):
-    """The reactor makes its calls, and watches one descriptor for all of its sockets."""
+    """The reactor makes its calls, and reads one descriptor for all of its sockets."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
@@ -82,7 +82,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         context = copy_context() if context is None else context
         if context.get(OWNER) is None and (owner := self._find_owner()) is not None:
             with suppress(RuntimeError):  # it is in use; the watchdog still finds what blocks
-                owner.claim(context)
+                owner.take_over(context)
         return context
 
     def unstarted_tasks(self) -> "list[asyncio.Task[Any]]":

@@ -21,6 +21,7 @@ from serfd.host.hook_calls import HookCall, HookResult, Outcome, Tally, postpone
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.plugin_tasks import PluginTasks
 from serfd.host.watchdog import BLOCKING_MAX, Interrupted, Watchdog
+from serfd.http.messages import HttpAnswer
 from serfd.limits import LimitedLog
 from serfd.net.ports import Opener
 from serfd.net.threads import CURRENT_POOL, pool_of
@@ -309,8 +310,6 @@ def _answer(returned: object) -> bytes | None:
 
 def _http_answer(returned: object) -> object:
     """Check what the hook `http_request` returned. Raises TypeError for other types."""
-    from serfd.http.messages import HttpAnswer  # few plugins need it
-
     if returned is None or isinstance(returned, HttpAnswer):
         return returned
     raise TypeError(

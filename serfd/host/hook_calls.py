@@ -9,7 +9,7 @@ from serfd.events import Member, MemberEvent, Query, UserEvent
 from serfd.metrics import Metrics
 
 SLICE = 0.005
-"""Seconds for which a plugin may handle waiting events before other work has its turn."""
+"""Seconds for which a plugin may handle waiting events before the reactor does other work."""
 ERROR_MAX = 300
 """The most characters of an error that `serfctl plugins` shows."""
 

@@ -5,7 +5,7 @@ from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from serfd.agent.agent import Agent
 from serfd.config.settings import Config
@@ -13,15 +13,14 @@ from serfd.errors import ConfigError, UnavailableError
 from serfd.host.building import LoadedPlugin as LoadedPlugin
 from serfd.host.building import Prepared, build, prepare
 from serfd.host.checking import HostKeys, split_table, typed_settings, with_process_keys
+from serfd.host.child.process import Spawn
+from serfd.host.child.stand_in import build_in
+from serfd.host.child.supervisor import Child
 from serfd.host.finding import Found, Places
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_modules import forget_module
 from serfd.host.watchdog import Watchdog
 from serfd.package_files import bundled_plugins
-
-if TYPE_CHECKING:
-    from serfd.host.child.process import Spawn
-    from serfd.host.child.supervisor import Child
 
 T = TypeVar("T")
 
@@ -35,7 +34,7 @@ def load(
     *,
     held: Sequence[LoadedPlugin] = (),
     bundled: Path | None = None,
-    spawn: "Spawn | None" = None,
+    spawn: Spawn | None = None,
     watchdog: Watchdog | None = None,
 ) -> list[LoadedPlugin]:
     """Return every plugin that the configuration enables, in its order.
@@ -84,7 +83,7 @@ class _Loader:
         config: Config,
         agent: Agent,
         bundled: Path | None,
-        spawn: "Spawn | None",
+        spawn: Spawn | None,
         watchdog: Watchdog | None,
         *,
         blocking: bool,
@@ -111,7 +110,7 @@ class _Loader:
 
     async def _check(
         self, name: str, table: Mapping[str, Any], held: LoadedPlugin | None
-    ) -> "LoadedPlugin | Prepared | Child":
+    ) -> LoadedPlugin | Prepared | Child:
         table, keys = split_table(name, table)
         if keys.durable and self._state_root is None:
             raise ConfigError(
@@ -159,29 +158,25 @@ class _Loader:
 
     async def _prepare(
         self, found: Found, table: Mapping[str, Any], keys: HostKeys
-    ) -> "Prepared | Child":
+    ) -> Prepared | Child:
         if not keys.own_process:
             if found.module_name and found.module_name not in sys.modules:
                 self._undo.callback(forget_module, found.module_name)
             with self._limited(found.name, "its import", keys):
                 return prepare(found, table, keys)
-        from serfd.host.child.supervisor import Child  # many daemons have none
-
         child = Child(found, table, keys, self._agent, self._state_root, self._spawn)
         child.block_max = self._config.hook_timeout
         self._undo.callback(child.discard)
         await child.prepare(blocking=self._blocking)
         return child
 
-    async def _build(self, checked: "LoadedPlugin | Prepared | Child") -> LoadedPlugin:
+    async def _build(self, checked: LoadedPlugin | Prepared | Child) -> LoadedPlugin:
         if isinstance(checked, LoadedPlugin):
             return checked
         agent = PluginAgent(self._agent, checked.found.name, self._state_root)
         if isinstance(checked, Prepared):
             with self._limited(checked.found.name, "__init__", checked.host_keys):
                 return build(checked, agent)
-        from serfd.host.child.stand_in import build_in  # many daemons have no child
-
         return await build_in(checked, agent, blocking=self._blocking)
 
     def _limited(self, name: str, what: str, keys: HostKeys) -> AbstractContextManager[None]:

@@ -82,7 +82,7 @@ class PluginTasks:
             return ended[-1]
 
         result, steps, context = expect(), Steps(hook(), loop), copy_context()
-        self.owner(call).claim(context)
+        self.owner(call).take_over(context)
         task = loop.at_once(partial(StockTask, steps, loop=loop, context=context))
         return result
 
@@ -138,6 +138,6 @@ class _Owner(NamedTuple):
     def adopt(self, task: "asyncio.Task[Any]") -> None:
         self.tasks.adopt(task, self.call)
 
-    def claim(self, context: Context) -> None:
+    def take_over(self, context: Context) -> None:
         context.run(OWNER.set, self)
         context.run(CURRENT_POOL.set, self.tasks.pool)

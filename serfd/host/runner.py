@@ -7,7 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Mapping, Set
 from enum import Enum, auto
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
@@ -17,6 +17,7 @@ from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox
 from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, UserEvent
 from serfd.host.building import LoadedPlugin
+from serfd.host.child.caller import ChildCaller
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
     LEAVING,
@@ -34,11 +35,8 @@ from serfd.host.set_aside import set_aside
 from serfd.limits import Backoff
 from serfd.metrics import Metrics
 
-if TYPE_CHECKING:
-    from serfd.host.child.caller import ChildCaller
-
 AHEAD_MAX = 63
-"""The most events that a child gets ahead of their turn, which saves it a round trip for each."""
+"""The most events that a child gets in advance, which saves it a round trip for each."""
 STALL_SHOWN = Seconds(300.0)
 """A stall counts as a present problem for this long."""
 
@@ -169,7 +167,7 @@ class PluginRunner:
         self._lost_since_empty = 0
         self._dropped = 0
         """The number of events that were still waiting when the plugin stopped."""
-        self._turn: IDelayedCall | None = None
+        self._next: IDelayedCall | None = None
         """The next delivery, or the next try to start."""
         self._change: SettingsChange | None = None
         """New settings; they come before the next event."""
@@ -191,9 +189,7 @@ class PluginRunner:
         if plugin.child is None:
             self._caller = HookCaller(plugin, runtime, self._tally, self._check_drained)
         else:
-            from serfd.host.child import caller  # many daemons have no child
-
-            self._caller = caller.ChildCaller(
+            self._caller = ChildCaller(
                 plugin, runtime, self._tally, self._check_drained, self._crashed
             )
 
@@ -205,7 +201,7 @@ class PluginRunner:
     @property
     def is_busy(self) -> bool:
         """Whether a hook is under way or is called next."""
-        is_due = self._turn is not None and self._state in DELIVERING
+        is_due = self._next is not None and self._state in DELIVERING
         is_postponed = self._postponed_until > self.clock.seconds()
         return (is_due and not is_postponed) or self._caller.is_busy
 
@@ -243,7 +239,7 @@ class PluginRunner:
     # Events, queries and timers.
 
     def put(self, event: MemberEvent | UserEvent) -> None:
-        """Let an event wait in the mailbox; it is delivered in a later turn of the reactor."""
+        """Let an event wait in the mailbox; it is delivered in a later iteration of the reactor."""
         if hook_of(event) not in self.plugin.hooks:
             return
         lost = self._mailbox.lost
@@ -310,7 +306,7 @@ class PluginRunner:
         if self._state is PluginState.START_FAILED:
             change.end()
         elif self._postponed_until > self.clock.seconds():
-            self._cancel_turn()  # new settings do not wait for a postponed event
+            self._cancel_next()  # new settings do not wait for a postponed event
         self._schedule()
         return change.taken
 
@@ -320,7 +316,7 @@ class PluginRunner:
         With `target`, which has another journal, the events move there. An event that the plugin is
         handling stays with it, and returns to the successor's mailbox if its hook is cancelled.
         """
-        self._cancel_turn()
+        self._cancel_next()
         own, self._mailbox = self._mailbox, Mailbox()
         if target is None:
             return own
@@ -410,24 +406,24 @@ class PluginRunner:
         elif self._state in RUNNING:
             if self.clock.seconds() - self._started_at > REST.longest + self._hook_timeout:
                 self._crashes.length = 0
-            self._cancel_turn()
+            self._cancel_next()
             self._start_later(self._crashes, "starting a new process")
 
     def _start_later(self, streak: FailureStreak, what: str) -> None:
         self._enter(PluginState.START_FAILED)
         streak.length += 1
         log.error("plugin %s: %s in %g s", self.plugin.name, what, streak.rest)
-        self._turn = self.clock.callLater(streak.rest, self._start_again)
+        self._next = self.clock.callLater(streak.rest, self._start_again)
         if self._change is not None:
             self._change.end()
 
     def _start_again(self) -> None:
-        self._turn = None
+        self._next = None
         _ = self.start()
 
     def _schedule(self) -> None:
         """Plan the next delivery, if there is something to deliver and nothing else is planned."""
-        if self._turn is not None or self._handling is not None or self._state not in DELIVERING:
+        if self._next is not None or self._handling is not None or self._state not in DELIVERING:
             return
         if self._change is not None or self._mailbox:
             # Neither a plugin that is to stop nor new settings wait for a rest.
@@ -435,15 +431,15 @@ class PluginRunner:
             rest = 0.0 if is_urgent else self._events.rest
             if self._change is None:
                 rest = max(rest, self._postponed_until - self.clock.seconds())
-            self._turn = self.clock.callLater(rest, self._take_turn)
+            self._next = self.clock.callLater(rest, self._work)
 
-    def _cancel_turn(self) -> None:
-        if self._turn is not None:
-            self._turn.cancel()
-            self._turn = None
+    def _cancel_next(self) -> None:
+        if self._next is not None:
+            self._next.cancel()
+            self._next = None
 
-    def _take_turn(self) -> None:
-        self._turn = None
+    def _work(self) -> None:
+        self._next = None
         if self._change is not None:
             self._handling, self._change = self._change, None
             self._reload(self._handling)
@@ -575,7 +571,7 @@ class PluginRunner:
         one, or stays in a durable mailbox, or is counted with the others.
         """
         drained, self._drained = self._drained, None
-        self._cancel_turn()
+        self._cancel_next()
         self._take_back()
         if isinstance(self._handling, Delivery):
             self._handling.put_back()

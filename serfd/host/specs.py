@@ -11,15 +11,13 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pluggy import HookimplMarker, HookspecMarker
 
 from serfd.events import Member, Query, UserEvent
 from serfd.host.plugin_agent import PluginAgent as Agent
-
-if TYPE_CHECKING:
-    from serfd.http.messages import HttpAnswer, HttpRequest
+from serfd.http.messages import HttpAnswer, HttpRequest
 
 PROJECT = "serfd"
 """pluggy's name for what these markers mark."""

@@ -2,7 +2,7 @@
 
 The child runs the ordinary `PluginAgent` and `HookCaller` (`server`), on a proxy of the daemon's
 `Agent` (`bridge`) and a copy of its members (`replica`). The daemon keeps the mailbox, calls hooks
-through `caller`, and watches the `process` with `supervisor`.
+through `caller`, and supervises the `process` with `supervisor`.
 
 A new member of the plugins' `Agent` needs no code here if it follows these rules:
 

@@ -52,7 +52,7 @@ class Bridge:
         """Objects by number, each with how often it was sent and not released."""
         self._proxies: WeakValueDictionary[int, Remote] = WeakValueDictionary()
         self.released: deque[list[int]] = deque()
-        self._tickets = count()
+        self._call_ids = count()
         self._awaited: dict[int, Deferred[Any]] = {}
         self._working: dict[int, Deferred[Any]] = {}
         self._subscriptions: dict[object, Callable[[], object]] = {}
@@ -68,9 +68,9 @@ class Bridge:
         """Like `tell`, but fires with the result. Fails with its error, or with ChildGone."""
         if self._why_closed:
             return fail(ChildGone(self._why_closed))
-        ticket = next(self._tickets)
-        result = self._expect(ticket)
-        self._post([_ASK, ticket, target._number, name, list(args), {}])
+        call_id = next(self._call_ids)
+        result = self._expect(call_id)
+        self._post([_ASK, call_id, target._number, name, list(args), {}])
         return result
 
     def call(self, target: "Remote", name: str, /, *args: object, **kwargs: object) -> Any:
@@ -83,23 +83,23 @@ class Bridge:
 
     def receive(self, message: list[Any]) -> bytes | None:
         """Act on a decoded message; return the reply if the other end waits for one."""
-        kind, ticket, *fields = message
+        kind, call_id, *fields = message
         if kind == _SETTLE:
             outcome, value = fields
-            if (result := self._awaited.pop(ticket, None)) is not None:
+            if (result := self._awaited.pop(call_id, None)) is not None:
                 result.callback(value if outcome == _VALUE else Failure(value))
         elif kind == _CANCEL:
-            if (work := self._working.pop(ticket, None)) is not None:
+            if (work := self._working.pop(call_id, None)) is not None:
                 work.cancel()
         elif kind == _RELEASE:
-            lent, times = self._lent.pop(ticket)
+            lent, times = self._lent.pop(call_id)
             if times > fields[0]:
-                self._lent[ticket] = lent, times - fields[0]
+                self._lent[call_id] = lent, times - fields[0]
         else:
             try:
-                return self._answer(kind, ticket, *self._carry_out(kind, ticket, *fields))
+                return self._answer(kind, call_id, *self._carry_out(kind, call_id, *fields))
             except Exception as error:  # noqa: BLE001 - the caller's to handle
-                return self._answer(kind, ticket, _RAISED, _without_cause(error))
+                return self._answer(kind, call_id, _RAISED, _without_cause(error))
         return None
 
     def close(self, why: str, *, cancel: bool) -> None:
@@ -127,32 +127,32 @@ class Bridge:
                 return  # another thread was faster
             self._send(self.codec.pack([_RELEASE, number, times]))
 
-    def _expect(self, ticket: int) -> "Deferred[Any]":
+    def _expect(self, call_id: int) -> "Deferred[Any]":
         def cancel(_: object) -> None:
-            del self._awaited[ticket]
-            self._post([_CANCEL, ticket])
+            del self._awaited[call_id]
+            self._post([_CANCEL, call_id])
 
-        self._awaited[ticket] = Deferred(cancel)
-        return self._awaited[ticket]
+        self._awaited[call_id] = Deferred(cancel)
+        return self._awaited[call_id]
 
     def _wait(self, kind: int, target: "Remote", name: str, *arguments: object) -> Any:
         assert self._exchange is not None
         self._release()
-        ticket = next(self._tickets)
-        request = self.codec.pack([kind, ticket, target._number, name, *arguments])
+        call_id = next(self._call_ids)
+        request = self.codec.pack([kind, call_id, target._number, name, *arguments])
         outcome, value = self._exchange(request)
         if outcome == _RAISED:
             raise value
         if outcome == _METHOD:
             return partial(self.call, target, name)
         if outcome == _PENDING:
-            return self._expect(ticket)
+            return self._expect(call_id)
         return fail(value) if outcome == _FAILED else value
 
     # Calls from the other end.
 
     def _carry_out(
-        self, kind: int, ticket: int, target: int, name: str, args: list[Any], kwargs: Any
+        self, kind: int, call_id: int, target: int, name: str, args: list[Any], kwargs: Any
     ) -> tuple[int, object]:
         if len(self._lent) + len(self._working) + len(self._subscriptions) > HELD_MAX:
             raise UnavailableError(f"more than {HELD_MAX} commands and subscriptions are open")
@@ -165,7 +165,7 @@ class Bridge:
         if isinstance(result, CoroutineType):
             result = Deferred.fromCoroutine(result)
         if isinstance(result, Deferred) and kind != _TELL:
-            return self._follow(ticket, result)
+            return self._follow(call_id, result)
         if isinstance(result, Withdrawal) or (
             callable(result) and any(type(each) is Remote for each in (*args, *kwargs.values()))
         ):
@@ -174,32 +174,32 @@ class Bridge:
             return _VALUE, lambda: self._subscriptions.pop(key, lambda: None)()
         return _VALUE, list(result) if isinstance(result, Iterator) else result
 
-    def _follow(self, ticket: int, work: "Deferred[Any]") -> tuple[int, object]:
+    def _follow(self, call_id: int, work: "Deferred[Any]") -> tuple[int, object]:
         """A refusal is known at once; a result comes behind all that listeners were told."""
 
         def ended(result: object) -> None:
-            if self._working.pop(ticket, None) is None:
+            if self._working.pop(call_id, None) is None:
                 return
             if not isinstance(result, Failure):
-                self._post([_SETTLE, ticket, _VALUE, result])
+                self._post([_SETTLE, call_id, _VALUE, result])
             elif reply:
                 reply[:] = [(_FAILED, result.value)]
             else:
-                self._post([_SETTLE, ticket, _RAISED, result.value])
+                self._post([_SETTLE, call_id, _RAISED, result.value])
 
         def unsent(failure: Failure) -> None:
-            self._post([_SETTLE, ticket, _RAISED, failure.value])
+            self._post([_SETTLE, call_id, _RAISED, failure.value])
 
         reply: list[tuple[int, object]] = [(_PENDING, None)]
-        self._working[ticket] = work
+        self._working[call_id] = work
         _ = work.addBoth(ended).addErrback(unsent)
         return reply.pop()
 
-    def _answer(self, kind: int, ticket: int, outcome: int, value: Any) -> bytes | None:
+    def _answer(self, kind: int, call_id: int, outcome: int, value: Any) -> bytes | None:
         if kind in (_CALL, _GET):
             return self.codec.pack([outcome, value])
         if kind == _ASK and outcome != _PENDING:
-            self._post([_SETTLE, ticket, outcome, value])
+            self._post([_SETTLE, call_id, outcome, value])
         elif outcome == _RAISED:
             log.error("A call between the daemon and a plugin failed", exc_info=value)
         return None

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
@@ -14,10 +14,8 @@ from serfd.host.child.bridge import ChildGone, Remote
 from serfd.host.child.process import ChildProcess
 from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import START, HookCall, HookResult, Outcome, Tally
+from serfd.http.messages import HttpStream
 from serfd.net.ports import Bound, Place, PortOpener
-
-if TYPE_CHECKING:
-    from serfd.http.messages import HttpStream
 
 EXIT_TIME = 5.0
 """Seconds that a process may take to exit after its plugin has stopped."""
@@ -213,7 +211,7 @@ class ChildCaller:
         else:
             result.callback(ended)
 
-    def _open(self, write: Remote, stream: "HttpStream") -> Callable[[], object]:
+    def _open(self, write: Remote, stream: HttpStream) -> Callable[[], object]:
         """Let the child write a streamed response, which is closed if the child ends."""
         opened = write._bridge.ask(write, "__call__", stream).addErrback(lambda _: stream.close())
         self._streams[opened] = stream

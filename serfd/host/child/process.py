@@ -24,7 +24,7 @@ STACK_SIGNAL = signal.SIGRTMIN
 STACK_TIME = 0.5
 """Seconds from that signal to SIGKILL."""
 _READ_SIZE = 8192
-"""Bytes that the daemon reads in one turn, so that a flood of calls cannot hold up gossip."""
+"""Bytes that the daemon reads in one iteration, so that a flood of calls cannot hold up gossip."""
 _START = (
     "import os, sys; sys.path[:] = os.environ.pop('SERFD_PATH').split(os.pathsep); "
     "from serfd.net.lazy_imports import run_lean; run_lean('serfd.host.child.main')"

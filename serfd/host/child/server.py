@@ -189,7 +189,7 @@ class PluginServer:
 
 
 class _ToldTally(Tally):
-    """Passes errors to the daemon at once, and the number of calls once in a turn."""
+    """Passes errors to the daemon at once, and the number of calls once in an iteration."""
 
     def __init__(
         self, tell: Callable[..., None], runtime: Runtime, report: Callable[[], None]
