@@ -91,7 +91,7 @@ class Answers(Arrivals[QueryAnswer]):
 
     @property
     def error(self) -> Exception | None:
-        """Why the query could not be sent, which is known after the next turn of the reactor."""
+        """Why the query could not be sent; known after the next iteration of the reactor."""
         return None if isinstance(self._end, StopAsyncIteration) else self._end
 
     def close(self) -> None:

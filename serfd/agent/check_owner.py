@@ -40,7 +40,7 @@ class NodeCheckOwner:
 
     def rounds(self, changed: Callable[[str], None], *, rate: float, file: Path | None) -> "Rounds":
         """Return new `Rounds` of this owner."""
-        # Only now: checks need the HTTP client, which would add 1 MiB to a daemon without any.
+        # Only now: with the HTTP client, checks add 0.15 MiB and a tenth to the time of a start.
         from serfd.checks.rounds import Rounds
 
         return Rounds(self, changed, rate=rate, file=file)

@@ -1,4 +1,4 @@
-"""`NodeHealth`: the only part of serfd that writes the tags `health` and `health-NAME`."""
+"""`NodeHealth`: nothing else in serfd writes the tags `health` and `health-NAME`."""
 
 import logging
 from collections.abc import Callable, Mapping

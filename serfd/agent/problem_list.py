@@ -13,7 +13,7 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.serf.node import Node
 
 REPORTED_MAX = 1024
-"""Problems that parts and plugins may report at a time; further ones are ignored."""
+"""Problems that components and plugins may report at a time; further ones are ignored."""
 HEALTH_SCORE_FINE = 2
 """The highest score of a healthy node: other members that fail raise it for a moment."""
 

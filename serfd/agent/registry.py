@@ -7,6 +7,7 @@ that is full or hangs never holds back a withdrawal.
 
 import logging
 from collections.abc import Callable, Container, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -197,29 +198,17 @@ class Registry:
         self._node.built_in_queries.add("_checks", self._answer)
 
     def prepare(self, tables: Mapping[str, ServiceSettings]) -> Callable[[], None]:
-        """Return a function, to be called at once, that declares these. Raises ConfigError."""
+        """Check these instances, and return a function that declares them. Raises ConfigError."""
         try:
             configured = Definitions.configured(tables)
-            registered = self._registered.beside(configured)
-            self._check_room(registered.together_with(configured))
+            self._check_room(self._registered.beside(configured).together_with(configured))
         except ValueError as error:
             raise ConfigError(str(error)) from None
         except CommandError as error:
             count = len(self._registered.instances)
             others = f" and the {count} registered instances in services.json" if count else ""
             raise ConfigError(f"[services]{others}: {error}") from None
-
-        def declare() -> None:
-            if self._rounds is not None:
-                self._rounds.reread_authorities()
-            for checks in self._node_checks.values():
-                checks.reread_authorities()
-            before = self._registered, dict(self._maintenance.reasons)
-            self._take(configured, registered)
-            if before != (self._registered, self._maintenance.reasons):
-                self._file.save_soon()
-
-        return declare
+        return partial(self._declare, configured)
 
     def stop(self) -> Deferred[Any]:
         """End all checks; fires when their reports are stored."""
@@ -245,6 +234,23 @@ class Registry:
     def _check_room(self, wanted: Definitions) -> None:
         statuses = dict.fromkeys(wanted.checks, Health.CRITICAL)
         self._node.check_services(_services(wanted, statuses, ()))
+
+    def _declare(self, configured: Definitions) -> None:
+        if self._rounds is not None:
+            self._rounds.reread_authorities()
+        for checks in self._node_checks.values():
+            checks.reread_authorities()
+        # Programs may have come and gone since `prepare`, while a reload waited for its plugins.
+        registered = self._registered.beside(configured)
+        try:
+            self._check_room(registered.together_with(configured))
+        except CommandError as error:
+            _log.error("[services] is not reloaded, because programs registered more: %s", error)
+            return
+        before = self._registered, dict(self._maintenance.reasons)
+        self._take(configured, registered)
+        if before != (self._registered, self._maintenance.reasons):
+            self._file.save_soon()
 
     def _change(self, registered: Definitions) -> Deferred[None]:
         configured = self._configured

@@ -1,4 +1,4 @@
-"""`RunningNode`: what `Agent` and its parts, such as the registry and the history, all use."""
+"""`RunningNode`: what `Agent` shares with its components, such as registry and history."""
 
 import logging
 import time

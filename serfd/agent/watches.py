@@ -156,7 +156,7 @@ class Watch:
         self._changed()
 
     def start(self, notify: "Callable[[], Deferred[Any]] | None") -> Callable[[], None]:
-        """Follow the members, and return `stop`. `notify` runs `on_change` in a later turn."""
+        """Follow the members, and return `stop`. `notify` runs `on_change` a moment later."""
         self._update()
         self._watches.open[self] = None
         self._notify = notify

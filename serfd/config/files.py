@@ -102,7 +102,7 @@ def _parse(path: str) -> tuple[dict[str, Any], bool]:
         text = user_files.decode(content, size_max=FILE_SIZE_MAX, errors="surrogateescape")
         if serf_json.is_one(path, text):
             return serf_json.read(text), True
-        from serfd.config import toml  # not needed for Serf's files
+        from serfd.config import toml  # 0.3 MiB that flags and Serf's files do not need
 
         return toml.read(user_files.decode(content, size_max=FILE_SIZE_MAX)), False
     except OSError as error:

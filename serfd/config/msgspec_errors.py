@@ -7,6 +7,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec import inspect
 
 from serfd.errors import ConfigError
 
@@ -85,7 +86,6 @@ def _shortened(value: Any, steps: Sequence[Any], count: int) -> Any:
 
 def _allowed(kind: type, steps: Sequence[Any]) -> str:
     """List the values of the literal or enumeration that `steps` lead to."""
-    from msgspec import inspect
 
     def values(info: inspect.Type, steps: Sequence[Any]) -> list[object]:
         match info, steps:

@@ -107,7 +107,7 @@ def _is_unset(key: str, value: Any) -> bool:
 
 
 def _parse(text: str) -> dict[str, Any]:
-    import json  # not needed for TOML
+    import json  # only now: `serfctl init` and the daemon start faster
 
     if not text.strip():
         raise ValueError("not valid JSON: the file is empty, expected at least {}")

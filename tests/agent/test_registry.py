@@ -11,6 +11,7 @@ from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import ConfigError
 from serfd.events import MemberEvent
 from serfd.hooks import Health
+from serfd.wire.service_messages import INSTANCES_MAX
 from tests.plugins.agents import agent_in
 
 TTL = {"ttl": "1h"}
@@ -118,6 +119,28 @@ def test_a_plugin_of_0_3_0_that_follows_the_registered_checks_keeps_the_tag_to_i
     registry.report("disk", "passing")
     cluster.run(1)
     assert tag(cluster) == "passing"
+
+
+# Reload
+
+
+def test_a_reload_keeps_what_programs_change_while_it_waits_for_plugins(cluster):
+    agent = agent_in(cluster)
+    agent.registry.register("gone", {})
+    declare = agent.registry.prepare({"web": ServiceSettings()})
+    agent.registry.deregister("gone")
+    agent.registry.register("new", {})
+    declare()
+    assert [each.id for each in agent.me.services] == ["new", "web"]
+
+
+def test_a_reload_that_no_longer_fits_beside_them_changes_nothing(cluster, caplog):
+    agent = agent_in(cluster)
+    declare = agent.registry.prepare({f"s{n}": ServiceSettings() for n in range(INSTANCES_MAX)})
+    agent.registry.register("new", {})
+    declare()
+    assert [each.id for each in agent.me.services] == ["new"]
+    assert "[services] is not reloaded" in caplog.text
 
 
 # Many checks
