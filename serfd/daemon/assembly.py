@@ -96,7 +96,9 @@ class Daemon:
         is only read comes first, so that a start that fails has changed nothing.
         """
         config, agent = self.config, self.agent
-        self.plugins = load(config, agent, spawn=self._surroundings.spawn)
+        self.plugins = load(
+            config, agent, spawn=self._surroundings.spawn, watchdog=self.host.watchdog
+        )
         self._joining.listen()
         agent.history.start(config.state_dir if self._surroundings.stores_history else "")
         agent.registry.start(config.services, config.state_dir)
@@ -123,11 +125,11 @@ class Daemon:
         agent.check_tags(changed, delete=removed)
         declare_services = agent.registry.prepare(config.services)
         # Last, because it builds the new plugins.
-        held, spawn = self.host.kept(), self._surroundings.spawn
+        held, spawn, watchdog = self.host.kept(), self._surroundings.spawn, self.host.watchdog
         if spawn is None:
-            plugins = await load_again(config, agent, held=held)
-        else:
-            plugins = load(config, agent, held=held, spawn=spawn)  # nothing to wait for
+            plugins = await load_again(config, agent, held=held, watchdog=watchdog)
+        else:  # a simulated process answers at once
+            plugins = load(config, agent, held=held, spawn=spawn, watchdog=watchdog)
 
         async def change() -> None:
             self.config, self.plugins = config, plugins
@@ -156,7 +158,7 @@ class Daemon:
         await self.host.stop()
         if end_clients is not None:
             await end_clients()
-        await self.agent.registry.stop()
+        await self.agent.stop()
         await self.agent.history.stop()
 
     def _open_journal(self, plugin: LoadedPlugin) -> Journal:

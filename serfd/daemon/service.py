@@ -1,4 +1,4 @@
-"""The running process: one agent with its sockets, plugins and signals."""
+"""The running process: a `Daemon` with real sockets, RPC, telemetry, signals and systemd."""
 
 import faulthandler
 import logging
@@ -15,14 +15,13 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, DeferredLock, TimeoutError, maybeDeferred
 
-from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.config.settings import Config
 from serfd.daemon import systemd
+from serfd.daemon.assembly import Daemon
 from serfd.daemon.exposure import exposed
 from serfd.daemon.setup import (
-    open_journal,
     rpc_text,
     serve_rpc,
     server_tls,
@@ -34,9 +33,7 @@ from serfd.daemon.setup import (
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
 from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.doctor.doctor import Doctor
-from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, CommandError, SerfdError
-from serfd.host.host import PluginHost
-from serfd.host.loader import LoadedPlugin, load_again
+from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, SerfdError
 from serfd.host.loader import load as load_plugins
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
@@ -74,7 +71,7 @@ class _Phase(IntEnum):
 
 
 class Service:
-    """The process: one agent with its sockets, plugins and signals."""
+    """The process, from its start to its exit status."""
 
     def __init__(
         self, config: Config, read_again: Callable[[], Config], *, files: Sequence[str] = ()
@@ -100,10 +97,7 @@ class Service:
         self._metrics = Metrics()
         self._telemetry: Telemetry | None = None
         self._node: LocalNode
-        self._agent: Agent
-        self._host: PluginHost
-        self._plugins: list[LoadedPlugin]
-        self._join: ClusterJoin
+        self._daemon: Daemon
         self._status_report: systemd.StatusReport
         self._rpc: RpcFactory
         self._rpc_port: Any
@@ -185,31 +179,18 @@ class Service:
             stop=self._give_up,
             shut_down=lambda: self._stop(EXIT_DONE, has_left=node.core.is_leaving_or_left),
         )
-        self._agent = agent = node.agent
-        self._host = PluginHost(
-            agent,
-            reactor,
-            hook_timeout=config.hook_timeout,
-            journal=lambda plugin: open_journal(plugin, agent.report_problem),
-        )
+        agent = node.agent
+        agent.log, agent.reload = ring, self._reload
+        joining = ClusterJoin(agent, config, reactor, rng=Random())
+        self._daemon = daemon = Daemon(config, agent, joining)
         if (interval := systemd.watchdog_interval()) is not None:
             # The node may have fed it a whole interval before a plugin begins to block.
-            self._host.watchdog.keep_fed(systemd.feed_watchdog, interval / 2)
-        agent.plugins = self._host.stats
-        agent.log, agent.reload = ring, self._reload
-        agent.before_leave = self._host.prepare_leave
+            daemon.host.watchdog.keep_fed(systemd.feed_watchdog, interval / 2)
         self._status_report = systemd.StatusReport(agent, reactor, is_ending=self._is_ending)
-        self._plugins = load_plugins(config, agent, watchdog=self._host.watchdog)
-        self._join = ClusterJoin(agent, config, reactor, rng=Random())
-        self._join.listen()
-        doctor = Doctor(agent, config.gossip, self._join, Random())
+        doctor = Doctor(agent, config.gossip, joining, Random())
         agent.examine = doctor.examine
         doctor.start()
-        agent.history.start(config.state_dir)
-        # Before the driver starts: plugins receive every event, this node's own join included, and
-        # no other node sees this one without the tags that plugins give it.
-        agent.registry.start(config.services, config.state_dir)
-        self._host.attach(self._plugins)
+        daemon.load()
 
         self._rpc = RpcFactory(agent, ring, auth=config.rpc_auth, clock=reactor)
         self._rpc_port = serve_rpc(rpc, self._rpc, self._tls, reactor)
@@ -221,7 +202,7 @@ class Service:
             bound=node.bound,
             advertised=node.advertised,
             rpc=rpc_text(rpc),
-            plugins=[plugin.name for plugin in self._plugins],
+            plugins=[plugin.name for plugin in daemon.plugins],
         )
         node.start()
         self._telemetry = start_telemetry(config, self._metrics, reactor)
@@ -233,11 +214,10 @@ class Service:
         _log.info("Serf agent starting")
         self._warn()
         await self._work.run(lambda: Deferred.fromCoroutine(self._get_ready()))
-        await self._join.in_background()
+        await self._daemon.keep_joining()
 
     async def _get_ready(self) -> None:
-        await self._join.at_start()
-        await self._host.start()
+        await self._daemon.start()
         if systemd.is_listening():
             interval = systemd.watchdog_interval()
             if interval is not None:
@@ -294,7 +274,6 @@ class Service:
 
     def _leave(self) -> None:
         self._phase = _Phase.LEAVING
-        self._join.stop()
         _log.info("Gracefully shutting down agent...")
         systemd.notify("STOPPING=1", "STATUS=leaving the cluster")
 
@@ -307,7 +286,7 @@ class Service:
             _log.error("Leaving failed: %s", failure.getErrorMessage())
             self._stop(EXIT_NOT_LEFT)
 
-        self._ending = self._agent.leave().addCallbacks(left, failed)
+        self._ending = self._daemon.leave().addCallbacks(left, failed)
 
     def _stop(self, status: int, *, has_left: bool = False) -> None:
         if self._phase >= _Phase.STOPPING:
@@ -316,7 +295,6 @@ class Service:
         self._status = status
         self._threads_until = self._reactor.seconds() + self._config.hook_timeout
         self._end_within(self._config.hook_timeout + STOP_MARGIN_MAX)
-        self._join.stop()
         systemd.notify("STOPPING=1")
         _log.info("requesting serf shutdown")
         if not has_left:
@@ -324,21 +302,21 @@ class Service:
         self._ending = Deferred.fromCoroutine(self._end()).addErrback(self._cannot_end)
 
     async def _end(self) -> None:
-        await self._host.stop()
-        await maybeDeferred(self._rpc_port.stopListening)
-        try:
-            # The reply to an RPC leave may not be sent yet.
-            await self._rpc.all_gone().addTimeout(FLUSH_TIME_MAX, self._reactor)
-        except TimeoutError:
-            _log.debug("Disconnecting RPC clients that do not read their replies")
-        await self._agent.registry.stop()
-        await self._agent.history.stop()
+        await self._daemon.stop(self._end_rpc)
         if self._telemetry is not None:
             try:
                 await self._telemetry.stop().addTimeout(FLUSH_TIME_MAX, self._reactor)
             except TimeoutError:
                 _log.debug("The last metrics are lost: statsite does not read them")
         self._stop_now()
+
+    async def _end_rpc(self) -> None:
+        await maybeDeferred(self._rpc_port.stopListening)
+        try:
+            # The reply to an RPC leave may not be sent yet.
+            await self._rpc.all_gone().addTimeout(FLUSH_TIME_MAX, self._reactor)
+        except TimeoutError:
+            _log.debug("Disconnecting RPC clients that do not read their replies")
 
     def _end_within(self, seconds: float) -> None:
         end_within(seconds, lambda: self._status)
@@ -380,17 +358,10 @@ class Service:
         old = self._config
         try:
             config = self._read_config()
-            # Only tags that changed in the files, so that tags that were set by RPC stay.
-            changed = {k: v for k, v in config.tags.items() if old.tags.get(k) != v}
-            removed = [k for k in old.tags if k not in config.tags]
-            self._agent.check_tags(changed, delete=removed)
             tls = server_tls(config)
             use_keys = self._node.prepare_keys()
-            declare_services = self._agent.registry.prepare(config.services)
             # Last, because it builds the new plugins.
-            plugins = await load_again(
-                config, self._agent, held=self._host.kept(), watchdog=self._host.watchdog
-            )
+            change = await self._daemon.prepare_reload(config)
         except SerfdError as error:
             _log.error("Failed to reload configs, nothing is changed: %s", error)
             systemd.notify("READY=1")
@@ -399,7 +370,6 @@ class Service:
             return
         self._config = config
         logs.set_level(config.log_level)
-        declare_services()
         await use_keys()
         self._warn()
         for key in config.__struct_fields__:
@@ -409,11 +379,6 @@ class Service:
             self._tls.replace_by(tls)
         elif self._tls is not tls:
             _log.warning("rpc_tls is switched on or off: needs a restart")
-        await self._host.reload(plugins)
-        if changed or removed:
-            try:
-                await self._agent.update_tags(changed, delete=removed)
-            except CommandError as error:
-                _log.error("Failed to update tags: %s", error)
+        await change()
         systemd.notify("READY=1")
         _log.info("Reload complete")

@@ -8,18 +8,15 @@ from typing import TYPE_CHECKING, Any
 
 from serfd import __version__
 from serfd.agent.joining import SHORTEST_WAIT
-from serfd.agent.mailbox import Journal
 from serfd.config.settings import Config
 from serfd.effects import Address
 from serfd.events import ip_text
-from serfd.host.loader import LoadedPlugin
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
 from serfd.logs.syslog import Syslog
 from serfd.metrics import Metrics
 from serfd.net.load_tls import load_tls
 from serfd.net.unix_port import UnixPort
-from serfd.problems import Report
 from serfd.rpc.server import RpcFactory
 from serfd.serf.serf_layer import BROADCAST_TIMEOUT_MIN
 from serfd.telemetry.sender import Telemetry
@@ -108,15 +105,6 @@ def show_banner(
         _log.info("%s", f"{first} {'; '.join(' '.join(line.split()) for line in rest)}")
     else:
         print("\n".join(lines), flush=True)
-
-
-def open_journal(plugin: LoadedPlugin, report: Report) -> Journal:
-    """Open the journal of a durable plugin's mailbox. Raises ConfigError."""
-    from serfd.host.journal import FILE, SqliteJournal  # SQLite takes 1 MB
-
-    journal = SqliteJournal(plugin.agent.state_dir / FILE, plugin.agent.reactor)
-    journal.problem.connect(report)
-    return journal
 
 
 def server_tls(config: Config) -> "ServerTls | None":

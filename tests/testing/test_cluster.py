@@ -367,11 +367,13 @@ def test_counters_metrics_and_log_can_be_inspected(cluster):
     assert "INFO serfd.hooks.loader: plugin diary: loaded from" in cluster.log
 
 
-def test_logging_is_as_before_when_the_cluster_is_closed(cluster):
+def test_logging_is_as_before_when_the_cluster_is_closed(caplog):
     logger = logging.getLogger("serfd.plugins")
-    assert logger.level == logging.DEBUG
-    cluster.close()
-    assert (logger.level, logger.handlers) == (logging.NOTSET, [])
+    caplog.set_level(logging.WARNING, logger.name)
+    handlers = list(logger.handlers)
+    with SerfCluster(1):
+        assert logger.level == logging.DEBUG
+    assert (logger.level, logger.handlers) == (logging.WARNING, handlers)
 
 
 # Errors
