@@ -161,8 +161,10 @@ def test_tags_are_stored_when_their_command_ends(serf_cluster, tmp_path: Path) -
 
 def test_tags_that_are_too_long_change_nothing(serf_cluster, tmp_path: Path) -> None:
     file = tmp_path / "tags.json"
-    agent = agent_in(serf_cluster(1, tags_file=file))
+    cluster = serf_cluster(1, tags_file=file)
+    agent = agent_in(cluster)
     agent.update_tags({"a": "1"})
+    cluster.run(1)
     assert str(outcome(agent.update_tags({"a": "x" * 600}))) == (
         "Encoded length of tags exceeds limit of 512 bytes"
     )

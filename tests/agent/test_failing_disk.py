@@ -153,6 +153,7 @@ def test_a_stop_waits_for_the_tags_file(cluster, agent, tmp_path):
     disk.fail(agent)
     for value in "12":
         agent.update_tags({"step": value})
+    cluster.run(1)
     stopped = agent._agent.stop()
     assert not stopped.called
     disk.recover()

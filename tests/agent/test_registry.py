@@ -190,7 +190,7 @@ def test_an_oversized_configuration_is_refused_with_linear_work(serf_cluster, ch
     registry = agent_in(serf_cluster(1)).registry
 
     def work(count):
-        tables = {f"s{n}": ServiceSettings(check=check if n < 1000 else None) for n in range(count)}
+        tables = {f"s{n}": ServiceSettings(check=check) for n in range(count)}
 
         def refuse():
             with pytest.raises(ConfigError, match="at most"):
@@ -198,4 +198,5 @@ def test_an_oversized_configuration_is_refused_with_linear_work(serf_cluster, ch
 
         return bytes_allocated(refuse)
 
-    assert work(4400) < 5 * work(1100)
+    work(257)  # imports
+    assert work(1024) < 5 * work(257)
