@@ -1,8 +1,12 @@
-"""The program `serfd`: its command line and its start."""
+"""The program `serfd`: its command line and its start.
+
+Most imports are put off, so that `--help` answers at once and the RPC socket is open early.
+"""
 
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from io import TextIOWrapper
 
@@ -161,7 +165,7 @@ def _run(argv: Sequence[str], title: str) -> int:
     # In a unit with `serf agent -node=...`, replacing the name of the program is enough. Serf
     # ignores everything after the first argument that is not an option.
     as_serf = argv[:1] == ["agent"]
-    given = options.parse(argv[as_serf:], OPTIONS, options_first=as_serf)
+    given = options.parse(argv[1:] if as_serf else argv, OPTIONS, options_first=as_serf)
     answer = _answer(given)
     if answer is not None:
         return _print(answer)
@@ -197,8 +201,6 @@ def _end_on_signals() -> None:
 
     Without a handler, SIGTERM would leave a unix socket behind, and process 1 would ignore it.
     """
-    import signal
-
     statuses = {
         signal.SIGTERM: EXIT_NOT_LEFT,
         signal.SIGINT: EXIT_NOT_LEFT,

@@ -1,7 +1,8 @@
 """Puts off what Twisted and asyncio import for TLS until it is used.
 
 That saves 4 MB, or 18 MB if pyOpenSSL is installed. A stand-in imports its module at the first use,
-so TLS works in every plugin, and a library that needs more of a module than expected gets it.
+so TLS works in every plugin, and a library that needs more of a module than expected gets it. Only
+private names of Twisted and asyncio keep a stand-in; whoever imports a module gets the real one.
 """
 
 import gc
@@ -48,16 +49,19 @@ def run_lean(module: str) -> None:
 
 class _StandIn(ModuleType):
     def withdraw(self) -> None:
-        if sys.modules.get(self.__name__) is self:
+        if self._is_registered():
             del sys.modules[self.__name__]
+
+    def _is_registered(self) -> bool:
+        return sys.modules.get(self.__name__) is self
 
     def real(self) -> ModuleType:
         self.withdraw()
         return import_module(self.__name__)
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("__"):
-            raise AttributeError(name)
+        if name.startswith("__") and self._is_registered():
+            raise AttributeError(name)  # the import system looks for `__path__`
         return getattr(self.real(), name)
 
 
@@ -67,6 +71,18 @@ class _TwistedTls(_StandIn):
 
 
 class _Ssl(_StandIn):
+    def withdraw(self) -> None:
+        """Leave asyncio without its incomplete constant, until somebody asks for it."""
+        if self._is_registered() and (user := sys.modules.get("asyncio.sslproto")):
+            vars(user).pop("SSLAgainErrors", None)
+            vars(user)["__getattr__"] = self._missing_in_asyncio
+        super().withdraw()
+
+    def _missing_in_asyncio(self, name: str) -> Any:
+        if name != "SSLAgainErrors":
+            raise AttributeError(f"module 'asyncio.sslproto' has no attribute {name!r}")
+        return tuple(getattr(self.real(), each) for each in _SSL_AGAIN)
+
     def real(self) -> ModuleType:
         ssl = super().real()
         if user := sys.modules.get("asyncio.sslproto"):
@@ -74,5 +90,5 @@ class _Ssl(_StandIn):
         return ssl
 
     def __getattr__(self, name: str) -> Any:
-        is_early = name in _SSL_AGAIN and sys.modules.get("ssl") is self
+        is_early = name in _SSL_AGAIN and self._is_registered()
         return None if is_early else super().__getattr__(name)

@@ -4,11 +4,11 @@ import os
 import socket
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from twisted.internet import udp
 from twisted.internet.error import ConnectError, ConnectionDone, ConnectionLost
-from twisted.internet.interfaces import IAddress
+from twisted.internet.interfaces import IAddress, IConnector
 from twisted.internet.protocol import ClientFactory, DatagramProtocol, Factory
 from twisted.internet.protocol import Protocol as StreamBase
 from twisted.internet.tcp import Connection
@@ -18,9 +18,6 @@ from twisted.python.failure import Failure
 from serfd.address import unmap_host
 from serfd.effects import Address, StreamId
 from serfd.net.sockets import BoundSocket
-
-if TYPE_CHECKING:
-    from twisted.internet.interfaces import IConnector
 
 PACKET_MAX = 65_536
 """Bytes read of a datagram. Twisted would cut at 8,192, and a cut packet cannot be opened."""
@@ -169,7 +166,7 @@ class ConnectFactory(ClientFactory):
     def buildProtocol(self, addr: IAddress | None) -> StreamProtocol:
         return self._link
 
-    def clientConnectionFailed(self, connector: "IConnector", reason: Failure) -> None:
+    def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
         self._failed(f"dial tcp {self._to}: {_connect_error(reason)}")
 
 

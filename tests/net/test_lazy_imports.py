@@ -1,0 +1,36 @@
+"""What a plugin finds in the modules that were imported with stand-ins."""
+
+import subprocess
+import sys
+
+import pytest
+
+PLUGIN = """
+import sys
+from serfd.net.lazy_imports import lean_imports
+
+with lean_imports():
+    import serfd.daemon.service
+assert not {"ssl", "OpenSSL", "http.cookiejar"} & sys.modules.keys()
+
+import http.cookiejar, ssl
+from asyncio.sslproto import SSLAgainErrors
+from twisted.internet import interfaces, posixbase, ssl as twisted_ssl
+from twisted.protocols import tls
+from twisted.python.compat import cookielib
+
+assert SSLAgainErrors == (ssl.SSLWantReadError, ssl.SSLSyscallError)
+for module in ssl, twisted_ssl, tls, http.cookiejar:
+    assert not type(module).__module__.startswith("serfd")
+assert cookielib.CookieJar is http.cookiejar.CookieJar
+assert cookielib.__file__ == http.cookiejar.__file__
+assert interfaces.IReactorSSL.implementedBy(posixbase.PosixReactorBase)
+"""
+
+
+@pytest.mark.slow
+def test_a_plugin_gets_the_real_modules_and_constants():
+    done = subprocess.run(
+        [sys.executable, "-c", PLUGIN], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
