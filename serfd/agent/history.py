@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
 from serfd import __version__
@@ -16,6 +17,7 @@ from serfd.agent.differences import Difference, differences
 from serfd.agent.running_node import RunningNode
 from serfd.events import Event, MemberEvent, MemberEventKind
 from serfd.problems import HistoryEntry, ProblemSlot, printable, unwritable
+from serfd.storage.open_files import LOOK_INTERVAL
 
 if TYPE_CHECKING:
     from serfd.storage.history_file import HistoryFile
@@ -41,6 +43,7 @@ class History:
         self._file: HistoryFile | None = None
         self._lock = DeferredLock()
         self._is_writing = False
+        self._next_look: IDelayedCall | None = None
         self._problem = ProblemSlot(agent.report_problem)
 
     def start(self, state_dir: str) -> None:
@@ -49,12 +52,15 @@ class History:
             from serfd.storage.history_file import HistoryFile  # SQLite takes 1 MB
 
             self._file = HistoryFile(Path(state_dir) / FILE)
+            self._look_later()
         self._agent.subscribe(self._happened)
         self._agent.problem_list.symptoms.subscribe(self.add)
         self.add("start", f"serfd {__version__} started")
 
     async def stop(self) -> None:
         """Write what is left."""
+        if self._next_look is not None and self._next_look.active():
+            self._next_look.cancel()
         self.add("stop", "serfd stopped")
         await self._write()
         async with self._lock:
@@ -94,6 +100,20 @@ class History:
                 found = [HistoryEntry(now, "problem", "", printable(f"incomplete: {error}"))]
             found += [it for it in self._memory if it.time >= start and member in ("", it.member)]
         return found[-limit:]
+
+    def _look_later(self) -> None:
+        self._next_look = self._agent.reactor.callLater(
+            LOOK_INTERVAL, lambda: Deferred.fromCoroutine(self._look())
+        )
+
+    async def _look(self) -> None:
+        """Bring a deleted file back even while nothing happens in the cluster."""
+        async with self._lock:
+            is_gone = self._file is not None and await self._agent.in_thread(self._file.is_gone)
+        if is_gone:
+            await self._write()
+        if self._file is not None:
+            self._look_later()
 
     async def _keep_writing(self) -> None:
         reactor = self._agent.reactor

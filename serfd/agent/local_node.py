@@ -7,12 +7,13 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
 from random import Random
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.python.failure import Failure
 
 from serfd.agent.agent import Agent
 from serfd.agent.own_address import CHECK_INTERVAL, advertised_address, as_gossiped, bind_address
@@ -28,6 +29,7 @@ from serfd.net.transport import AcceptFactory, PacketProtocol, UdpPort
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.serf.node import Node
 from serfd.storage.keyring_file import KeyringFile, RotatedKeys, load_keyring, read_keyring
+from serfd.storage.open_files import LOOK_INTERVAL
 from serfd.storage.snapshot_file import SnapshotFile
 from serfd.storage.tags_file import load_tags
 from serfd.wire.sealing import Keyring
@@ -100,7 +102,9 @@ class LocalNode:
         if snapshot is not None:
             snapshot.problem.connect(self.agent.report_problem)
         self._ports: list[Any] = []
-        self._watch: Deferred[None] | None = None
+        self._snapshot = snapshot
+        self._checks: list[Deferred[None]] = []
+        """What is checked regularly while the node runs."""
 
     @property
     def bound(self) -> Address:
@@ -119,13 +123,9 @@ class LocalNode:
         is_ipv6 = self._udp.family == socket.AF_INET6
         self.driver.start(self._listen(), self.agent.publish, is_ipv6=is_ipv6)
         if self._bound.is_watched or self._advertised.is_watched:
-            self._watch = repeat(
-                self._reactor, CHECK_INTERVAL, lambda: Deferred.fromCoroutine(self._check_address())
-            ).addErrback(
-                lambda failure: _log.error(
-                    "Watching the address failed", extra={"details": failure}
-                )
-            )
+            self._check_every(CHECK_INTERVAL, self._check_address, "the address")
+        if self._snapshot is not None:
+            self._check_every(LOOK_INTERVAL, self._check_snapshot, "the snapshot")
 
     def stop(self, reason: str = "the agent is shutting down") -> None:
         """Stop without leaving the cluster; all sockets are closed in the next turn of the reactor.
@@ -133,8 +133,8 @@ class LocalNode:
         Commands fail with `reason` from now on.
         """
         self.driver.stop(reason)
-        if self._watch is not None:
-            self._watch.cancel()
+        while self._checks:
+            self._checks.pop().cancel()
         self._close()
 
     def prepare_keys(self) -> Callable[[], Deferred[None]]:
@@ -162,6 +162,20 @@ class LocalNode:
         self._ports.clear()
         self._tcp.close()
         self._udp.close()
+
+    def _check_every(
+        self, interval: float, check: Callable[[], Coroutine[Any, Any, None]], what: str
+    ) -> None:
+        def failed(failure: Failure) -> None:
+            _log.error("Checking %s failed", what, extra={"details": failure})
+
+        checking = repeat(self._reactor, interval, lambda: Deferred.fromCoroutine(check()))
+        self._checks.append(checking.addErrback(failed))
+
+    async def _check_snapshot(self) -> None:
+        assert self._snapshot is not None
+        if await self._in_thread(self._snapshot.is_gone):
+            self._snapshot.restore_if_gone()
 
     async def _check_address(self) -> None:
         try:

@@ -13,6 +13,7 @@ import errno
 import logging
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from serfd.agent.mailbox import Changes, Journal, Lost, Pending
 from serfd.errors import ConfigError, UnavailableError
 from serfd.events import Member, MemberEvent, MemberEventKind, Service, Status, UserEvent
 from serfd.problems import ProblemSlot, unwritable
+from serfd.storage.open_files import LOOK_INTERVAL, DatabaseFiles
 
 FILE = "mailbox.sqlite"
 """In the plugin's `state_dir`."""
@@ -51,7 +53,8 @@ log = logging.getLogger("serfd.hooks.journal")
 class SqliteJournal(Journal):
     """A row for each pending event.
 
-    While the disk is full, changes are kept in memory and tried again later.
+    While the disk is full, changes are kept in memory and tried again later. A file that is deleted
+    is written again.
     """
 
     def __init__(self, path: Path, clock: IReactorTime) -> None:
@@ -73,6 +76,10 @@ class SqliteJournal(Journal):
         self._behind: dict[int, Pending | None] = {}
         """By key, the events still to be written; None for those still to be removed."""
         self._next_try: IDelayedCall | None = None
+        self._files: DatabaseFiles
+        self._rescued: sqlite3.Connection | None = None
+        """The content of a file that was deleted, in memory, until it is written again."""
+        self._next_look: IDelayedCall | None = None
         self.problem = ProblemSlot()
         try:
             self._database = self._open()
@@ -109,6 +116,7 @@ class SqliteJournal(Journal):
         self._rows = set(pending)
         self._last_loaded = max(pending, default=0)
         self._offset = self._last_row - self._last_loaded
+        self._look_later()
         return pending
 
     def change(self, changes: Changes) -> None:
@@ -118,14 +126,19 @@ class SqliteJournal(Journal):
                 self._behind.pop(key, None)
             else:
                 self._behind[key] = pending
-        if not self._behind or self._next_try is not None:
+        if self._next_try is not None:
             return
         try:
+            if self._database and not self._rescued and self._files.is_any_gone():
+                self._rescue(self._database)
+            if not self._behind and self._rescued is None:
+                return
             self._catch_up()
         except (OSError, sqlite3.Error, ConfigError) as error:
             self._failed(error)
             return
         self._behind.clear()
+        self._look_later()
         if self.problem.current:
             self.problem.set(None)
             log.info("%s: can be written again, waiting events are on disk", self._path)
@@ -134,9 +147,41 @@ class SqliteJournal(Journal):
         """Try a last time to write what is not written yet, and close the file."""
         self._try_again()
         self._cancel_retry()
+        if self._next_look is not None and self._next_look.active():
+            self._next_look.cancel()
         self.problem.set(None)
-        if self._database is not None:
-            self._database.close()
+        for database in filter(None, (self._database, self._rescued)):
+            database.close()
+        self._database = self._rescued = None
+
+    def _look_later(self) -> None:
+        """While events wait, notice a deleted file even if nothing changes."""
+
+        def look() -> None:
+            self._next_look = None
+            self.change({})
+            self._look_later()
+
+        if self._rows and self._next_look is None:
+            self._next_look = self._clock.callLater(LOOK_INTERVAL, look)
+
+    def _rescue(self, database: sqlite3.Connection) -> None:
+        """Copy a file that is gone to memory, and close it. Raises sqlite3.Error."""
+        log.warning("%s was deleted or replaced: writing it again", self._path)
+        database.backup(rescued := sqlite3.connect(":memory:"))
+        # Empty the write-ahead log, which would otherwise be applied to the next file.
+        with suppress(sqlite3.Error):
+            database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        database.close()
+        self._database, self._rescued = None, rescued
+
+    def _restore(self, rescued: sqlite3.Connection) -> None:
+        """Write the rescued content to the file. Raises OSError, sqlite3.Error, ConfigError."""
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._database = self._database or self._open()
+        rescued.backup(self._database)
+        rescued.close()
+        self._rescued = None
 
     def _try_again(self) -> None:
         self._cancel_retry()
@@ -184,6 +229,7 @@ class SqliteJournal(Journal):
                 raise sqlite3.DatabaseError(fault)
             (last,) = database.execute("SELECT max(key) FROM letters").fetchone()
             self._last_row = last or 0
+            self._files = DatabaseFiles(self._path)
         except BaseException:
             database.close()
             raise
@@ -191,6 +237,8 @@ class SqliteJournal(Journal):
 
     def _catch_up(self) -> None:
         """Write all that is still to be written. Raises OSError, sqlite3.Error, ConfigError."""
+        if self._rescued is not None:
+            self._restore(self._rescued)
         if self._database is None:
             self._database = self._open()
             self._offset = self._last_row

@@ -3,12 +3,13 @@
 import logging
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from msgspec.structs import astuple
 
 from serfd.problems import HistoryEntry
+from serfd.storage.open_files import DatabaseFiles
 
 VERSION = 1
 ROWS_MAX = 100_000
@@ -28,11 +29,15 @@ _log = logging.getLogger("serfd.agent")
 
 
 class HistoryFile:
-    """Opened at its first use, and again after an error. A damaged file is set aside."""
+    """Opened at its first use, and again after an error or a deletion.
+
+    A damaged file is set aside.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._database: sqlite3.Connection | None = None
+        self._files: DatabaseFiles
 
     def append(self, entries: Sequence[HistoryEntry]) -> None:
         """Add all entries or none, and delete the oldest past the limit. Raises OSError."""
@@ -42,6 +47,10 @@ class HistoryFile:
             database.execute(
                 "DELETE FROM history WHERE id <= (SELECT max(id) FROM history) - ?", (ROWS_MAX,)
             )
+
+    def is_gone(self) -> bool:
+        """Whether the open file was deleted or replaced; its next use opens it again."""
+        return self._database is not None and self._files.is_any_gone()
 
     def read(self, member: str, since: float, limit: int) -> list[HistoryEntry]:
         """Return the latest entries, oldest first. Raises OSError."""
@@ -62,6 +71,12 @@ class HistoryFile:
     @contextmanager
     def _opened(self) -> Iterator[sqlite3.Connection]:
         try:
+            if self._database is not None and self.is_gone():
+                _log.warning("%s was deleted or replaced: opening it again", self._path)
+                # Empty the write-ahead log: it belongs to the old file, which may have been moved.
+                with suppress(sqlite3.Error):
+                    self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+                self.close()
             yield self._database or self._open()
         except (OSError, sqlite3.Error) as error:
             self.close()
@@ -80,4 +95,5 @@ class HistoryFile:
         if version > VERSION:
             raise OSError(f"its version is {version}, expected {VERSION}")
         database.executescript(_SET_UP)
+        self._files = DatabaseFiles(self._path)
         return database

@@ -28,6 +28,7 @@ from serfd.storage.atomic_file import (
     write_in_place,
     write_synced,
 )
+from serfd.storage.open_files import is_gone
 from serfd.wire.gomsgpack import as_bytes
 
 FLUSH_WITHIN = 0.1
@@ -175,11 +176,21 @@ class SnapshotFile:
         if not self._is_replacing and self._replace_call is None:
             self._start_to_replace()
 
+    def restore_if_gone(self) -> None:
+        """Write the file again, as soon as possible, if it was deleted or replaced."""
+        # A replacement that is under way brings it back anyway.
+        if self._state is not _State.CLOSED and self._replacement is None and self._rescue():
+            self._start_to_replace()
+
+    def is_gone(self) -> bool:
+        """Whether the path no longer leads to the open file. Any thread may ask."""
+        return is_gone(self._path, self._opened)
+
     def close(self) -> None:
         """Write and sync everything, and close the file."""
         if self._state is _State.CLOSED:
             return
-        if self._state is _State.BEHIND:
+        if self._rescue() or self._state is _State.BEHIND:
             self._replace_in_this_thread()
         self.flush(sync=True)
         self._state = _State.CLOSED
@@ -192,7 +203,7 @@ class SnapshotFile:
 
     def _mend(self) -> None:
         """Remove an incomplete last line: the next line would be appended to it."""
-        status = os.fstat(self._fd)
+        self._opened = status = os.fstat(self._fd)
         if not stat.S_ISREG(status.st_mode):
             raise _cannot_open(f"{self._path} is not a regular file")
         if status.st_size > SIZE_MAX:
@@ -222,6 +233,7 @@ class SnapshotFile:
     def _flush_due(self) -> None:
         self._flush_call = None
         self.flush()
+        self.restore_if_gone()
 
     def _not_synced(self, error: OSError) -> None:
         """Replace the file later: a second fsync succeeds even if the first one has lost lines."""
@@ -231,6 +243,21 @@ class SnapshotFile:
 
     # Replacing: another thread writes the new content to a copy, while lines are still appended to
     # the old file. Then the lines appended since are added to the copy, and it replaces the file.
+
+    def _rescue(self) -> bool:
+        """If the file is gone, make its lines the replacement; return whether it is gone."""
+        if not self.is_gone():
+            return False
+        if self._replacement is None:
+            _log.warning("Snapshot %s was deleted or replaced: writing it again", self._path)
+            try:
+                self._replacement = bytearray(self._content() + self._unwritten)
+            except UnavailableError as error:
+                _log.error("%s", error)
+                return False
+        with suppress(OSError):  # writing fails then, and is retried
+            os.makedirs(os.path.dirname(self._path), mode=0o700, exist_ok=True)
+        return True
 
     def _start_to_replace(self) -> None:
         self._replace_call = None
@@ -282,7 +309,7 @@ class SnapshotFile:
             raise
         if copy is not None and has_moved:
             os.close(self._fd)
-            self._fd = copy
+            self._fd, self._opened = copy, os.fstat(copy)
         else:
             self._drop(copy)
         self._replacement = None

@@ -1,13 +1,17 @@
 """The history in memory and in its file, and what plugins add to it and to the problems."""
 
+import shutil
 import sqlite3
 from contextlib import closing
+from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 from twisted.internet.defer import Deferred, execute
 
 from serfd.agent.history import FILE, MEMORY_MAX, READ_MAX, RETRY_GAP
 from serfd.problems import TEXT_MAX
+from serfd.storage.open_files import LOOK_INTERVAL
 from tests.agent.test_joining import Network
 from tests.plugins.http_clients import ask, get
 
@@ -27,7 +31,7 @@ def texts(agent, member="m", since=None, limit=READ_MAX):
 @pytest.mark.parametrize("has_file", [False, True])
 def test_entries_are_selected_and_bounded(agent, tmp_path, monkeypatch, has_file):
     monkeypatch.setattr("serfd.storage.history_file.ROWS_MAX", MEMORY_MAX)
-    agent.history.start(str(tmp_path) * has_file)
+    agent.history.start(str(tmp_path) if has_file else "")
     for text in "abc":
         agent.reactor.run(10)
         agent.record("k", text, "m")
@@ -59,6 +63,49 @@ def test_an_unusable_file_is_a_problem_and_loses_nothing(agent, tmp_path, fault)
     (path.with_suffix(".unreadable") if fault == "damaged" else path).rename(tmp_path / "away")
     agent.reactor.run(RETRY_GAP)
     assert (agent.problems(), texts(agent)) == ([], ["kept"])
+
+
+def stored(path):
+    """Return the texts that a copy of the files has: what a crash would leave."""
+    copy = shutil.copytree(path.parent, mkdtemp(dir=path.parent.parent), dirs_exist_ok=True)
+    with closing(sqlite3.connect(Path(copy, path.name))) as database:
+        return [text for (text,) in database.execute("SELECT text FROM history WHERE kind = 'k'")]
+
+
+@pytest.mark.parametrize(
+    ("lose", "expected"),
+    [
+        (Path.unlink, ["after"]),
+        (lambda path: shutil.rmtree(path.parent), ["after"]),
+        (lambda path: Path(f"{path}-wal").unlink(), ["before", "after"]),
+    ],
+    ids=["file", "directory", "write-ahead log"],
+)
+@pytest.mark.parametrize("is_quiet", [False, True])
+def test_a_deleted_file_comes_back(agent, tmp_path, caplog, lose, expected, is_quiet):
+    path = tmp_path / "state" / FILE
+    agent.history.start(str(path.parent))
+    agent.record("k", "before", "m")
+    agent.reactor.run(1)
+    lose(path)
+    if is_quiet:
+        agent.reactor.run(LOOK_INTERVAL)
+        assert stored(path) == expected[:-1]
+    agent.record("k", "after", "m")
+    agent.reactor.run(1)
+    assert stored(path) == texts(agent) == expected
+    assert caplog.text.count("was deleted or replaced") == 1
+
+
+def test_a_file_that_is_moved_away_is_whole(agent, tmp_path):
+    path, moved = tmp_path / "state" / FILE, tmp_path / "state/old.sqlite"
+    agent.history.start(str(path.parent))
+    agent.record("k", "before", "m")
+    agent.reactor.run(1)
+    path.rename(moved)
+    agent.record("k", "after", "m")
+    agent.reactor.run(1)
+    assert (stored(moved), stored(path)) == (["before"], ["after"])
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import os
 import resource
+import shutil
 import signal
 import sqlite3
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from serfd.agent.mailbox import MAILBOX_SIZE, Lost, Mailbox, Pending
 from serfd.errors import ConfigError, UnavailableError
 from serfd.events import Member, MemberEvent, MemberEventKind, Service, Status, UserEvent
 from serfd.host.journal import RETRY, SqliteJournal, decode, encode
+from serfd.storage.open_files import LOOK_INTERVAL
 
 EVENTS: list[Pending] = [
     UserEvent(2**63, "déploy", b"\xff\0", coalesce=True),
@@ -210,6 +212,8 @@ def test_a_full_disk_is_tried_again_without_a_further_event(tmp_path):
         clock.advance(RETRY)
     clock.advance(RETRY)
     assert journal.load() == {1: user_event(1)}
+    journal.change({1: None})
+    clock.advance(LOOK_INTERVAL)
     assert not clock.getDelayedCalls()
 
 
@@ -383,3 +387,27 @@ def test_a_kill_at_any_step_loses_no_event_that_was_not_handled(tmp_path: Path) 
         lives += 1
     # The kills cover every step.
     assert lives > 20
+
+
+@pytest.mark.parametrize("lost", ["plugin", "plugin/mailbox.sqlite", "plugin/mailbox.sqlite-wal"])
+@pytest.mark.parametrize("then", ["a change", "nothing", "the stop"])
+def test_a_deleted_file_comes_back_with_the_events_that_wait(tmp_path: Path, lost, then) -> None:
+    path, clock = tmp_path / "plugin/mailbox.sqlite", Clock()
+    path.parent.mkdir()
+    journal = SqliteJournal(path, clock)
+    journal.load()
+    waiting = {1: user_event(1), 2: user_event(2)}
+    journal.change(waiting)
+    (shutil.rmtree if lost == "plugin" else os.unlink)(tmp_path / lost)
+    if then == "a change":
+        journal.change({1: None, 3: user_event(3)})
+        waiting = {2: user_event(2), 3: user_event(3)}
+    elif then == "nothing":
+        clock.advance(LOOK_INTERVAL)
+    else:
+        journal.close()
+    after_a_crash = shutil.copytree(path.parent, tmp_path / "copy")
+    journal.close()
+    assert clock.getDelayedCalls() == []
+    with closing(SqliteJournal(after_a_crash / path.name, clock)) as successor:
+        assert successor.load() == waiting

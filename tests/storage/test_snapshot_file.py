@@ -787,3 +787,30 @@ def test_a_real_agent_reads_the_file(disk: Disk, serf_binary: str, compacted: bo
     # It found nothing wrong, and goes on with our clock.
     assert not [line for line in real.said if "snapshot" in line or "gone" in line]
     assert replay(disk.open().lines(), rejoin_after_leave=False).clock >= 500
+
+
+# A file that is deleted
+
+
+@pytest.mark.parametrize("with_directory", [False, True])
+@pytest.mark.parametrize("then", ["a line", "a look", "the stop"])
+def test_a_deleted_snapshot_comes_back_whole(disk: Disk, with_directory: bool, then: str) -> None:
+    file = disk.open()
+    file.append(["a"])
+    disk.clock.advance(FLUSH_WITHIN)
+    disk.path.unlink()
+    if with_directory:
+        disk.path.parent.rmdir()
+    file.append(["b"])
+    if then == "a line":
+        disk.clock.advance(FLUSH_WITHIN)
+    elif then == "a look":
+        file.restore_if_gone()
+    else:
+        file.close()
+    disk.threads.run()
+    assert disk.read() == "a\nb\n"
+    if then != "the stop":
+        file.append(["c"])
+        disk.clock.advance(FLUSH_WITHIN)
+        assert (disk.read(), disk.threads.waiting) == ("a\nb\nc\n", [])
