@@ -1,7 +1,7 @@
 """`PluginHost`: the plugins of one daemon.
 
 Nothing that a plugin does or fails to do reaches another plugin or the node: hooks are called in
-turns of the reactor of their own and within time limits, and whatever they raise ends in
+a later iteration of the reactor and within time limits, and whatever they raise ends in
 `HookCaller`. Each plugin has its own mailbox for events. Queries do not wait in a mailbox, because
 the asking node does not wait for long.
 """
@@ -12,7 +12,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -30,12 +29,10 @@ from serfd.host.hook_calls import HookCall, HookResult, Outcome, call_for
 from serfd.host.loader import without_waiting
 from serfd.host.runner import PluginRunner, PluginState
 from serfd.host.watchdog import Watchdog
+from serfd.http.messages import HttpAnswer, HttpRequest, problem
 from serfd.limits import LimitedLog, Shares
 from serfd.net.ports import Opener, PortOpener
 from serfd.net.reactor import MonotonicReactor
-
-if TYPE_CHECKING:
-    from serfd.http.messages import HttpAnswer, HttpRequest
 
 QUERIES_MAX = 64
 """The most queries that plugins work on at the same time; further ones are left unanswered. The
@@ -170,7 +167,7 @@ class PluginHost:
             runner.put(event)
 
     def _call_query_heard(self, runner: PluginRunner, query: Query) -> None:
-        """Call `query_heard` in a turn of its own, independently of the plugins that answer."""
+        """Call `query_heard` in a later iteration, independently of the plugins that answer."""
         name, agent = runner.plugin.name, runner.plugin.agent
         if self._hearing[name] >= QUERIES_MAX:
             self._hearing_log(
@@ -228,7 +225,7 @@ class PluginHost:
                 runner.plugin.name, f"query: {query.name}", error,
             )  # fmt: skip
 
-    def _http_requested(self, name: str, request: "HttpRequest") -> "Deferred[HttpAnswer | None]":
+    def _http_requested(self, name: str, request: HttpRequest) -> Deferred[HttpAnswer | None]:
         """Pass a request to the plugin of this name; fires with None if it has no answer."""
         runner = self._runners.get(name)
         if runner is None or "http_request" not in runner.plugin.hooks:
@@ -372,9 +369,7 @@ class PluginHost:
         await _all(runner.stop(left) for runner in _ordered(leaving[::-1], "stop"))
 
 
-def _http_answer(result: HookResult) -> "HttpAnswer | None":
-    from serfd.http.messages import problem  # only the plugin `http` gets here
-
+def _http_answer(result: HookResult) -> HttpAnswer | None:
     match result.outcome:
         case Outcome.DONE:
             answer: HttpAnswer | None = result.answer
