@@ -29,6 +29,7 @@ RUNS = {
 SWEEP_LIST = LIST.with_name("sweep_mutants.toml")
 """The rules for plugins, which only the sweep can see."""
 SWEEP_SEEDS = 1000
+REGRESSIONS = Path("tests/sweep/regressions")
 WHY_MAX = 150
 """Characters shown of the fault that a check has found."""
 TIME_MAX = 1200.0
@@ -50,6 +51,8 @@ class Mutant:
     """For a rule of the sweep: a word of the complaint that must catch it."""
     seed: int = 1
     """The seed at which the sweep begins: one that has caught it before."""
+    regression: str = ""
+    """The name of a plan in tests/sweep/regressions that must catch it, instead of a seed."""
 
     def source(self) -> bytes:
         """Return the changed module. Raises ValueError unless `old` occurs once in it."""
@@ -74,6 +77,8 @@ def mutants() -> list[Mutant]:
 
 def catch(tree: Tree, mutant: Mutant, runs: Mapping[str, Sequence[str]] = RUNS) -> str | None:
     """Return where and how a mutant was caught, or None if it survived."""
+    if mutant.regression:
+        return _catch_in_regression(tree, mutant)
     if mutant.complaint:
         return _catch_in_sweep(tree, mutant)
     with tree.changed(mutant.module, mutant.source()):
@@ -91,6 +96,17 @@ def catch(tree: Tree, mutant: Mutant, runs: Mapping[str, Sequence[str]] = RUNS) 
             why = fault[1] if fault else done.stdout.strip().rpartition("\n")[2]
             return f"{name} {passed + 1}: {textwrap.shorten(why, WHY_MAX)}"
     return None
+
+
+def _catch_in_regression(tree: Tree, mutant: Mutant) -> str | None:
+    """Only the stored seed counts, because the tests play no other."""
+    plan = REGRESSIONS / f"{mutant.regression}.toml"
+    seed = tomllib.loads((ROOT / plan).read_text())["seed"]
+    sweep = "tests.sweep", "--jobs=1", f"--about={mutant.complaint}", f"--plan={plan}"
+    with tree.changed(mutant.module, mutant.source()):
+        output = tree.run(*sweep, f"--seeds={seed}-{seed}").stdout
+    fault = re.search(r"^seed \d+ FAILED: ([^;\n]*)", output, re.M)
+    return None if fault is None else f"{plan.name}: {fault[1]}"
 
 
 def _catch_in_sweep(tree: Tree, mutant: Mutant) -> str | None:
