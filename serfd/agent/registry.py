@@ -21,6 +21,7 @@ from serfd.agent.definitions import NODE, RATE_MAX, Definitions
 from serfd.agent.maintenance import Maintenance
 from serfd.agent.node_checks import NodeChecks
 from serfd.agent.node_health import MAINTENANCE, TAG, NodeHealth
+from serfd.agent.provisions import ProvidedInstance, Provisions
 from serfd.agent.running_node import RunningNode
 from serfd.checks.verdict import Health, one_line
 from serfd.config.load import convert
@@ -59,7 +60,7 @@ class CheckStatus(Struct, frozen=True):
 
 
 class Registry:
-    """The instances that the configuration declares, and those that programs register.
+    """The instances that the configuration declares, programs register and plugins provide.
 
     A method that changes something raises ValueError for invalid arguments, LookupError for an
     unknown id, and CommandError past a limit or for what the configuration declares; then nothing
@@ -76,6 +77,7 @@ class Registry:
         self._node_checks: dict[str, NodeChecks] = {}
         """By plugin."""
         self._configured = self._registered = self._all = Definitions()
+        self._provisions = Provisions(self._check_room)
         self._state_dir: Path | None = None
         self._file = StateFile(None, dict, node.in_thread, node.reactor)
         self._announcement = BatchedCall(node.reactor, self._publish)
@@ -104,18 +106,21 @@ class Registry:
     def deregister(self, instance: str) -> Deferred[None]:
         """Remove an instance and its checks, if it exists."""
         _refuse_configured("instance", {instance}, self._configured.instances)
+        self._provisions.refuse_change({instance}, ())
         instances = _without(self._registered.instances, instance)
         return self._change(self._registered._replace(instances=instances))
 
     def register_check(self, instance: str, table: Mapping[str, Any]) -> Deferred[None]:
         """Add or replace a check, which needs an `id`; without `instance`, of the whole node."""
         self._check_exists(instance)
+        self._provisions.refuse_change({instance}, ())
         check = convert(table, ServiceCheck)
         return self._change(self._registered.with_checks([(check.id, instance, check)]))
 
     def deregister_check(self, check: str) -> Deferred[None]:
         """Remove a check, if it exists."""
         _refuse_configured("check", {check}, self._configured.checks)
+        self._provisions.refuse_change((), {check})
         checks = _without(self._registered.checks, check)
         return self._change(self._registered._replace(checks=checks))
 
@@ -156,6 +161,20 @@ class Registry:
             found.append(CheckStatus(check, instance, plan.kind, status, output, *texts))
         return found
 
+    def provide(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> dict[str, str]:
+        """Replace all instances of a plugin, given by id; pass `agent.plugin`.
+
+        An instance that is invalid, has the id of another or finds no room is left out, and
+        affects no other; the result has the reason for each. The instances are not stored, and
+        programs cannot change them. They stay until the plugin is removed from the configuration.
+        """
+        if self._provisions.replace(plugin, instances):
+            reasons = dict(self._maintenance.reasons)
+            self._take(self._configured, self._registered)
+            if reasons != self._maintenance.reasons:
+                self._file.save_soon()
+        return self._provisions.refusals(plugin)
+
     def node_checks(self, plugin: str) -> NodeChecks:
         """Return the checks by which a plugin sets the tag `health`; pass `agent.plugin`.
 
@@ -180,18 +199,24 @@ class Registry:
         """
         return self._health.leave_tag_to(listener)
 
+    def keep_providers(self, plugins: Container[str]) -> None:
+        """Withdraw the instances of all plugins but these."""
+        for plugin in sorted(self._provisions.plugins()):
+            if plugin not in plugins:
+                self.provide(plugin, {})
+
     def start(self, tables: Mapping[str, ServiceSettings], state_dir: str) -> None:
         """Publish these instances, and those stored in `state_dir`. Raises ConfigError."""
         self._state_dir = Path(state_dir) if state_dir else None
         self._file = StateFile(
             self._path(services_file.FILE),
-            lambda: services_file.as_json(self._registered, self._maintenance.reasons),
+            self._stored,
             self._node.in_thread,
             self._node.reactor,
         )
         self._file.problem.connect(self._node.report_problem)
         if (stored := self._file.load(services_file.from_json)) is not None:
-            self._registered, reasons = stored
+            self._registered, reasons, self._provisions.awaited = stored
             self._maintenance.resume(reasons)
         self.prepare(tables)()
         _ = self._node.subscribe(self._happened)
@@ -225,6 +250,10 @@ class Registry:
     def _path(self, name: str) -> Path | None:
         return None if self._state_dir is None else self._state_dir / name
 
+    def _stored(self) -> Any:
+        reasons = self._maintenance.reasons
+        return services_file.as_json(self._registered, reasons, self._provisions.owners(reasons))
+
     def _check_exists(self, instance: str) -> None:
         if instance == NODE:
             self._node.check_tags({TAG: Health.CRITICAL.text})
@@ -256,8 +285,10 @@ class Registry:
         configured = self._configured
         _refuse_configured("instance", {*registered.instances}, configured.instances)
         _refuse_configured("check", {*registered.checks}, configured.checks)
+        self._provisions.refuse_change(registered.instances, registered.checks)
         registered = registered.beside(configured)
-        self._check_room(registered.together_with(configured))
+        provided = self._provisions.definitions
+        self._check_room(registered.together_with(configured).together_with(provided))
         self._take(configured, registered)
         return self._file.commit()
 
@@ -266,13 +297,15 @@ class Registry:
             what = "registered" if instance in registered.instances else "deregistered"
             _log.info("instance %r is %s", instance, what)
         self._configured, self._registered = configured, registered
-        self._all = registered.together_with(configured)
-        self._maintenance.keep_only(self._all.instances)
+        self._all = self._provisions.admit(registered.together_with(configured))
+        self._maintenance.keep_only({*self._all.instances, *self._provisions.awaited})
         if self._rounds is None and self._all.checks:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._checked, rate=RATE_MAX, file=file)
         if self._rounds is not None:
             self._rounds.run({check: each.plan for check, each in self._all.checks.items()})
+            for check, finding in self._provisions.findings().items():
+                self._rounds.decide(check, finding)
         self._publish()
 
     def _status(self, check: str) -> Health:
@@ -281,7 +314,7 @@ class Registry:
         return _STATUSES[self._all.checks[check].settings.status] if health is None else health
 
     def _checked(self, check: str) -> None:
-        if self._status(check) is not self._statuses[check]:
+        if self._status(check) is not self._statuses.get(check):
             self._announcement.request()
 
     def _publish(self) -> None:

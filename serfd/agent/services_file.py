@@ -22,13 +22,17 @@ class _StoredCheck(msgspec.Struct):
     check: ServiceCheck
 
 
-class _Stored(msgspec.Struct):
+class _Stored(msgspec.Struct, omit_defaults=True):
     instances: Mapping[str, ServiceSettings]
     checks: Mapping[str, _StoredCheck]
     maintenance: Mapping[str, str]
+    plugins: Mapping[str, str] = {}
+    """For each instance in maintenance that a plugin provides, the plugin. 0.3.0 ignores it."""
 
 
-def as_json(registered: Definitions, maintenance: Mapping[str, str]) -> Any:
+def as_json(
+    registered: Definitions, maintenance: Mapping[str, str], plugins: Mapping[str, str] = {}
+) -> Any:
     """Return plain values; `maintenance` has the reasons by instance."""
     stored = _Stored(
         {escaped(k): _with_text(v, escaped) for k, v in registered.instances.items()},
@@ -37,11 +41,12 @@ def as_json(registered: Definitions, maintenance: Mapping[str, str]) -> Any:
             for check, each in registered.checks.items()
         },
         {escaped(instance): reason for instance, reason in maintenance.items()},
+        {escaped(instance): plugin for instance, plugin in plugins.items()},
     )
     return msgspec.to_builtins(stored, enc_hook=duration_text)
 
 
-def from_json(value: Any) -> tuple[Definitions, Mapping[str, str]]:
+def from_json(value: Any) -> tuple[Definitions, Mapping[str, str], dict[str, str]]:
     """Return the arguments of `as_json`. Raises ValueError."""
     stored = convert(value, _Stored)
     instances = {unescaped(k): _with_text(v, unescaped) for k, v in stored.instances.items()}
@@ -49,7 +54,8 @@ def from_json(value: Any) -> tuple[Definitions, Mapping[str, str]]:
         (unescaped(check), unescaped(each.instance), each.check)
         for check, each in stored.checks.items()
     )
-    return registered, {unescaped(k): reason for k, reason in stored.maintenance.items()}
+    maintenance = {unescaped(k): reason for k, reason in stored.maintenance.items()}
+    return registered, maintenance, {unescaped(k): name for k, name in stored.plugins.items()}
 
 
 def _with_text(settings: ServiceSettings, change: Callable[[Any], Any]) -> ServiceSettings:

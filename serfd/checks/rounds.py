@@ -80,7 +80,7 @@ class Rounds:
 
     def is_reported(self, name: str) -> bool:
         """Whether there is a check of this name whose program reports its status itself."""
-        return name in self._plans and self._plans[name].check.ttl is not None
+        return name in self._plans and self._plans[name].check.ttl not in (None, inf)
 
     def summary(self, statuses: Mapping[str, Health]) -> str:
         """Return those that are not passing, the worst first, as JSON that fits into an answer."""
@@ -106,7 +106,14 @@ class Rounds:
         self._timers[name] = self._agent.later(self._lifetime(name), self._missed, name)
         self._record(name, finding)
 
+    def decide(self, name: str, finding: Finding) -> None:
+        """Set the status of a check with an infinite `ttl`, which neither runs nor is stored."""
+        if self.verdicts[name].health is None or finding != self.verdicts[name].latest:
+            self._record(name, finding)
+
     def _begin(self, name: str, plan: CheckPlan) -> None:
+        if plan.check.ttl == inf:
+            return
         now = self._agent.reactor.seconds()
         if plan.check.ttl is None:
             check = Check(self._agent, plan.check, plan.timeout, self._contexts)

@@ -11,6 +11,7 @@ from serfd.agent.answers import Answers
 from serfd.agent.catalog import Catalog, ServiceRule
 from serfd.agent.differences import differences
 from serfd.agent.node_checks import CheckResult, NodeChecks
+from serfd.agent.provisions import ProvidedInstance
 from serfd.agent.registry import CheckStatus
 from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.watches import Watch
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
     from serfd.http.client import HttpPost, HttpReply, HttpTarget
     from serfd.http.messages import HttpAnswer, HttpPeer, HttpRequest, HttpStream, problem
     from serfd.http.server import HttpLimits, HttpServer, pages
+    from serfd.http.unix_client import StreamedResponse, UnixHttp
     from serfd.toolkit.backlog import Backlog
     from serfd.toolkit.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
     from serfd.toolkit.owners import Owners, quorum_size
@@ -138,6 +140,8 @@ __all__ = [
     "HttpTarget",
     "HttpPost",
     "HttpReply",
+    "UnixHttp",
+    "StreamedResponse",
     "RetryLater",
     "Backoff",
     "Bucket",
@@ -150,6 +154,7 @@ __all__ = [
     "HolderError",
     "run_command",
     "ServiceSettings",
+    "ProvidedInstance",
     "CheckStatus",
     "CheckSettings",
     "CheckPlan",
@@ -178,6 +183,7 @@ _HOMES = {
     "http.server": "HttpServer HttpLimits pages",
     "http.messages": "HttpRequest HttpPeer HttpAnswer HttpStream problem",
     "http.client": "HttpTarget HttpPost HttpReply",
+    "http.unix_client": "UnixHttp StreamedResponse",
     "toolkit.prometheus_targets": "prometheus_instances prometheus_group",
     "toolkit.readiness": "why_not_ready",
     "toolkit.backlog": "Backlog",

@@ -291,6 +291,13 @@ class PluginHost:
                 self._agent.take_over(old.plugin.name)  # it has no successor
             if id(old.plugin.module) not in in_use:
                 old.plugin.forget()
+        self._agent.registry.keep_providers(
+            {
+                name
+                for name, new in after.items()
+                if before.get(name, new).plugin.source == new.plugin.source
+            }
+        )
         fresh = self._to_start()
         added = [new.plugin for new in fresh if new.plugin.name not in before]
         try:

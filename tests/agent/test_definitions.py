@@ -16,7 +16,7 @@ def test_spaces_and_joiners_are_stored_in_a_form_that_0_3_0_accepts():
     settings = ServiceSettings(
         tags=(TEXT,), meta={TEXT: TEXT}, check=ServiceCheck(ttl=Seconds(5.0))
     )
-    registered = Definitions().with_instance(TEXT, settings), {TEXT: "why"}
+    registered = Definitions().with_instance(TEXT, settings), {TEXT: "why"}, {TEXT: "containers"}
     stored = json.dumps(as_json(*registered), ensure_ascii=False)
     assert stored.isprintable()
     assert from_json(json.loads(stored)) == registered

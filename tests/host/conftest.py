@@ -4,6 +4,7 @@ import sys
 import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, ClassVar, Protocol
 
 import pytest
@@ -57,6 +58,7 @@ class StandInAgent(Agent):
         self.responses: list[tuple[Query, bytes]] = []
         self._listeners: list[Callable[[Event], None]] = []
         self._handed_over = {}
+        self.registry = SimpleNamespace(keep_providers=lambda plugins: None)
 
     def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]:
         self._listeners.append(listener)

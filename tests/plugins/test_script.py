@@ -2,6 +2,7 @@ import logging
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -102,6 +103,7 @@ class Running:
 
     def __init__(self, *handlers: str, **settings: Any) -> None:
         self.agent = FakeAgent()
+        self.agent.registry = SimpleNamespace(keep_providers=lambda plugins: None)
         self.agent.reactor = self.clock = Clock()
         self.host = PluginHost(self.agent, self.clock, hook_timeout=Seconds(30))
         plugins = {"script": settings} if settings else {}
