@@ -15,9 +15,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
-from twisted.internet.defer import TimeoutError
+from twisted.internet.defer import Deferred, TimeoutError
 
 from serfd.hooks import (
+    BUILT_IN_QUERIES,
     Agent,
     CommandError,
     Member,
@@ -79,6 +80,8 @@ class Run(QueuedRun):
     event: str
     """The kind of event in Serf's words: `member-join`, `user`, `query`."""
     what: Sequence[Member] | UserEvent | Query
+    ended: Deferred[None] | None = None
+    """To be fired when this script for a query has ended and responded."""
 
     @property
     def input(self) -> bytes:
@@ -234,9 +237,14 @@ class Plugin:
     # Scripts run for every query, even if another plugin answers it. They answer through the agent,
     # so that no plugin waits for them.
     @hookimpl(tryfirst=True)
-    def query(self, query: Query) -> None:
-        """Run the scripts for `query`."""
-        self._put(self._queries, "query", query.name, query)
+    def query(self, query: Query) -> Deferred[None] | None:
+        """Run the scripts for `query`; they respond themselves, so no other plugin waits for them.
+
+        serfd's own answer must wait, though, or it would be faster than any script.
+        """
+        ended: Deferred[None] | None = Deferred() if query.name in BUILT_IN_QUERIES else None
+        has_scripts = self._put(self._queries, "query", query.name, query, ended)
+        return ended if has_scripts else None
 
     @hookimpl
     def events_lost(self, count: int) -> None:
@@ -274,7 +282,9 @@ class Plugin:
         event: str,
         name: str,
         what: Sequence[Member] | UserEvent | Query,
-    ) -> None:
+        ended: Deferred[None] | None = None,
+    ) -> bool:
+        """Queue the scripts for an event, if it has any; `ended` fires after the last one."""
         found: list[tuple[str, Sequence[str], str]] = []
         for number, handler in enumerate(self._handlers):
             # The script is part of the name: after a reload the number may be another handler's.
@@ -293,7 +303,10 @@ class Plugin:
                     argv=argv, script=script, event=event, what=what,
                 )
             )  # fmt: skip
+        if runs:
+            runs[-1].ended = ended
         queues.put(runs)
+        return bool(runs)
 
     async def _invoke_for_event(self, run: Run) -> None:
         await self._invoke(run)
@@ -308,6 +321,8 @@ class Plugin:
             except CommandError as error:
                 name = f"query: {run.what.name}"
                 log.warning("Failed to respond to query %r: %s", name, error)
+        if run.ended is not None and not run.ended.called:  # it is cancelled at the deadline
+            run.ended.callback(None)
 
     async def _invoke(self, run: Run) -> bytes:
         """Run a script and return its output, which is empty if the script failed."""

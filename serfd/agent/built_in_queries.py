@@ -12,6 +12,9 @@ from twisted.internet.defer import Deferred
 
 from serfd.events import Query
 
+BUILT_IN_QUERIES = frozenset({"_checks"})
+"""The names of the queries that serfd answers if the `query` hook of no plugin does."""
+
 Answer: TypeAlias = Callable[[Query], bytes]
 
 _log = logging.getLogger("serfd.agent")
@@ -26,13 +29,9 @@ class BuiltInQueries:
         self.plugins_come_first = False
         """Set by the plugin host, which then calls `answer` after it has asked the plugins."""
 
-    @property
-    def names(self) -> frozenset[str]:
-        """The names of the queries."""
-        return frozenset(self._answers)
-
     def add(self, name: str, answer: Answer) -> None:
         """Respond to queries of this name with the result of `answer`."""
+        assert name in BUILT_IN_QUERIES, f"add {name} there, so that scripts come first too"
         self._answers[name] = answer
 
     def received(self, query: Query) -> None:

@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 from serfd.address import is_port
 from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
+from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.agent.catalog import Catalog, ServiceRule
 from serfd.agent.differences import differences
 from serfd.agent.node_checks import CheckResult, NodeChecks
@@ -89,6 +90,7 @@ __all__ = [
     "Answers",
     "QueryAnswer",
     "QueryDone",
+    "BUILT_IN_QUERIES",
     "KeyResult",
     "Coordinate",
     "Address",

@@ -18,6 +18,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent, PluginStats
+from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.agent.mailbox import Journal, Mailbox
 from serfd.config.durations import Seconds
 from serfd.errors import CommandError, ConfigError, SerfdError
@@ -101,6 +102,7 @@ class PluginHost:
         """
         assert self._unsubscribe is None, "attached twice"
         self._unsubscribe = self._agent.subscribe(self._event_happened)
+        self._agent.built_in_queries.plugins_come_first = True
         self._install({plugin.name: self._runner(plugin) for plugin in loaded})
         without_waiting(self._set_first_tags(loaded, blocking=True))
 
@@ -182,7 +184,7 @@ class PluginHost:
         _ = heard.addCallback(lambda _: self._hearing.subtract((name,)))
 
     def _query_received(self, query: Query) -> None:
-        if not self._answerers:
+        if not self._answerers and query.name not in BUILT_IN_QUERIES:
             return
         # A stranger can make up any name, so all names that are not members' share one budget.
         asker = query.source if self._agent.member(query.source) is not None else None
@@ -199,7 +201,10 @@ class PluginHost:
         )
 
     async def _ask(self, query: Query, asker: str | None) -> None:
-        """Ask one plugin after the other, until one has an answer or the query's time is up."""
+        """Ask one plugin after the other, until one has an answer or the query's time is up.
+
+        serfd's own answer comes last.
+        """
         try:
             await deferLater(self._clock, 0)  # a hook is never called inside the listener
             call = call_for(query)
@@ -211,6 +216,7 @@ class PluginHost:
                 if answer is not None:
                     await self._respond(runner, query, answer)
                     return
+            self._agent.built_in_queries.answer(query)
         finally:
             self._asking.give_back(asker)
             if not self._asking.taken:
@@ -358,6 +364,7 @@ class PluginHost:
         self._stopped = True
         if self._unsubscribe is not None:
             self._unsubscribe()
+            self._agent.built_in_queries.plugins_come_first = False
         deadline = self._clock.seconds() + self._hook_timeout
         # During a reload, a plugin that has not started holds the mailbox of the one that it
         # replaces, which may still put an event back. So it is closed after the reload.

@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from serfd.agent.agent import Agent
+from serfd.agent.built_in_queries import BuiltInQueries
 from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
@@ -52,6 +53,7 @@ class StandInAgent(Agent):
     def __init__(self) -> None:
         self.seen: list[Any] = []
         self.watches = Watches(self, lambda: True)
+        self.built_in_queries = BuiltInQueries(self.respond)
         self.gates: dict[str, Deferred[Any]] = {}
         self.time = 0.0
         self.queries: list[Query] = []

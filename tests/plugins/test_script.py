@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from serfd.agent.agent import Agent
+from serfd.agent.built_in_queries import BuiltInQueries
 from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
@@ -55,6 +56,7 @@ class FakeAgent(Agent):
 
     def __init__(self) -> None:
         self.watches = Watches(self, lambda: True)
+        self.built_in_queries = BuiltInQueries(self.respond)
         self.own_tags: dict[str, str] = {}
         self.started: list[Started] = []
         self.refuse: OSError | None = None
