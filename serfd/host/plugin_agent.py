@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial, wraps
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredSemaphore
 from twisted.internet.interfaces import IProtocolFactory
@@ -21,7 +21,9 @@ from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
 from serfd.events import Event
 from serfd.gossip.votes import Ballot, Vote
+from serfd.host.plugin_ports import PluginPorts
 from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
+from serfd.http.messages import HttpAnswer, HttpRequest
 from serfd.logs.formats import level_number
 from serfd.metrics import Metrics, Unit
 from serfd.net.ports import OpenPort, Received
@@ -29,10 +31,6 @@ from serfd.net.threads import pool_of
 from serfd.problems import HistoryEntry, NodeProblem
 from serfd.subprocesses.process import ProcessResult, inherited_environment
 from serfd.telemetry.process_figures import measure_process
-
-if TYPE_CHECKING:
-    from serfd.host.plugin_ports import PluginPorts
-    from serfd.http.messages import HttpAnswer, HttpRequest
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -322,7 +320,7 @@ class PluginAgent(ClusterAgent):
         assert self._subscriptions.caller is not None
         return self._subscriptions.caller.call(wraps(function)(lambda: function(watch)))
 
-    def use_ports(self, ports: "PluginPorts") -> None:
+    def use_ports(self, ports: PluginPorts) -> None:
         """Listen through `ports` from now on."""
         self._ports = ports
 
