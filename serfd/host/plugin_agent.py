@@ -59,7 +59,7 @@ class PluginAgent(ClusterAgent):
         self._ports: PluginPorts
         self.plugin = plugin
         """The plugin's name in the configuration: `notebook` for `[plugins.notebook]`."""
-        self.logger = logging.getLogger(f"serfd.plugins.{plugin}")
+        self.logger = logging.getLogger(f"serfd.plugins.{plugin}{agent.log_suffix}")
         """A logger with the plugin's name, whose lines go where serfd's own go. Line breaks are
         escaped; pass longer text as `extra={"details": text}`."""
         self.metrics = PluginMetrics(agent.metrics, plugin)

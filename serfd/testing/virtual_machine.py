@@ -73,6 +73,8 @@ class VirtualMachine:
         self.reactor = VirtualReactor(cluster)
         self.driver = VirtualDriver(cluster, process)
         self.threads = VirtualThreads()
+        self.log_suffix = ""
+        """Added to the names of the plugins' loggers, to tell nodes apart."""
         self._seconds_in_programs = 0.0
 
     def wall_clock(self) -> float:
@@ -118,6 +120,7 @@ class VirtualAgent(Agent):
             shut_down=shut_down,
         )
         self.threads = machine.threads
+        self.log_suffix = machine.log_suffix
         self.started_at = process.started_at
         self.random.seed(f"{machine.cluster.seed} {process.key} {process.number} plugins")
 
