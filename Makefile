@@ -22,7 +22,7 @@ test test-system check lowest newest: export PYTHONHASHSEED = 1
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd check lowest newest lock format reference docs man sim sim-nightly \
-	sweep experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
+	sweep lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	ci-background formatted lint types
 
 # Files that are built from the same commit are equal.
@@ -87,6 +87,9 @@ sim-nightly:  ## run 10,000 simulated clusters; takes over an hour of CPU
 
 sweep: .venv/dev  ## the bundled plugins in SEEDS=100 (or 1-5000) simulated clusters; SEED=4711 tells one story
 	$(BIN)/python -m tests.sweep $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),100))
+
+lease-search: .venv/dev  ## every placement of two faults on three voters of a lease
+	$(BIN)/python -m tests.lease_search
 
 experiments: .venv/dev  ## repeat the experiments of the papers on gossip, for docs/experiments.md
 	$(BIN)/python -m scripts.experiments

@@ -4,8 +4,8 @@
     unit = "backup.timer"
     tags = { role = "db" }
 
-Each thing belongs to one member, which starts its unit; the others stop it. Which member that is,
-`serfd.hooks.Owners` determines; it starts the unit once it has the lease.
+Each resource belongs to one member, which starts its unit; the others stop it. That is the member
+which holds its lease (`serfd.hooks.Owners`).
 """
 
 import json
@@ -124,7 +124,7 @@ class Thing:
         self._lease = self.owners.lease(name, self._lease_changed, start_max=start_max)
         self.holder = Holder(
             agent, name, take=self._take, release=self._release, changed=self._changed,
-            lease=self._lease,
+            lease=self._lease, timeout=settings.timeout,
         )  # fmt: skip
 
     async def settled(self) -> None:

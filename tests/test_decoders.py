@@ -18,6 +18,7 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from plugins.dns import Plugin as Dns
@@ -262,7 +263,7 @@ def _mailbox(data: bytes) -> None:
 
 
 def _job(data: bytes) -> None:
-    gate = Gate("secret", FOLDER / "none", lambda: 0.0)
+    gate = Gate("secret", FOLDER / "none", lambda: 0.0, in_thread=execute, clock=Clock())
     for payload in (data, hmac.new(b"secret", data, "sha256").hexdigest().encode() + b" " + data):
         with suppress(Refused):
             gate.open(payload, Start)

@@ -10,8 +10,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred, execute
-from twisted.internet.task import Clock
+from twisted.internet.defer import Deferred
 
 from serfd.hooks import Meta, StateFile, Struct
 
@@ -68,16 +67,16 @@ class Gate:
         file: Path,
         now: Callable[[], float],
         *,
-        in_thread: Callable[..., Deferred[str]] = execute,
-        clock: Any = None,
+        in_thread: Callable[..., Deferred[str]],
+        clock: Any,
     ) -> None:
         """`file` keeps the ids of requests, so that a restart does not forget them.
 
-        `now` returns the seconds since 1970. `in_thread` and `clock` are the agent's; without them
-        the file is written at once. Raises OSError if the file cannot be read.
+        `now` returns the seconds since 1970. `in_thread` and `clock` are the agent's.
+        Raises OSError if the file cannot be read.
         """
         self._key = secret.encode()
-        self._clock = clock or Clock()
+        self._clock = clock
         self._now = now
         self._ids: dict[str, int] = {}
         """The time of each request that was let in, in the order of their arrival."""

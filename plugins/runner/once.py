@@ -1,7 +1,7 @@
-"""`OnceJob`: each turn of a job runs on one member.
+"""`OnceJob`: each occurrence of a job runs on one member, or is logged as missed.
 
-The member that has the job's lease runs the turns, and leaves the time up to which all are dealt
-with as the lease's mark. The next holder goes on from there.
+The member that holds the job's lease runs the occurrences, and leaves the time up to which all are
+dealt with as the lease's watermark. The next holder goes on from there.
 """
 
 import math
@@ -18,21 +18,21 @@ from .jobs import Job
 CLOCK_CHECK: Final = 60.0
 """The longest time, in seconds, until a timer looks at the clock again."""
 PUNCTUAL: Final = 2.0
-"""Seconds by which a turn may be late even without `catch_up`."""
-FETCH_TIME: Final = 0.1
-"""Seconds in which this node's own vote arrives."""
+"""Seconds by which an occurrence may be late even without `catch_up`."""
+SLACK: Final = 0.1
+"""Seconds more after which a standby is sure that an occurrence is that late."""
 SKEW_MAX: Final = 300
-"""A mark that is more seconds in the future comes from a wrong clock."""
+"""A watermark that is more seconds in the future comes from a wrong clock."""
 WITNESSES_MAX: Final = 32
-"""Members of a job whose names are saved with its mark."""
+"""Members of a job whose names are saved with its watermark."""
 UNSEEN_TIME: Final = 600.0
-"""Seconds after a start from which a member of the saved mark that has not appeared is gone."""
+"""Seconds after a start from which a saved member that has not appeared is gone."""
 COUNTED_MAX: Final = 1000
-"""Missed turns that are counted at a time."""
+"""Missed occurrences that are counted and logged at a time."""
 
 
 class _Saved(Struct):
-    """The mark on disk, for the case that all members restart."""
+    """The watermark on disk, for the case that all members restart."""
 
     version: Literal[1]
     schedule: str
@@ -55,23 +55,25 @@ class OnceJob:
         begin: Callable[[float], None],
         missed: Callable[[list[float], str], None],
     ) -> None:
-        """`begin(turn)` runs a turn, and `missed(turns, why)` reports those that are not run."""
-        self._agent, self._name, self._job, self._file = agent, name, job, file
+        """`begin(time)` runs an occurrence; `missed(times, why)` reports those that do not run."""
+        self._agent, self._name, self._job, self._path = agent, name, job, file
         self._now, self._begin, self._missed = now, begin, missed
         self._schedule = f"{job.every:.0f} {job.cron} {job.timezone}"
         self._running_since: float | None = None
+        """When the current run began, on the reactor's clock."""
         self._asked_at = -math.inf
-        """When the voters were last asked whether a turn may begin."""
-        self._was_held = False
+        """When the voters were last asked whether an occurrence may begin."""
         self._seen_mark = 0
-        self._saved_turn = 0.0
-        """The first turn after the mark on disk."""
+        self._saved_next = 0.0
+        """The first occurrence after the watermark on disk."""
         self._old_witnesses: set[str] | None = None
-        """The members that may have gone on with the job after this one saved its mark."""
+        """The members that may have gone on with the job after this one saved its watermark."""
         self._unseen: set[str] = set()
         """Those of them that this node has not listed since."""
         self._served_at = now()
         """Until when some member could run the job."""
+        self._unleased_since = -math.inf
+        """When the job was last left to a member of 0.2.0, on the reactor's clock."""
         self._cancel: Callable[[], None] = lambda: None
         self._members = agent.watch(Selection(tags=job.tags), trusted=False)
         """Those that have failed or left too."""
@@ -79,7 +81,7 @@ class OnceJob:
             file, self._saved, agent.in_thread, agent.reactor, encode=msgspec.json.encode
         )
         self.owners = Owners(agent, tags=job.tags, quorum=job.quorum, allowance=0)
-        self._lease = self.owners.lease(name, self._lease_changed)
+        self._lease = self.owners.lease(name, lambda: self._wake_in(0))
         if job.runs_by_itself:
             self._raise_mark(*self._read())
             self._wake_in(0)
@@ -90,6 +92,86 @@ class OnceJob:
         self._lease.use(self, is_running=is_running)
         self._wake_in(0)
 
+    def _wake_in(self, delay: float) -> None:
+        self._cancel()
+        if self._job.runs_by_itself:
+            self._cancel = self._agent.later(min(delay, CLOCK_CHECK), self._check)
+
+    def _check(self) -> None:
+        now = self._now()
+        self._raise_mark(0)  # discards a watermark from before the clock was set back
+        self._pass_unleased(now)
+        if self._lease.is_held and not self._lease.mark:
+            # Nobody has left a watermark: begin where this member saw the job without a holder.
+            began = min(now, max(self._served_at, self._date_of(self._lease.voting_since, now)))
+            self._raise_mark(began, int(began))
+        self._report_unserved(now)
+        if self._lease.is_held:
+            self._wake_in(self._serve(now))
+        else:
+            # This member may be the only one that returns, and must then know what was missed.
+            self._wake_in(self._job.next_time(now - PUNCTUAL) + PUNCTUAL + SLACK - now)
+        self._save_mark()
+
+    def _serve(self, now: float) -> float:
+        """As the holder, deal with the next occurrence; return the seconds until the next step."""
+        job, lease = self._job, self._lease
+        due = job.next_time(lease.mark or now)
+        if due > now:
+            self._raise_mark(now)
+            return due - now
+        if self._running_since is not None:
+            # A run that only began late delays the next occurrence; one that is too long costs it.
+            if self._agent.reactor.seconds() - self._running_since >= job.next_time(due) - due:
+                self._skip(due, now, "it is still running")
+            return 1.0
+        if not (self._may_act() and self._is_confirmed()):
+            return 1.0
+        if due < (oldest := self._oldest(now)):
+            self._skip(due, oldest, "catch_up has passed")
+        elif due < (known := self._known_since(now)):
+            self._skip(due, known, "a member that is away may have run it")
+        else:
+            self._asked_at = -math.inf
+            self._raise_mark(due, int(due))
+            self._begin(due)
+        return 0.0
+
+    def _pass_unleased(self, now: float) -> None:
+        """Move the watermark past the time in which a member of 0.2.0, which leaves none, ran it.
+
+        n3 runs 0.2.0, is elected at 10:00:00, and answers for the last time at 10:05:00. It makes
+        up nothing, so what was due before 10:00:00 is missed. What was due in between has run. For
+        a moment after 10:05:00 nobody knows, and whatever is due later is made up.
+        """
+        lease, unleased = self._lease, self._lease.unleased
+        if unleased is None:
+            return
+        member = unleased.member
+        since, until = (self._date_of(at, now) for at in (unleased.since, unleased.until))
+        if unleased.since != self._unleased_since:
+            self._unleased_since = unleased.since
+            self._agent.logger.info(
+                "Job %r is left to %s, which knows no leases", self._name, member
+            )
+            self._skip_up_to(since, f"{member} runs an older release, which makes up nothing")
+        self._raise_mark(until, int(since))
+        if lease.holder != member:
+            self._skip_up_to(min(now, until + PUNCTUAL), f"{member} may have run it")
+            lease.unleased = None
+
+    def _report_unserved(self, now: float) -> None:
+        """Report the occurrences that expire while nobody seems able to run them."""
+        lease = self._lease
+        is_voter = lease.voting_since < math.inf
+        has_owner = lease.holder if is_voter else self.owners.owner(self._name) is not None
+        if (has_owner and self._may_act()) or now < self._served_at:  # or the clock was set back
+            self._served_at = now
+            return
+        due, oldest = self._job.next_time(max(self._served_at, lease.mark)), self._oldest(now)
+        if due < oldest:
+            self._skip(due, oldest, self._agent.trust.reason or "no member holds its lease")
+
     def _may_act(self) -> bool:
         """A node that has lost the only peer it lists may know of others from before a restart."""
         agent = self._agent
@@ -98,99 +180,54 @@ class OnceJob:
         self._unseen = {name for name in self._unseen if agent.member(name) is None}
         return bool(agent.trust) or (agent.is_survivor and not self._unseen)
 
-    def _lease_changed(self) -> None:
-        lease = self._lease
-        is_unknown = not lease.mark or None in lease.witnesses.values()
-        if self._job.runs_by_itself and lease.is_held and not self._was_held and is_unknown:
-            self._dealt_with(self._now())
-        self._was_held = lease.is_held
-        self._wake_in(0)
-
-    def _wake_in(self, delay: float) -> None:
-        self._cancel()
-        if self._job.runs_by_itself:
-            self._cancel = self._agent.later(min(delay, CLOCK_CHECK), self._check_turns)
-
-    def _check_turns(self) -> None:
-        job, lease, now = self._job, self._lease, self._now()
-        self._raise_mark(0)
-        oldest = now - max(job.catch_up, PUNCTUAL)
-        self._report_unserved(now, oldest)
-        turn = job.next_time(lease.mark or now)
-        if not lease.is_held:
-            # This member may be the only one that returns, and must then know what was missed.
-            lease.fetch_mark()
-            self._agent.later(FETCH_TIME, self._save_mark)
-            self._wake_in(job.next_time(now) - now + PUNCTUAL + FETCH_TIME)
-        elif turn > now:
-            self._raise_mark(now)
-            self._wake_in(turn - now)
-        elif self._running_since is not None:
-            # A run that only began late delays the next turn; one that is too long costs it.
-            if self._agent.reactor.seconds() - self._running_since >= job.next_time(turn) - turn:
-                self._skip(turn, now, "it is still running")
-            self._wake_in(1)
-        elif not (self._may_act() and self._is_confirmed()):
-            self._wake_in(1)
-        elif turn < oldest:
-            self._skip(turn, oldest, "catch_up has passed")
-            self._wake_in(0)
-        elif turn < (known := self._known_since(now)):
-            self._skip(turn, known, "a member that is away may have run it")
-            self._wake_in(0)
-        else:
-            self._asked_at = -math.inf
-            self._dealt_with(turn)
-            self._begin(turn)
-            self._wake_in(0)
-
-    def _report_unserved(self, now: float, oldest: float) -> None:
-        """Report the turns that expire while, for all that this node knows, nobody can run them."""
-        if (self._may_act() and self.owners.owner(self._name) is not None) or now < self._served_at:
-            self._served_at = now
-        elif (turn := self._job.next_time(max(self._served_at, self._lease.mark))) < oldest:
-            self._skip(turn, oldest, self._agent.trust.reason or "too few of its members are alive")
-
     def _is_confirmed(self) -> bool:
-        """Whether others have just answered: a holder that is cut off leaves the turn to them."""
+        """Whether others have just answered: a holder that is cut off leaves the job to them."""
         if (now := self._agent.reactor.seconds()) > self._asked_at + PUNCTUAL:
             self._asked_at = now
         return self._lease.is_confirmed(self._asked_at)
 
     def _known_since(self, now: float) -> float:
-        """Return the time from which every turn that has begun is in the mark."""
+        """Return the time from which every occurrence that has begun is in the watermark."""
         witnesses, old = self._lease.witnesses, self._old_witnesses
         if old is not None and old.union(self._members.by_name) <= witnesses.keys():
             return -math.inf
         return now - max(uptime or 0.0 for uptime in witnesses.values())
 
+    def _oldest(self, now: float) -> float:
+        return now - max(self._job.catch_up, PUNCTUAL)
+
+    def _date_of(self, at: float, now: float) -> float:
+        """Return a time on the reactor's clock in seconds since 1970."""
+        return now - max(0.0, float(self._agent.reactor.seconds()) - at)
+
+    def _skip_up_to(self, until: float, why: str) -> None:
+        if self._lease.mark and (due := self._job.next_time(self._lease.mark)) <= until:
+            self._skip(due, until, why)
+
     def _skip(self, first: float, until: float, why: str) -> None:
-        self._dealt_with(until)
+        self._raise_mark(until, int(until))
         self._report(first, until, why)
 
     def _report(self, first: float, until: float, why: str) -> None:
-        turns = [first]
-        while len(turns) < COUNTED_MAX and (turn := self._job.next_time(turns[-1])) <= until:
-            turns.append(turn)
-        self._missed(turns, why)
-
-    def _dealt_with(self, until: float) -> None:
-        self._raise_mark(until, int(until))
-        self._agent.later(0, self._save_mark)
+        times = [first]
+        while (due := self._job.next_time(times[-1])) <= until:
+            if len(times) == COUNTED_MAX:
+                why += "; later ones are missed too, and are not counted"
+                break
+            times.append(due)
+        self._missed(times, why)
 
     def _raise_mark(self, mark: float, since: int = 0) -> None:
         lease = self._lease
         lease.raise_mark(int(mark), limit=int(self._now()) + SKEW_MAX, since=since)
         seen, self._seen_mark = self._seen_mark, lease.mark
-        if 0 < seen < lease.mark_since and (turn := self._job.next_time(seen)) <= lease.mark_since:
-            self._report(turn, lease.mark_since, "a member that knew no earlier turn took over")
+        if 0 < seen < lease.mark_since and (due := self._job.next_time(seen)) <= lease.mark_since:
+            self._report(due, lease.mark_since, "a member that knew no earlier run took over")
 
     def _save_mark(self) -> None:
-        lease = self._lease
-        if not lease.mark or (turn := self._job.next_time(lease.mark)) == self._saved_turn:
-            return
-        self._saved_turn = turn
-        _ = self.file.save()
+        if self._lease.mark and (due := self._job.next_time(self._lease.mark)) != self._saved_next:
+            self._saved_next = due
+            _ = self.file.save()
 
     def _saved(self) -> _Saved:
         members, lease = self._members.by_name, self._lease
@@ -199,15 +236,15 @@ class OnceJob:
 
     def _read(self) -> tuple[int, int]:
         try:
-            saved = msgspec.json.decode(self._file.read_bytes(), type=_Saved)
+            saved = msgspec.json.decode(self._path.read_bytes(), type=_Saved)
         except FileNotFoundError:
             return 0, 0
         except (OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
-            self._agent.logger.warning("Ignoring %s: %s", self._file, error)
+            self._agent.logger.warning("Ignoring %s: %s", self._path, error)
             return 0, 0
         if saved.schedule != self._schedule:
             return 0, 0
         self._unseen = set(saved.witnesses)
         self._old_witnesses = set(saved.witnesses) or None
-        self._saved_turn = self._job.next_time(saved.mark)
+        self._saved_next = self._job.next_time(saved.mark)
         return saved.mark, saved.since

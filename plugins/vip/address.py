@@ -82,14 +82,14 @@ class VirtualAddress:
         self._lease = self.owners.lease(name, self._lease_changed, start_max=start_max)
         self._holder = Holder(
             agent, name, take=self._take, release=self._release, changed=self._changed,
-            retry_max=RETRY, lease=self._lease,
+            retry_max=RETRY, lease=self._lease, timeout=settings.timeout,
         )  # fmt: skip
         # Not steps of the same holder: a program that hangs must not keep the address here.
         self._programs = Holder(
             agent, f"{name}, programs",
             take=lambda: run_command(agent, name, settings.gained, settings.timeout),
             release=lambda: run_command(agent, name, settings.lost, settings.timeout),
-            lease=self._lease,
+            lease=self._lease, timeout=settings.timeout,
         )  # fmt: skip
         self.owners.on_change(self.announce)
         agent.later(0, self._check_carrier)

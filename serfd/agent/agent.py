@@ -23,7 +23,7 @@ from serfd.events import (
     Status,
     Trust,
 )
-from serfd.gossip.votes import Ballot, Vote
+from serfd.gossip.votes import Ballot, Vote, Votes
 from serfd.logs.ring import LogRing
 from serfd.net.resolve import resolve
 from serfd.problems import Diagnosis, NodeProblem
@@ -246,6 +246,11 @@ class Agent(RunningNode):
         be sent; cancelling it ends the query. A timeout of more than a day is reduced to a day.
         """
         return self._driver.ask(self._node.query, answered, name, payload, params)
+
+    @property
+    def votes(self) -> Votes:
+        """This node as a voter on leases."""
+        return self._node.memberlist.votes
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
         """Send a ballot about a lease to members, unless the daemon is ending."""

@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Journal
+from serfd.agent.voter_file import VoterFile
 from serfd.config.settings import Config
 from serfd.errors import CommandError
 from serfd.host.guest_loop import GuestLoop
@@ -85,6 +86,7 @@ class Daemon:
         )
         self._joining = joining
         self._surroundings = surroundings
+        self._voter_file = VoterFile(agent, config.state_dir)
         agent.plugins = self.host.stats
         agent.before_leave = self.host.prepare_leave
 
@@ -100,6 +102,7 @@ class Daemon:
             config, agent, spawn=self._surroundings.spawn, watchdog=self.host.watchdog
         )
         self._joining.listen()
+        self._voter_file.resume()
         agent.history.start(config.state_dir if self._surroundings.stores_history else "")
         agent.registry.start(config.services, config.state_dir)
         self.host.attach(self.plugins)
@@ -156,10 +159,12 @@ class Daemon:
         """
         self._joining.stop()
         await self.host.stop()
+        await self._voter_file.see_off()
         if end_clients is not None:
             await end_clients()
         await self.agent.stop()
         await self.agent.history.stop()
+        await self._voter_file.store()
 
     def _open_journal(self, plugin: LoadedPlugin) -> Journal:
         """Open the journal of a durable plugin's mailbox. Raises ConfigError."""

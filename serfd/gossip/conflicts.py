@@ -257,6 +257,11 @@ class Conflicts:
 
     # This node's own name.
 
+    @property
+    def is_pinging_namesake(self) -> bool:
+        """Whether another node with this node's name may be about to answer."""
+        return len(self._namesakes) > 0
+
     def ping_namesake(self, rumour: Alive) -> None:
         """Find out whether a node with this node's name really lives where a rumour says.
 

@@ -185,6 +185,7 @@ class Memberlist:
             held=self._held,
             delegate=delegate,
         )
+        self.conflicts = self._rumours.conflicts
         self.votes = Votes(
             context,
             table,
@@ -496,6 +497,8 @@ class Memberlist:
             self.votes.answer(ping, source)
         except WireError as error:
             self.drop("message", source, error)
+        if ping.node == self._local.name:
+            self.contact.pinged_by(ping.source_node, source)
 
     def _watch(self, ping: Ping, source: Address) -> None:
         peer = self.table.get(ping.source_node)

@@ -136,7 +136,8 @@ class NameConflicts:
         self._logged_at: BoundedMap[str, float] = context.sizes.mapping(
             "logged name conflicts", LOGGED_MAX
         )
-        self._is_voting = False
+        self.is_voting = False
+        """Whether this node may have to give up its name, or has been told to."""
 
     def seen(self, held: Peer, rumour: Alive) -> None:
         """Two addresses claim one name: log it, at most once in `LOG_INTERVAL`."""
@@ -162,14 +163,14 @@ class NameConflicts:
 
     def contested(self) -> None:
         """Another node answers to this node's name: let the cluster decide."""
-        if not self._is_voting_enabled or self._is_voting:
+        if not self._is_voting_enabled or self.is_voting:
             return
         name = self._local.name.encode("utf-8", "surrogateescape")
         vote = ConflictVote(self._context, self._local, self._members, report=self._vote_over)
         try:
             params = QueryParams(wait_all=True, own_address_only=True)
             self._sender.ask(QUERY, name, params, vote)
-            self._is_voting = True
+            self.is_voting = True
         except CommandError as error:
             self._context.log.error_limited(
                 "vote", "cannot hold a vote over this node's name: %s", error
@@ -188,9 +189,10 @@ class NameConflicts:
             )
 
     def _vote_over(self, verdict: Verdict) -> None:
-        self._is_voting = False
         if verdict is Verdict.QUIT:
             self._context.effects.append(Stop("another node bears this node's name"))
+        else:
+            self.is_voting = False
 
 
 def _address(member: ConflictMember | None) -> Address | None:

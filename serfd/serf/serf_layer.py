@@ -183,6 +183,7 @@ class SerfLayer:
             self.memberlist,
             self.reconnector,
             self.leaving,
+            self._name_conflicts,
             is_meant_to_join=is_meant_to_join,
         )
         self.services = Services(

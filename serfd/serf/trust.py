@@ -4,6 +4,7 @@ from serfd.events import Trust
 from serfd.gossip.memberlist import Memberlist
 from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.leaving import Leaving, Stage
+from serfd.serf.name_conflict import NameConflicts
 from serfd.serf.reconnect import Reconnector
 
 LOG_INTERVAL = 600.0
@@ -19,6 +20,7 @@ class TrustRule:
         memberlist: Memberlist,
         reconnector: Reconnector,
         leaving: Leaving,
+        name_conflicts: NameConflicts,
         *,
         is_meant_to_join: bool,
     ) -> None:
@@ -30,6 +32,8 @@ class TrustRule:
             self._contact.expect_state()
         self._reconnector = reconnector
         self._leaving = leaving
+        self._conflicts = memberlist.conflicts
+        self._name_conflicts = name_conflicts
         self._since: float | None = None
         self._awaited: set[str] = set()
         """Members whose services must arrive before the list is trusted."""
@@ -48,7 +52,10 @@ class TrustRule:
         if is_alone and not self._reconnector.sought:
             is_waiting = self._is_meant_to_join and not contact.has_met
             return Trust.JOINING if is_waiting else Trust.TRUSTED
-        is_meeting = contact.is_meeting and self._reported is Trust.JOINING
+        # A clone of n1 joins and finds n1 at another address. It must not act as n1 while the
+        # members vote on which of the two keeps the name.
+        is_name_in_doubt = self._conflicts.is_pinging_namesake or self._name_conflicts.is_voting
+        is_meeting = (contact.is_meeting or is_name_in_doubt) and self._reported is Trust.JOINING
         if is_meeting or (contact.lacks_state and not contact.has_met):
             return Trust.JOINING
         if is_alone:

@@ -1,7 +1,7 @@
 """`Holder`: what one node does when it becomes the owner of something, and when it no longer is.
 
-`Owners` decides which member owns a thing. A `Holder` carries that out on this node: one step after
-the other, repeated until it succeeds.
+`Owners` decides which member owns a resource. A `Holder` carries that out on this node: one step
+after the other, repeated until it succeeds.
 """
 
 import math
@@ -15,6 +15,7 @@ from serfd.agent.selection import Selection
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
 from serfd.limits import Backoff
+from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
@@ -25,6 +26,8 @@ RETRY_MIN = 1.0
 """Seconds to wait after a failure; twice as long after each further one."""
 RETRY_MAX = 60.0
 """The longest pause, in seconds."""
+TIMEOUT = 30.0
+"""Seconds that a program may take by default."""
 OUTPUT_MAX = 2048
 """Bytes of the end of a failed command's output, for each of stdout and stderr, that are logged."""
 SHOWN_MAX = 100
@@ -32,7 +35,7 @@ SHOWN_MAX = 100
 
 
 class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The settings of a thing that belongs to one member, common to all plugins that have such."""
+    """The settings of a resource that belongs to one member, common to all plugins."""
 
     gained: Command = ()
     """A program to run when this node becomes the owner, and again until it succeeds."""
@@ -40,17 +43,17 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     lost: Command = ()
     """A program to run when this node is no longer the owner, and again until it succeeds."""
 
-    timeout: Seconds = Seconds(30.0)
-    """A program that takes longer has failed."""
+    timeout: Seconds = Seconds(TIMEOUT)
+    """A program that takes longer has failed. While `lost` fails, the others wait this long."""
 
     tags: dict[str, str] = {}
     """Only members with these tags: a regular expression for each whole value."""
 
     settle: Seconds = Seconds(10.0)
-    """The others rely on a member that has joined after this long."""
+    """A member that has joined replaces the owner only after this long."""
 
     quorum: int | str = 0
-    """A node that sees fewer such members owns nothing: a number, or `"majority of 5"`."""
+    """The votes that an owner needs: a number, or `"majority of 5"`."""
 
     prefer: tuple[str, ...] = ()
     """The names of members that are the owner while they are there, best one first."""
@@ -75,7 +78,7 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         Selection(tags=self.tags)
 
     def owners(self, agent: PluginAgent) -> Owners:
-        """Return who owns the thing."""
+        """Return who owns the resource."""
         lease, allowance = _lease_of(self)
         return Owners(
             agent, tags=self.tags, settle=self.settle, quorum=self.quorum, prefer=self.prefer,
@@ -91,11 +94,11 @@ def _lease_of(settings: OwnedSettings) -> tuple[float, float]:
 
 
 class HolderError(Exception):
-    """A thing cannot be taken or released now; the message, which is logged, says why."""
+    """A resource cannot be taken or released now; the message, which is logged, says why."""
 
 
 class Holder:
-    """Takes and releases one thing. Never does both at the same time."""
+    """Takes and releases one resource. Never does both at the same time."""
 
     def __init__(
         self,
@@ -107,20 +110,26 @@ class Holder:
         changed: Callable[[], object] = lambda: None,
         retry_max: float = RETRY_MAX,
         lease: Lease | None = None,
+        timeout: float = TIMEOUT,
     ) -> None:
         """Create it in the plugin's `__init__` or later.
 
         Args:
             agent: the plugin's agent.
-            name: what the log calls the thing.
-            take: takes the thing. It may raise HolderError, and must do no harm if this node has
-                the thing already.
+            name: what the log calls the resource.
+            take: takes the resource. It may raise HolderError, and must do no harm if this node has
+                the resource already.
             release: releases it in the same way. It is called at the start too, because this node
-                may have ended while it had the thing.
+                may have ended while it had the resource.
             changed: is called when `is_held` has changed.
             retry_max: the longest pause after a failure, in seconds.
             lease: is kept until `release` has ended, so that the next owner starts only then.
+            timeout: seconds for which the lease is kept while `release` fails.
         """
+        self._timeout = timeout
+        self._stop_by: float | None = None
+        """Until when the resource counts as running, once its release has begun."""
+        self._problem = ProblemSlot(agent.report_problem)
         self._lease = lease
         self._agent = agent
         self._name = name
@@ -128,7 +137,7 @@ class Holder:
         self._changed = changed
         self._is_wanted = False
         self.is_held: bool | None = None
-        """Whether this node has the thing; None before the first step, and during one."""
+        """Whether this node has the resource; None before the first step, and during one."""
         self.error = ""
         """Why the last step failed; empty after a success."""
         self._was_taken = False
@@ -149,7 +158,7 @@ class Holder:
         return "held" if self.is_held else "released"
 
     def want(self, *, is_wanted: bool) -> None:
-        """Take the thing, or release it, as soon as the step in progress has ended."""
+        """Take the resource, or release it, as soon as the step in progress has ended."""
         if is_wanted is not self._is_wanted:
             self._failures = 0
         elif self.error:
@@ -160,7 +169,7 @@ class Holder:
         self._start()
 
     def gone(self) -> None:
-        """Note that this node has lost the thing by itself; take it again if it is still wanted."""
+        """Note that this node has lost the resource by itself; take it again if it is wanted."""
         if self.is_held:
             self._set(is_held=False)
             self._start()
@@ -184,6 +193,10 @@ class Holder:
             goal = self._is_wanted
             self._was_taken |= goal
             self._is_taking = goal
+            if goal:
+                self._stop_by = None
+            elif self._was_taken and self._stop_by is None:
+                self._stop_by = self._agent.reactor.seconds() + self._timeout
             self._set(is_held=None)
             self._use_lease()
             try:
@@ -197,7 +210,8 @@ class Holder:
                     return
                 self._failures = 0
             else:
-                self.error = ""
+                self.error, self._stop_by = "", None
+                self._problem.set(None)
                 self._failures = 0
                 if self._was_taken:
                     text = f"{self._name}: {'taken' if goal else 'released'}"
@@ -217,6 +231,8 @@ class Holder:
         details = {} if isinstance(error, HolderError) else {"details": error}
         next_one = f"; next attempt in {pause:g} s" if goal is self._is_wanted else ""
         self._agent.failed(what)
+        remedy = "remove the cause, which the log shows; serfd keeps trying"
+        self._problem.set(NodeProblem("owner", f"{self._agent.plugin} {what}", remedy))
         # With a short `retry_max`, the same failure is logged once a minute only.
         now = self._agent.reactor.seconds()
         if self.error != before or pause < self._backoff.longest or now > self._logged_at + 59:
@@ -227,7 +243,12 @@ class Holder:
         if self._lease is not None:
             is_starting = self._is_taking or (self._is_wanted and not self.is_held)
             is_running = self._is_busy or bool(self.is_held)
-            self._lease.use(self, is_running=is_running, is_starting=is_starting)
+            stuck_for = 0.0
+            if self.error and self._stop_by is not None:
+                stuck_for = max(0.0, self._stop_by - self._agent.reactor.seconds())
+            self._lease.use(
+                self, is_running=is_running, is_starting=is_starting, stuck_for=stuck_for
+            )
 
     def _done(self, result: Any) -> None:
         self._is_busy = self._is_taking = False
@@ -239,7 +260,7 @@ class Holder:
 
 
 class OwnedThing(Protocol):
-    """What `OwnedThings` needs of each thing."""
+    """What `OwnedThings` needs of each resource."""
 
     owners: Owners
 
@@ -256,10 +277,10 @@ S = TypeVar("S", bound=OwnedSettings)
 
 
 class OwnedThings(dict[str, T], Generic[S, T]):
-    """All things of a plugin, by name."""
+    """All resources of a plugin, by name."""
 
     def __init__(self, make: Callable[[str, S], T], settings: Mapping[str, S]) -> None:
-        """`make(name, settings)` returns a thing that follows its owners from then on."""
+        """`make(name, settings)` returns a resource that follows its owners from then on."""
         super().__init__({name: make(name, each) for name, each in settings.items()})
         self._make = make
 
@@ -268,8 +289,9 @@ class OwnedThings(dict[str, T], Generic[S, T]):
         await _release(list(self.values()))
 
     async def reload(self, settings: Mapping[str, S]) -> None:
-        """Release the things whose settings have changed, and take them again with the new ones."""
+        """Release the resources whose settings have changed, and take them with the new ones."""
         old = {name: each for name, each in self.items() if settings.get(name) != each.settings}
+        reserved = [each.owners.reserve() for name, each in old.items() if name in settings]
         try:
             await _release(list(old.values()))
         finally:  # even if a program takes longer than the hook may
@@ -278,6 +300,8 @@ class OwnedThings(dict[str, T], Generic[S, T]):
                 del self[name]
             for name in settings.keys() - self.keys():
                 self[name] = self._make(name, settings[name])
+            for end in reserved:
+                end()
 
 
 async def _release(things: Sequence[OwnedThing]) -> None:
@@ -288,7 +312,7 @@ async def _release(things: Sequence[OwnedThing]) -> None:
 
 
 async def run_command(agent: PluginAgent, name: str, command: Command, timeout: float) -> None:
-    """Run a command for a thing, if there is one.
+    """Run a command for a resource, if there is one.
 
     If it fails, log the end of its output and raise HolderError.
     """

@@ -1,59 +1,101 @@
 """`Lease`: runs a `LeaseState` on a plugin's agent.
 
 It uses the reactor's timers and not the plugin's, which end before the hook `stop`: the voters must
-keep the claim until the plugin has let go.
+keep the request until the plugin has let go.
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from hashlib import sha256
+from typing import NamedTuple
 
-from msgspec.structs import replace
 from twisted.internet.interfaces import IDelayedCall
 
 from serfd.events import Status
-from serfd.gossip.votes import Vote
+from serfd.gossip.ballots import Vote
 from serfd.host.plugin_agent import PluginAgent
-from serfd.toolkit.lease_state import LeaseState, Phase, Terms, Work
+from serfd.toolkit.lease_problems import LeaseProblems
+from serfd.toolkit.lease_state import LeaseState, Phase, Terms, View, Work
 
 FAIL_AFTER_SHARE = 0.85
-"""Of `fail_after`, the longest term: the claim then expires as the failure becomes known."""
+"""Of `fail_after`, the longest term: the request then expires as the failure becomes known."""
+
+
+class Unleased(NamedTuple):
+    """A time in which a member of 0.2.0 had the resource; on the reactor's clock."""
+
+    member: str
+    since: float
+    until: float
+    """When it last answered."""
 
 
 class Lease:
-    """This node's right to one thing; `Owners.lease` returns it."""
+    """This node's right to one resource; `Owners.lease` returns it."""
 
     def __init__(
-        self, agent: PluginAgent, name: str, scope: str, terms: Terms, changed: Callable[[], object]
+        self,
+        agent: PluginAgent,
+        name: str,
+        scope: str,
+        terms: Terms,
+        changed: Callable[[], object],
+        moved: Callable[[], object] = lambda: None,
     ) -> None:
-        """Leases exclude each other if their plugin, `name` and `scope` are the same."""
+        """Leases exclude each other if their plugin, `name` and `scope` are the same.
+
+        `changed` is called when `is_held` has changed, and `moved` when `holder` has.
+        """
         self._agent = agent
         self._name = name
-        self._changed = changed
+        self._changed, self._moved = changed, moved
         self._term = terms.term
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
-        self._state = LeaseState(agent.name, key, agent.random.getrandbits(48), terms)
+        self._session = agent.random.getrandbits(48)
+        self._state = LeaseState(agent.name, key, self._session, terms)
+        self._problems = LeaseProblems(agent, name)
         self._work: dict[object, Work] = {}
+        self._stuck: dict[object, float] = {}
         self._former: dict[str, float] = {}
         """Until when each of the latest former voters was one."""
         self._reported: bool | None = None
+        self._reported_holder = ""
         self._decided_by = math.inf
         self._doubted_at = math.inf
-        self._is_reporting = self._is_urgent = False
+        self._is_stepping = self._must_step = self._is_urgent = False
         self._timer: IDelayedCall | None = None
         self._unfollow: Callable[[], None] | None = None
+        self.voting_since = math.inf
+        """Since when this node has been a voter in a cluster, on the reactor's clock."""
+        self.unleased: Unleased | None = None
+        """The last time in which the resource was left to a member that knows no leases."""
+        self._is_unleased = False
 
     @property
     def is_held(self) -> bool:
-        """Whether this node may have the thing now."""
+        """Whether this node may have the resource now."""
         state = self._state
         return state.phase is Phase.HOLDING and self._agent.reactor.seconds() < state.expiry
 
-    def use(self, user: object, *, is_running: bool, is_starting: bool = False) -> None:
-        """Report what one user does with the thing. The next holder waits until none is running."""
+    @property
+    def holder(self) -> str:
+        """The name of the member that holds; empty if none does, or if this node is no voter."""
+        return self._state.holder or self._state.unleased_holder
+
+    def use(
+        self, user: object, *, is_running: bool, is_starting: bool = False, stuck_for: float = 0.0
+    ) -> None:
+        """Report what one user does with the resource. The next holder waits until none is running.
+
+        `stuck_for`: stopping has failed, so the resource counts as running for so many seconds,
+        even if this daemon ends meanwhile.
+        """
+        state = self._state
         self._work[user] = Work.STARTING if is_starting else Work(is_running)
-        if (work := max(self._work.values())) is not self._state.work:
-            self._state.work = work
+        self._stuck[user] = self._agent.reactor.seconds() + stuck_for if stuck_for else -math.inf
+        work, stuck_until = max(self._work.values()), max(self._stuck.values())
+        if (work, stuck_until) != (state.work, state.stuck_until):
+            state.work, state.stuck_until = work, stuck_until
             self._step()
 
     def is_confirmed(self, since: float) -> bool:
@@ -66,27 +108,29 @@ class Lease:
         if since != self._doubted_at:
             self._doubted_at, self._is_urgent = since, True
             self._step()
-        return False
+        return self.is_held and self._state.confirmed_at >= since  # it may be its only voter
+
+    # The watermark.
 
     @property
     def mark(self) -> int:
-        """How far this holder and those before it have got; 0 if nobody knows."""
+        """The watermark: how far this holder and those before it have got; 0 if nobody knows."""
         return self._state.mark
 
     @property
     def mark_since(self) -> int:
-        """Where a holder that knew no mark began; `mark` says nothing about earlier work."""
+        """Where a holder that knew no watermark began; `mark` says nothing about earlier work."""
         return self._state.mark_since
 
     def fetch_mark(self) -> None:
-        """Ask for the mark that the holder has left with this node; `mark` has it in a moment."""
+        """Ask this node's voter for the watermark; voters are told without asking."""
         self._is_urgent = True
         self._step()
 
     def raise_mark(self, mark: int, *, limit: int, since: int = 0) -> None:
-        """Leave a mark for later holders; if it is the first, `since` becomes `mark_since`.
+        """Leave a watermark for later holders; if it is the first, `since` becomes `mark_since`.
 
-        Marks above `limit` are wrong, and are discarded.
+        Watermarks above `limit` are wrong, and are discarded.
         """
         state = self._state
         if not 0 < state.mark <= limit:
@@ -97,9 +141,9 @@ class Lease:
 
     @property
     def witnesses(self) -> dict[str, float | None]:
-        """The voters that answer, each with the seconds for which it has been keeping marks.
+        """The voters that answer, each with the seconds for which it has been keeping watermarks.
 
-        None: it knows no leases, so it may have been the owner without leaving a mark.
+        None: it knows no leases, so it may have been the owner without leaving a watermark.
         """
         return {name: vote.uptime for name, vote in self._state.votes.items()}
 
@@ -110,74 +154,106 @@ class Lease:
         """Whether the first votes are still awaited."""
         return self._reported is None
 
-    def want(self, voters: Sequence[str], *, is_wanted: bool) -> None:
-        """Obtain the lease from these voters, or give it back."""
-        state = self._state
-        if voters != state.voters and state.terms.quorum:
-            last = self._former | dict.fromkeys(state.voters, self._agent.reactor.seconds())
-            former = sorted(last.keys() - voters, key=lambda name: (last[name], name))
-            self._former = {name: last[name] for name in former[-state.terms.candidates :]}
-        state.voters, state.is_wanted = voters, is_wanted
-        self._decided_by = min(self._decided_by, self._agent.reactor.seconds() + self._term / 2)
+    @property
+    def first_candidate(self) -> str:
+        """The member that will probably hold next; empty if this node is no voter."""
+        view = self._state.view
+        present = [name for name in view.voters if name not in view.failed]
+        is_known = self._state.is_involved() and len(present) >= self._state.terms.quorum
+        return view.ranking[0] if is_known and view.ranking else ""
+
+    def follow(self, view: View) -> None:
+        """Take over what membership says."""
+        state, now = self._state, self._agent.reactor.seconds()
+        if view.voters != state.view.voters and state.terms.quorum:
+            last = self._former | dict.fromkeys(state.view.voters, now)
+            former = sorted(last.keys() - view.voters, key=lambda name: (last[name], name))
+            self._former = {name: last[name] for name in former[-state.terms.members :]}
+        members = filter(None, map(self._agent.member, self._former))
+        departures = (self._former[each.name] for each in members if each.status is Status.LEFT)
+        state.view = view._replace(departures=tuple(departures))
+        is_voting = state.is_involved() and view.has_joined
+        self.voting_since = min(self.voting_since, now) if is_voting else math.inf
+        self._decided_by = min(self._decided_by, now + self._term / 2)
         self._step()
 
-    def give_back(self) -> None:
-        """Stop wanting the lease."""
-        self.want(self._state.voters, is_wanted=False)
+    def close(self) -> None:
+        """Give the lease back when its users have stopped, and follow the resource no longer."""
+        self.follow(self._state.view._replace(is_closed=True))
+
+    # Steps.
 
     def _voted(self, vote: Vote) -> None:
-        if vote.rivals and not self._state.terms.quorum:
-            # Two holders rather than none: a failed member's claim is not waited for.
-            members = {name: self._agent.member(name) for name in vote.rivals}
-            alive = [name for name, m in members.items() if not m or m.status is not Status.FAILED]
-            vote = replace(vote, rivals=tuple(alive))
         self._state.voted(self._agent.reactor.seconds(), vote)
         self._step()
 
     def _step(self) -> None:
-        if self._is_reporting or self._decided_by == math.inf:
+        """Users and this node's own voter answer at once; that is dealt with afterwards."""
+        self._must_step = True
+        if self._is_stepping or self._decided_by == math.inf:
             return
+        self._is_stepping = True
+        try:
+            while self._must_step:
+                self._must_step = False
+                self._step_once()
+        finally:
+            self._is_stepping = False
+
+    def _step_once(self) -> None:
         state, reactor = self._state, self._agent.reactor
-        now = reactor.seconds()
         term = min(self._term, FAIL_AFTER_SHARE * (self._agent.fail_after or math.inf))
         if term != state.terms.term:
             state.terms = state.terms._replace(term=term)
-        former = filter(None, map(self._agent.member, self._former))
-        state.departures = [self._former[it.name] for it in former if it.status is Status.LEFT]
-        state.advance(now)
-        self._report(now)
-        asked, self._is_urgent = state.ballot(now, is_urgent=self._is_urgent), False
+        state.advance(reactor.seconds())
+        self._note_unleased()
+        self._report()
+        is_urgent, self._is_urgent = self._is_urgent, False
+        ballots = state.ballots(is_urgent=is_urgent)
+        due = min(state.due, self._problems.update(reactor.seconds(), state))
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        if state.due < math.inf:
+        if due < math.inf:
             # A little later, so that rounding cannot make the timer early.
-            self._timer = reactor.callLater(max(0.0, state.due - now) + 1e-6, self._step)
-        elif self._unfollow is not None:
+            self._timer = reactor.callLater(max(0.0, due - reactor.seconds()) + 1e-6, self._step)
+        if ballots and self._unfollow is None:
+            self._unfollow = self._agent.follow_votes(self._session, self._voted)
+        for voters, ballot in ballots:
+            self._agent.ask_votes(voters, ballot)
+        if state.view.is_closed and due == math.inf and self._unfollow is not None:
             self._unfollow()
             self._unfollow = None
-        if asked is not None:
-            voters, ballot = asked
-            self._unfollow = self._unfollow or self._agent.follow_votes(ballot.session, self._voted)
-            self._agent.ask_votes(voters, ballot)
 
-    def _report(self, now: float) -> None:
+    def _note_unleased(self) -> None:
+        member, last = self._state.unleased_holder, self.unleased
+        if member:
+            answered_at = self._state.heard[member].asked_at
+            since = self._agent.reactor.seconds()
+            if self._is_unleased and last is not None:
+                since, answered_at = last.since, max(answered_at, last.until)
+            self.unleased = Unleased(member, since, answered_at)
+        self._is_unleased = bool(member)
+
+    def _report(self) -> None:
         state, log = self._state, self._agent.logger
+        if self.holder != self._reported_holder:
+            self._reported_holder = self.holder
+            self._moved()
         is_held = state.phase is Phase.HOLDING
         if is_held and state.confirmed_at >= self._doubted_at:
             self._doubted_at = math.inf
         elif is_held is self._reported:
             return
         elif state.is_wanted and not is_held:
+            may_win = state.is_involved() and state.view.may_begin and not state.rivals
             if self._reported:
                 log.warning("%s: the other candidates have not renewed the lease", self._name)
                 self._agent.metrics.count("leases_lost")
-            elif not state.rivals and now < self._decided_by:
+            elif may_win and self._agent.reactor.seconds() < self._decided_by:
                 return  # what may still run here is not stopped only to be started again
-        self._reported, self._is_reporting = is_held, True
+        self._reported = is_held
         try:
             self._changed()
         except Exception as error:  # noqa: BLE001 - a plugin's function must not end the renewals
             log.error("%s: %s", self._name, error, extra={"details": error})
             self._agent.failed(f"{self._name}: {error}")
-        finally:
-            self._is_reporting = False

@@ -1,48 +1,36 @@
-"""`Owners`: the members agree on an owner for each thing.
+"""`Owners`: the members agree on an owner for each resource.
 
-Each member sorts all members in an order that depends on the thing, and the first one owns it
-(rendezvous hashing: Thaler and Ravishankar, 1998). Things are spread evenly that way, and when a
-member leaves, only its things move, to different members. Members that see the same cluster come
-to the same result; while they see different ones, a `Lease` lets only one of them act.
+For a key with a `Lease`, the lease decides, and `Candidates` only says who goes first. Any other
+key belongs to the member that `Candidates` elects, so members that see different clusters disagree.
 """
 
 import math
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
-from hashlib import sha256
-from heapq import nlargest
 
 from twisted.internet.defer import DeferredLock
 
-from serfd.agent.selection import Selection
 from serfd.errors import CommandError, NotStored
-from serfd.events import Event, Member, MemberEvent, MemberEventKind, Status, Trust
+from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
+from serfd.toolkit.candidates import STICKY, UNFIT, Candidates, key_text
 from serfd.toolkit.lease import Lease
+from serfd.toolkit.lease_problems import settings_digest
 from serfd.toolkit.lease_state import MARGIN, Terms
 
-CLAIM = "own-"
-"""With `sticky`, the tag of a claim is this and the key."""
-UNFIT = "unfit-"
-"""A member that cannot serve a thing now has a tag of this and the key."""
 LEASES_MAX = 64
 """The most keys for which `mine` takes a lease by itself."""
-VOTERS = 5
-"""The first so many candidates for a key vote on it; more if the quorum is a majority of more."""
 TERM, TERM_MIN, TERM_MAX = 4.0, 0.5, 3600.0
 """Seconds for which a lease holds."""
 ALLOWANCE = 3.0
 """Seconds in which a holder that has lost its lease must have stopped."""
-CLAIMS_MAX = 32
+STICKY_MAX = 32
 """The most keys that are sticky on one node; a node's tags have room for about that many."""
+RESERVED = 1.5
+"""Seconds in which new `Owners` have taken what those before them reserved."""
 BURST = 0.05
 """Seconds in which several changes of members count as one."""
-MEETING = 2.0
-"""Seconds for which a node gets to know the others after it has met the first one."""
-
-_MIX = 0x9E3779B97F4A7C15
-"""An odd multiplier that spreads hashes: 2**64 divided by the golden ratio."""
 
 
 class Owners:
@@ -65,78 +53,73 @@ class Owners:
         Args:
             agent: the plugin's agent.
             tags: only members with matching tags own anything; the same patterns as in `members`.
-            settle: seconds for which a member must have been there before others rely on it.
-            quorum: a node that sees fewer such members owns nothing: a number, or
+            settle: seconds for which a member must have been there before it replaces an owner.
+            quorum: a node that fewer such members answer owns nothing: a number, or
                 `"majority of 5"`; 0: each side of a partition has its own owners.
             prefer: the names of members that own everything while they are there, best one first.
-            sticky: things do not move back to a member that returns. Their owner has a tag for
+            sticky: keys do not move back to a member that returns. Their owner has a tag for
                 each, `own-KEY`.
             lease: seconds after which a holder lets go if no quorum has answered it.
             allowance: seconds that the others then wait for it to stop.
         """
-        selection = Selection(statuses=[Status.ALIVE], tags=tags)
         if settle < 0:
             raise ValueError(f"settle is {settle:g}, expected 0 or more seconds")
         check_lease(lease, allowance)
+        size = quorum_size(quorum)
+        members = int(quorum.split()[-1]) if isinstance(quorum, str) else 2 * quorum - 1
+        memory = MARGIN * lease + allowance
         self._agent = agent
-        self._term, self._allowance = lease, allowance
+        self._terms = Terms(size, lease, allowance, 0.0, memory, members, sticky)
+        self._settings = {
+            "tags": sorted(tags.items()), "quorum": (size, members), "prefer": list(prefer),
+            "sticky": sticky, "settle": float(settle), "lease": float(lease),
+            "allowance": float(allowance),
+        }  # fmt: skip
         self._scope = ascii((sorted(tags.items()), list(prefer)))
         """Keeps apart the keys of two `Owners` in one plugin."""
+        self._candidates_max = 2 * size - 1 if isinstance(quorum, str) else math.inf
+        """With more candidates, the quorum is not the majority that it is meant to be."""
         self._leases: dict[str, Lease] = {}
         self._own_leases: list[Lease] = []
         """The leases that `mine` took, whose work the functions of `on_change` do."""
+        self._has_unleased_keys = False
+        """Whether the plugin has asked for the owner of a key that has no lease."""
         self._last_owner: dict[str, str] = {}
-        self._recorded: dict[str, str] = {}
         """For each leased key, the last owner other than this node."""
+        self._recorded: dict[str, str] = {}
+        """For each leased key, the owner that the history names."""
         self._is_fit: dict[str, bool] = {}
-        self._is_stopped = False
-        self._settle = settle
-        self._quorum = quorum_size(quorum)
-        self._preferred = {name: -place for place, name in enumerate(prefer)}
-        self._sticky = sticky
-        self._everybody = int(quorum.split()[-1]) if isinstance(quorum, str) else 2 * quorum - 1
-        """The number of candidates of which the quorum is a majority."""
-        self._candidates_max = 2 * self._quorum - 1 if isinstance(quorum, str) else math.inf
-        """With more candidates, the quorum is not the majority that it is meant to be."""
-        self._keys: dict[str, None] = {}
+        self._sticky_keys: dict[str, None] = {}
         """The keys asked for so far, if they are sticky."""
         self._refused: set[str] = set()
-        """The tags of claims that this node could not set."""
-        self._joined: dict[str, float] = {}
-        """When members joined, without those that were there from the start."""
-        self._is_alone = False
-        """Whether this node has just started and not met any other yet."""
-        self._met_at = -math.inf
-        """When this node met the others, if it was alone at the start."""
-        self._is_released = False
-        self._hashes: dict[str, int] = {}
-        """The candidates, each with the hash of its name."""
-        self._tagged: dict[str, frozenset[str]] = {}
-        """The candidates that have tags about ownership, with the names of those tags."""
-        self._settled: frozenset[str] = frozenset()
-        self._settled_until = -math.inf
-        """When `_settled` must be worked out again."""
+        """The tags that this node could not set."""
+        self._is_stopped = False
         self._functions: list[Callable[[], object]] = []
         self._seen: object = None
-        """The members and claims at the last report."""
+        """What the owners depended on at the last report."""
         self._due = math.inf
         self._cancel: Callable[[], None] = lambda: None
         self._reports = DeferredLock()
         """Held while the functions are called."""
-        self._unfollow = agent.follow(self._happened)
-        self._candidates = agent.watch(selection, lambda _: self._catch_up(), trusted=False)
-        self._ends = [agent.on_trust_change(lambda _: self._outdated()), agent.at_stop(self._stop)]
+        self._candidates = Candidates(
+            agent, self._members_changed, tags=tags, settle=settle, quorum=size, members=members,
+            prefer=prefer, is_sticky=sticky,
+        )  # fmt: skip
+        self._end = agent.at_stop(self._stop)
 
     def owner(self, key: str | bytes, *, besides: Collection[str] = ()) -> Member | None:
         """Return the member that owns something; None if this node sees no quorum.
 
-        `besides`: the names of members that cannot own it.
+        While a lease is passed on, that is the member that will probably get it. `besides`: the
+        names of members that cannot own it.
         """
-        able = self._look().difference(besides)
-        able = able - self._with_tag(UNFIT + _string(key)) or able
-        if self._sticky:
-            able = self._claimants(_string(key), able) or able
-        return self._candidates.by_name[max(able, key=self._rank(key))] if able else None
+        self._note_sticky(key_text(key))
+        if (lease := self._leases.get(key_text(key))) is not None:
+            for name in lease.holder, lease.first_candidate:
+                if name not in besides and (member := self._candidates.member(name)):
+                    return member
+        self._has_unleased_keys |= lease is None or bool(besides)
+        return self._candidates.member(self._candidates.elected(key, besides))
 
     def mine(self, key: str | bytes) -> bool:
         """Whether this node owns something.
@@ -144,20 +127,21 @@ class Owners:
         A node that is still joining owns nothing. With a quorum, a key that a function of
         `on_change` asks for is owned only under a lease.
         """
-        name = _string(key)
+        name, quorum = key_text(key), self._terms.quorum
         is_new = name not in self._leases and len(self._leases) < LEASES_MAX
-        if is_new and self._quorum and self._reports.locked and not self._is_stopped:
+        if is_new and quorum and self._reports.locked and not self._is_stopped:
             changed = partial(self._own_lease_changed, name)
             lease = self._add_lease(name, self._scope, changed, self._agent.hook_timeout)
             self._own_leases.append(lease)
         if name in self._leases:
-            return self._leases[name].is_held and self._is_elected(key)
-        return self._is_elected(key) and (self._quorum < 2 or bool(self._agent.trust))
+            return self._leases[name].is_held
+        self._has_unleased_keys = True
+        return self._is_elected(key) and (quorum < 2 or bool(self._agent.trust))
 
     def lease(self, key: str, changed: Callable[[], object], *, start_max: float = 0.0) -> Lease:
         """Own a key only under a lease; `changed()` is called when its `is_held` has changed.
 
-        `start_max`: the seconds that starting the thing may take.
+        `start_max`: the seconds that starting the resource may take.
         """
         return self._add_lease(key, "", changed, start_max)
 
@@ -181,10 +165,23 @@ class Owners:
 
         Returns when the functions passed to `on_change` have ended.
         """
-        self._is_released = True
-        self._settled_until = -math.inf
+        self._candidates.release()
         self._update_leases()
         await self._reports.run(lambda: self._agent.as_task(self._report()))
+
+    def reserve(self) -> Callable[[], None]:
+        """Keep other members from taking what this node holds, for a reload.
+
+        Call it before `release`, and the result when new `Owners` for the same keys exist.
+        """
+        held, user = [lease for lease in self._leases.values() if lease.is_held], object()
+
+        def use(*, is_running: bool) -> None:
+            for lease in held:
+                lease.use(user, is_running=is_running)
+
+        use(is_running=True)
+        return partial(self._agent.reactor.callLater, RESERVED, use, is_running=False)
 
     @property
     def is_closed(self) -> bool:
@@ -193,8 +190,8 @@ class Owners:
 
     def close(self) -> None:
         """Call no function any more, for a plugin that goes on without these owners."""
-        for end in (self._unfollow, *self._ends, self._candidates.close):
-            end()
+        self._end()
+        self._candidates.close()
         self._cancel()
         self._functions = []
         self._end_own_leases()
@@ -204,49 +201,48 @@ class Owners:
     def _add_lease(
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
     ) -> Lease:
-        memory = MARGIN * self._term + self._allowance
-        terms = Terms(self._quorum, self._term, self._allowance, start_max, memory, self._everybody)
+        digest = settings_digest({**self._settings, "timeout": float(start_max)})
+        terms = self._terms._replace(start_max=start_max, digest=digest)
 
         def report() -> None:
             self._plan(0)
             changed()
 
-        self._leases[key] = Lease(self._agent, key, scope, terms, report)
+        self._leases[key] = Lease(self._agent, key, scope, terms, report, partial(self._plan, 0))
+        self._note_sticky(key)
         self._plan(0)
         return self._leases[key]
 
     def _update_leases(self) -> None:
-        me = self._agent.name
+        trust = self._agent.trust
+        has_joined = trust is not Trust.JOINING
+        if self._terms.quorum > 1:
+            may_begin = has_joined and trust is not Trust.LEFT
+        else:
+            # The list of members says who is gone, so it must be right. The survivor of two members
+            # is isolated, and has to take over all the same.
+            may_begin = trust in (Trust.TRUSTED, Trust.ISOLATED)
         for key, lease in list(self._leases.items()):
             if self._is_stopped:
-                lease.give_back()
+                lease.close()
                 continue
+            is_fit, last_owner = self._is_fit.get(key, True), self._last_owner.get(key, "")
+            view = self._candidates.view(key, is_fit=is_fit, last_owner=last_owner)
+            lease.follow(view._replace(has_joined=has_joined, may_begin=may_begin))
             owner = self.owner(key)
-            self._record(key, "" if owner is None else owner.name)
-            if owner is not None and owner.name != me:
+            if has_joined:
+                self._record(key, "" if owner is None else owner.name)
+            if owner is not None and owner.name != self._agent.name:
                 self._last_owner[key] = owner.name
-            # The survivor of two members is isolated, and without a quorum it must take over.
-            may_begin = self._agent.trust in (Trust.TRUSTED, Trust.ISOLATED)
-            is_wanted = self._is_elected(key) and (may_begin or lease.is_held)
-            lease.want(self._voters(key), is_wanted=is_wanted)
 
     def _record(self, key: str, owner: str) -> None:
         before = self._recorded.get(key, "")
-        if owner != before and not self._agent.awaits_others:
+        if owner != before:
             self._recorded[key] = owner
             text = (
                 f"{self._agent.plugin} {key}: elected owner {before or 'none'} → {owner or 'none'}"
             )
             self._agent.record("owner", text, owner or before)
-
-    def _voters(self, key: str) -> list[str]:
-        voters = {*nlargest(max(VOTERS, 2 * self._quorum - 1), self._hashes, key=self._rank(key))}
-        voters |= {self._agent.name} & self._hashes.keys()
-        # An owner that is no candidate any more may be the only one that knows its claim.
-        last = self._agent.member(self._last_owner.get(key, ""))
-        if self._quorum < 2 and last is not None and last.status is Status.ALIVE:
-            voters.add(last.name)
-        return sorted(voters)
 
     def _own_lease_changed(self, key: str) -> None:
         if (lease := self._leases[key]).is_held:
@@ -263,74 +259,15 @@ class Owners:
         for lease in self._own_leases:
             lease.use(self, is_running=False)
 
-    # The members.
-
     def _is_elected(self, key: str | bytes) -> bool:
-        owner = None if self._agent.awaits_others else self.owner(key)
-        return owner is not None and owner.name == self._agent.name
-
-    def _happened(self, event: Event) -> None:
-        if not isinstance(event, MemberEvent) or event.kind is MemberEventKind.UPDATE:
-            return
-        now = self._agent.reactor.seconds()
-        for member in event.members:
-            if event.kind is MemberEventKind.JOIN:
-                if self._is_alone and member.name != self._agent.name:
-                    self._is_alone, self._met_at = False, now
-                if now >= self._met_at + MEETING:
-                    self._joined[member.name] = now
-            else:
-                self._joined.pop(member.name, None)
-            if member.name in self._hashes or member.name in self._last_owner.values():
-                self._outdated()
-
-    def _catch_up(self) -> None:
-        """Take over the changes of candidates; other tags than those about ownership are none."""
-        for name, (before, member) in self._candidates.changes().items():
-            old = self._tagged.pop(name, None)
-            if member is None:
-                del self._hashes[name]
-            elif before is None:
-                self._hashes[name] = _hash(name)
-            if member and (tags := frozenset(filter(_is_about_owners, member.tags))):
-                self._tagged[name] = tags
-            if before is None or member is None or old != self._tagged.get(name):
-                self._outdated()
-
-    def _outdated(self) -> None:
-        self._settled_until = -math.inf
-        if self._functions or self._keys or self._leases:
-            self._plan(BURST)
-
-    def _with_tag(self, tag: str) -> set[str]:
-        return {name for name, tags in self._tagged.items() if tag in tags}
-
-    def _rank(self, key: str | bytes) -> Callable[[str], tuple[float, int]]:
-        """Return the order of the candidates for a key; all releases must agree on it."""
-        number, hashes, places = _hash(key), self._hashes, self._preferred
-        return lambda name: (places.get(name, -math.inf), (hashes[name] ^ number) * _MIX % 2**64)
-
-    def _look(self) -> frozenset[str]:
-        """Return the candidates that may own something now."""
-        agent, now = self._agent, self._agent.reactor.seconds()
-        self._catch_up()
-        if now < self._settled_until:
-            return self._settled
-        there_since = {name: at for name, at in self._joined.items() if now < at + self._settle}
-        self._joined = there_since
-        me = agent.name
-        # Without a quorum, a node owns its part as soon as it is there: two owners are better than
-        # none. With one, it waits until the others rely on it: none is better than two.
-        if self._quorum and agent.uptime < self._settle:
-            there_since = {**there_since, me: now - agent.uptime}
-        else:
-            there_since = {name: at for name, at in there_since.items() if name != me}
-        settled = frozenset(self._hashes).difference(there_since, [me] * self._is_released)
-        self._settled = settled if len(settled) >= self._quorum else frozenset()
-        self._settled_until = min(there_since.values(), default=math.inf) + self._settle
-        return self._settled
+        self._note_sticky(key_text(key))
+        return not self._agent.awaits_others and self._candidates.elected(key) == self._agent.name
 
     # Reports of changes.
+
+    def _members_changed(self) -> None:
+        if self._functions or self._sticky_keys or self._leases:
+            self._plan(BURST)
 
     def _plan(self, delay: float) -> None:
         """Report changes after `delay` seconds, unless that is due earlier."""
@@ -342,29 +279,27 @@ class Owners:
 
     async def _owners_changed(self) -> None:
         self._due = math.inf
-        self._look()
-        if self._settled_until < math.inf:
-            self._plan(max(0.0, self._settled_until - self._agent.reactor.seconds()))
-        if (size := len(self._hashes)) > self._candidates_max:
+        if (settled_at := self._candidates.next_settled()) < math.inf:
+            self._plan(max(0.0, settled_at - self._agent.reactor.seconds()))
+        if (size := self._candidates.count) > self._candidates_max:
             self._candidates_max = math.inf
             self._agent.logger.warning(
                 "quorum: %d is no majority of %d candidates, so a partition can have two owners",
-                self._quorum, size,
+                self._terms.quorum, size,
             )  # fmt: skip
         self._update_leases()
         if not self._reports.waiting:  # a report that waits already will include this change
             await self._reports.run(lambda: self._agent.as_task(self._report()))
 
     async def _report(self) -> None:
-        settled, is_waiting = self._look(), self._agent.awaits_others
-        # With a quorum, members that this node has just met are never relied on: they may not rely
-        # on this one either.
-        self._is_alone = is_waiting and not self._quorum
-        if self._keys or self._is_fit:
+        if self._sticky_keys or self._is_fit:
             self._agent.later(0, self._update_tags)
-        tagged = {name: tags for name, tags in self._tagged.items() if name in settled}
         held = {lease for lease in self._leases.values() if lease.is_held}
-        seen = settled, tagged, is_waiting, held, self._quorum > 1 and bool(self._agent.trust)
+        seen = (
+            held,
+            [getattr(self.owner(key), "name", "") for key in self._leases],
+            self._election(),
+        )
         if seen == self._seen:
             return
         self._seen = seen
@@ -379,30 +314,33 @@ class Owners:
                 if self._seen is not None:
                     lease.use(self, is_running=lease in held)
 
+    def _election(self) -> object:
+        """Return what the election depends on; nothing if leases decide all the plugin asks for."""
+        if self._own_leases and not self._has_unleased_keys:
+            return None
+        agent, candidates = self._agent, self._candidates
+        is_trusted = self._terms.quorum > 1 and bool(agent.trust)
+        return candidates.electable(), candidates.ownership_tags(), agent.awaits_others, is_trusted
+
     # Tags.
 
-    def _claimants(self, key: str, able: frozenset[str]) -> frozenset[str]:
-        """Return the members with a claim to something."""
-        if key not in self._keys and len(self._keys) < CLAIMS_MAX:
-            self._keys[key] = None
+    def _note_sticky(self, key: str) -> None:
+        keys = self._sticky_keys
+        if self._terms.is_sticky and key not in keys and len(keys) < STICKY_MAX:
+            keys[key] = None
             self._plan(0)
-        claimants = able & self._with_tag(CLAIM + key)
-        me = self._agent.name
-        if self._agent.uptime < self._settle and len(claimants) > 1:
-            claimants -= {me}  # its claim comes from the tags file, from before its restart
-        return claimants
 
-    def _keeps_claim(self, key: str) -> bool:
+    def _sticks(self, key: str) -> bool:
         lease = self._leases.get(key)
-        if lease is not None and lease.is_undecided and CLAIM + key in self._agent.tags:
+        if lease is None or (lease.is_undecided and STICKY + key in self._agent.tags):
             return self._is_elected(key)
-        return self._is_elected(key) and (lease is None or lease.is_held)
+        return lease.is_held
 
     async def _update_tags(self) -> None:
         """Set the tags that are due for this node's keys, and delete the others."""
-        tags = self._agent.tags
-        due = {CLAIM + key: self._keeps_claim(key) for key in list(self._keys)}
-        due |= {UNFIT + key: not (fit or self._is_released) for key, fit in self._is_fit.items()}
+        tags, is_released = self._agent.tags, self._candidates.is_released
+        due = {STICKY + key: self._sticks(key) for key in list(self._sticky_keys)}
+        due |= {UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()}
         new = {tag: "1" for tag in due if due[tag] and tag not in tags and tag not in self._refused}
         old = [tag for tag in due if tag in tags and not due[tag]]
         if not new and not old:
@@ -435,16 +373,3 @@ def check_lease(lease: float, allowance: float) -> None:
     for name, value, least in (("lease", lease, TERM_MIN), ("allowance", allowance, 0)):
         if not least <= value <= TERM_MAX:
             raise ValueError(f"{name} is {value:g} s, expected {least:g} to {TERM_MAX:g} seconds")
-
-
-def _is_about_owners(tag: str) -> bool:
-    return tag.startswith((CLAIM, UNFIT))
-
-
-def _hash(key: str | bytes) -> int:
-    data = key if isinstance(key, bytes) else key.encode("utf-8", "surrogateescape")
-    return int.from_bytes(sha256(data).digest()[:8])
-
-
-def _string(key: str | bytes) -> str:
-    return key if isinstance(key, str) else key.decode("utf-8", "surrogateescape")

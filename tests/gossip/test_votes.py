@@ -1,8 +1,10 @@
 """What a voter remembers, and ballots on the wire."""
 
 import pytest
+from msgspec import msgpack
 
-from serfd.gossip.votes import CLAIMS_MAX, KEYS_MAX, Ballot, ClaimTable, TableFullError
+from serfd.gossip.ballots import Ballot, Role, Standing, decode_vote, encode_ballot, encode_vote
+from serfd.gossip.voter import KEYS_MAX, REQUESTS_MAX, TableFullError, Voter
 from serfd.sim.cluster import Cluster
 from serfd.wire.swim_messages import Ping, encode
 
@@ -11,27 +13,72 @@ def ballot(number, duration=5.0, key=b"k", session=1, **more):
     return Ballot(key, session, number, duration, **more)
 
 
-def test_claims_wait_in_line_until_they_end_or_expire():
-    table = ClaimTable("v", 0)
+class Table(Voter):
+    """Returns only the answer to a ballot."""
+
+    def vote(self, now, member, ballot):
+        answer, self.news = super().vote(now, member, ballot)
+        return answer
+
+
+def test_requests_of_holders_wait_in_line_until_they_end_or_expire():
+    table = Table("v", 0)
     assert table.vote(0, "a", ballot(1)).rivals == ()
-    assert table.vote(1, "b", ballot(1)).rivals == ("a",)
+    assert table.vote(1, "b", ballot(1, is_holding=True)).rivals == ("a",)
     assert table.vote(2, "a", ballot(2)).rivals == ()
     assert table.vote(3, "a", ballot(4, 0)).rivals == ("b",)
     assert table.vote(3, "a", ballot(3)) is None
-    assert table.vote(5.9, "c", ballot(1)).rivals == ("b",)
+    assert table.vote(5.9, "c", ballot(1, is_holding=True)).rivals == ("b",)
     assert table.vote(6, "b", ballot(2)).rivals == ("c",)
 
 
-def test_the_highest_mark_is_kept_unless_it_is_impossible():
-    table = ClaimTable("v", 0)
+def test_a_bid_that_is_refused_keeps_nobody_waiting():
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(1))
+    assert table.vote(0, "b", ballot(1, 60)).rivals == ("a",)
+    assert table.vote(5, "c", ballot(1)).rivals == ()
+
+
+def test_a_lease_on_the_voters_node_is_told_who_holds_and_who_gives_back():
+    table = Table("v", 0)
+    table.vote(0, "v", ballot(1, 0, standing=Standing(Role.CANDIDATE, b"s", lasts=10)))
+    assert table.vote(1, "a", ballot(1, is_holding=True)).role is Role.CANDIDATE
+    assert [(it.holder, it.remaining, it.given_back_by) for it in table.news] == [("a", 5, "")]
+    table.vote(2, "a", ballot(2, 0))
+    assert [(it.holder, it.rivals, it.given_back_by) for it in table.news] == [("", (), "a")]
+    assert (table.vote(10, "a", ballot(3)).role, table.news) == (Role.STRANGER, [])
+
+
+def test_a_voter_resumes_with_the_time_that_remains_of_each_request():
+    before, after = Table("v", 0), Table("v", 1000)
+    before.vote(50, "a", ballot(1, is_holding=True))
+    after.resume(1000, before.memory(51), downtime=3)
+    vote = after.vote(1000.9, "b", ballot(1, 0))
+    assert (vote.rivals, vote.knows_holder) == (("a",), True)
+    assert (vote.uptime, vote.memory) == pytest.approx((0.9, 54.9))
+    assert after.vote(1001, "b", ballot(2, 0)).rivals == ()
+
+
+def test_ballots_and_votes_begin_as_those_of_earlier_releases():
+    sent = ballot(7, standing=Standing(Role.ASKING, b"s", lasts=1))
+    assert msgpack.decode(encode_ballot(sent)[2:]) == [b"k", 1, 7, 5.0, 0, 0, False, 0]
+    vote = Table("v", 0).vote(3, "v", sent)
+    assert msgpack.decode(encode_vote(vote)[2:])[:5] == [[], 0, 3.0, False, 0]
+    assert decode_vote("v", sent, encode_vote(vote)) == vote
+    old = decode_vote("v", sent, b"\xc1\x01" + msgpack.encode([[b"a"], 0, 3.0, True, 0]))
+    assert (old.rivals, old.uptime, old.role) == (("a",), 3.0, None)
+
+
+def test_the_highest_watermark_is_kept_unless_it_is_impossible():
+    table = Table("v", 0)
     table.vote(0, "a", ballot(1, mark=90, mark_max=100))
     assert table.vote(0, "b", ballot(1, mark=10, mark_max=100)).mark == 90
     assert table.vote(0, "b", ballot(2, mark=10, mark_max=50)).mark == 10
 
 
-def test_a_full_table_forgets_no_claim_that_still_holds():
-    table = ClaimTable("v", 0)
-    for session in range(CLAIMS_MAX):
+def test_a_full_table_forgets_no_request_that_still_stands():
+    table = Table("v", 0)
+    for session in range(REQUESTS_MAX):
         table.vote(0, "a", ballot(1, session=session))
     with pytest.raises(TableFullError, match="16 requests"):
         table.vote(0, "b", ballot(1))
@@ -48,11 +95,11 @@ def test_a_full_table_forgets_no_claim_that_still_holds():
 def test_a_ballot_without_room_is_counted_and_logged(voter, caplog):
     cluster, votes = Cluster(2, 1), []
     asker = cluster.processes["n0"]
-    for session in range(CLAIMS_MAX + 1):
+    for session in range(REQUESTS_MAX + 1):
         asked = asker.node.ask_votes(cluster.now, [voter], ballot(1, session=session), votes.append)
         cluster.issue(asker, asked)
     cluster.run(0.1)
-    assert len(votes) == CLAIMS_MAX
+    assert len(votes) == REQUESTS_MAX
     assert cluster.processes[voter].machine.dropped == 1
     assert f"Dropped a ballot from {asker.address}: its lease has 16 requests" in caplog.text
 

@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from serfd.hooks import ConfigError, Holder, OwnedSettings, hookimpl
+from serfd.hooks import ConfigError, Holder, HolderError, OwnedSettings, Status, hookimpl
 from tests.plugins.http_clients import TOKENS, get
 
 pytestmark = pytest.mark.slow  # together they take several seconds
@@ -93,6 +93,7 @@ def systemctl(tmp_path, monkeypatch):
 def test_a_unit_is_started_on_the_owner_and_stopped_elsewhere(serf_cluster, systemctl):
     cluster = serf_cluster(2)
     thing = {"unit": "backup.timer", "prefer": ["n2"]}
+    cluster.load("owner", on="n2", things={"backup": {"gained": ["true"], "prefer": ["n2"]}})
     cluster.load("owner", on="n1", things={"backup": thing})
     cluster.run(1)
     assert systemctl.read_text() == "--no-ask-password stop backup.timer\n"
@@ -317,6 +318,195 @@ def test_a_plugin_keeps_its_own_setting_called_lease(serf_cluster):
         lease: str = "/var/lib/dhcp"
 
     assert services(serf_cluster(3), type("Own", (Service,), {"Settings": Settings}), 0) == ["+n1"]
+
+
+MAJORITY = {"quorum": "majority of 3", "prefer": NODES}
+
+
+class Quick(Service):
+    """Starts and stops at once, and notes when; `stop_error` is raised while it is set."""
+
+    stop_error = ""
+
+    def __init__(self, agent, settings):
+        self.agent, self.owners = agent, settings.owners(agent)
+        lease = self.owners.lease(
+            "x", lambda: self.holder.want(is_wanted=lease.is_held), start_max=30
+        )
+        self.holder = Holder(agent, "x", take=self.take, release=self.release, lease=lease)
+        self.has = False
+
+    async def take(self):
+        self.has = True
+        self.story.append((f"+{self.agent.name}", self.agent.reactor.seconds()))
+
+    async def release(self):
+        if self.has and self.stop_error:
+            raise HolderError(self.stop_error)
+        if self.has:
+            self.has = False
+            self.story.append((f"-{self.agent.name}", self.agent.reactor.seconds()))
+
+
+def quick(cluster, on=NODES[:3], **settings):
+    """Let n1 hold; return the list to which starts and stops are added from now on."""
+    plugin = type("Quick", (Quick,), {"story": []})
+    cluster.load(plugin, on=on, **{**MAJORITY, **settings})
+    cluster.run(15)
+    assert cluster.plugin(on="n1").has
+    plugin.story.clear()
+    return plugin.story
+
+
+def steps(story):
+    return " ".join(step for step, _ in story)
+
+
+def gaps(story):
+    """Return the seconds from each stop to the next start."""
+    return [start - stop for (_, stop), (_, start) in zip(story[::2], story[1::2], strict=True)]
+
+
+def problems(cluster, name):
+    found = cluster.plugin(on=name).agent.problems()
+    return [it.cause for it in found if it.kind in ("owner", "quorum", "settings")]
+
+
+@pytest.mark.parametrize("quorum", [0, "majority of 3"])
+@pytest.mark.parametrize("how", ["stop", "leave"])
+def test_a_planned_absence_of_the_holder_costs_a_round_trip_each_way(serf_cluster, how, quorum):
+    cluster = serf_cluster(3)
+    story = quick(cluster, quorum=quorum)
+    getattr(cluster, how)("n1")
+    cluster.restart("n1")
+    cluster.run(8)
+    assert steps(story) == "-n1 +n2"
+    cluster.run(5)
+    assert steps(story) == "-n1 +n2 -n2 +n1"
+    assert max(gaps(story)) < 0.05
+
+
+def test_voters_remember_across_a_restart_but_not_across_a_crash(serf_cluster):
+    waits = {}
+    for how in "stop", "crash":
+        cluster = serf_cluster(3)
+        story = quick(cluster)
+        cluster.stop("n3")
+        with cluster.simulation.partition({"n1"}):
+            began = cluster.now
+            cluster.restart("n3")
+            if how == "crash":
+                cluster.fail("n3")
+                cluster.restart("n3")
+            cluster.run(45)
+        assert steps(story) == "-n1 +n2"
+        waits[how] = story[1][1] - began
+    assert waits["stop"] < 9 < 37 < waits["crash"]
+
+
+def test_votes_are_not_believed_if_another_release_may_have_voted_since(serf_cluster, tmp_path):
+    cluster = serf_cluster(3)
+    story = quick(cluster)
+    folder = cluster.plugin(on="n3").agent.state_dir.parent
+    cluster.stop("n3")
+    assert (folder / "votes.json").exists()
+    (folder / "history.sqlite").touch()
+    with cluster.simulation.partition({"n1"}):
+        cluster.restart("n3")
+        assert not (folder / "votes.json").exists()
+        cluster.run(30)
+    assert steps(story) == "-n1"
+
+
+def test_nothing_that_happens_to_standbys_disturbs_the_holder(serf_cluster):
+    cluster = serf_cluster(3)
+    story = quick(cluster, tags={"health": "(|passing)"})
+    cluster.update_tags("n2", health="maint")
+    for fault in cluster.stop, cluster.leave, cluster.fail:
+        fault("n3")
+        cluster.run(10)
+        cluster.restart("n3")
+    cluster.fail("n2")
+    cluster.run(20)
+    assert story == []
+
+
+def test_a_majority_takes_over_from_a_holder_that_only_other_members_reach(serf_cluster):
+    cluster = serf_cluster(4)
+    cluster.update_tags("n4", role="web")
+    story = quick(cluster, tags={"role": ""})
+    with cluster.simulation.cut({"n1"}, NODES[1:3]), cluster.simulation.cut(NODES[1:3], {"n1"}):
+        began = cluster.now
+        cluster.run(30)
+        assert cluster.member("n1", seen_by="n2").status is Status.ALIVE
+        assert steps(story) == "-n1 +n2"
+        assert story[1][1] - began < 9
+        assert problems(cluster, "n1") == [
+            "quick x has no holder: its quorum is 2, and of its voters only n1 answer"
+        ]
+
+
+def test_a_member_with_the_tags_but_without_the_plugin_only_votes(serf_cluster):
+    cluster = serf_cluster(3)
+    story = quick(cluster, on=["n1", "n2"], prefer=["n3", "n1"])
+    cluster.fail("n1")
+    cluster.run(9)
+    assert steps(story) == "+n2"
+
+
+@pytest.mark.parametrize("move", ["drain", "stop"])
+def test_a_stop_that_fails_counts_as_running_until_the_timeout(serf_cluster, move):
+    cluster = serf_cluster(3)
+    story = quick(cluster, tags={"role": ""})
+    cluster.plugin(on="n1").stop_error, began = "busy", cluster.now
+    cluster.stop("n1") if move == "stop" else cluster.update_tags("n1", role="other")
+    cluster.run(20)
+    assert problems(cluster, "n2") == [
+        "quick x has no holder: n1 may still be starting or stopping it"
+    ]
+    cluster.run(15)
+    assert steps(story) == "+n2"
+    assert 30 <= story[0][1] - began < 32
+    assert problems(cluster, "n2") == []
+
+
+def test_a_resource_without_candidates_and_differing_settings_are_problems(serf_cluster):
+    cluster = serf_cluster(3)
+    quick(cluster, tags={"health": ""})
+    assert [problems(cluster, name) for name in cluster.names] == [[], [], []]
+    cluster.reload(on="n3", **MAJORITY, tags={"health": ""}, sticky=True, lease="5s")
+    cluster.run(16)
+    assert problems(cluster, "n2") == ["quick x: n3 has other settings: sticky, lease"]
+    for name in cluster.names:
+        cluster.update_tags(name, health="maint")
+    cluster.run(10)
+    assert "quick x has no holder: no living member has its tags" in problems(cluster, "n1")
+
+
+def test_a_sticky_resource_stays_unless_its_holder_is_unfit(serf_cluster):
+    cluster = serf_cluster(3)
+    story = quick(cluster, sticky=True)
+    cluster.stop("n1")
+    cluster.restart("n1")
+    cluster.run(30)
+    assert steps(story) == "-n1 +n2"
+    cluster.plugin(on="n2").owners.set_fit("x", is_fit=False)
+    cluster.run(2)
+    assert steps(story) == "-n1 +n2 -n2 +n1"
+
+
+def test_a_reload_that_changes_a_resource_leaves_it_on_its_member(serf_cluster, held):
+    cluster = serf_cluster(3)
+
+    def things(name, **more):
+        return {"db": {"gained": f"echo {name} >> {held}/log", **MAJORITY, **more}}
+
+    for name in cluster.names:
+        cluster.load("owner", on=name, things=things(name))
+    cluster.run(15)
+    cluster.reload(things=things("n1", lost=["true"]))
+    cluster.run(15)
+    assert (held / "log").read_text().split() == ["n1", "n1"]
 
 
 # Partitions

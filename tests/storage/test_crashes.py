@@ -10,6 +10,7 @@ from typing import NamedTuple
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from plugins.runner.messages import Gate, Refused, Start
@@ -47,13 +48,16 @@ def _read_tags(path: str) -> int:
 
 
 def _admit(path: str, state: int) -> None:
-    gate = Gate("secret", Path(path), lambda: 0.0)
-    gate.admit(Start(job="backup", id=f"{state:016}"))
+    gate = Gate("secret", Path(path), lambda: 0.0, in_thread=execute, clock=Clock())
+    errors: list[str] = []
+    gate.admit(Start(job="backup", id=f"{state:016}")).addCallback(errors.append)
+    if errors != [""]:
+        raise OSError(*errors)
 
 
 def _admitted(path: str) -> int:
     """Return the last request that would not be let in again."""
-    gate = Gate("secret", Path(path), lambda: 0.0)
+    gate = Gate("secret", Path(path), lambda: 0.0, in_thread=execute, clock=Clock())
     for state in range(99, 0, -1):
         try:
             gate.check(Start(job="backup", id=f"{state:016}"))

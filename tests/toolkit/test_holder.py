@@ -6,17 +6,17 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from serfd.toolkit.holder import RETRY_MAX, Holder, HolderError, OwnedSettings, OwnedThings
-from tests.plugins.generated_files import Node, agent_of
+from tests.plugins.agents import agent_in
 
 
 class Steps:
     """Steps that last until the test ends them."""
 
-    def __init__(self, **options):
-        self.node = Node()
+    def __init__(self, cluster, **options):
+        self.cluster, self.agent = cluster, agent_in(cluster, "keeper")
         self.running = []
         self.holder = Holder(
-            agent_of(self.node, "keeper"),
+            self.agent,
             "x",
             take=lambda: self.step("take"),
             release=lambda: self.step("release"),
@@ -37,8 +37,8 @@ class Steps:
 
 
 @pytest.fixture
-def steps():
-    return Steps()
+def steps(serf_cluster):
+    return Steps(serf_cluster(1))
 
 
 def test_the_state_at_the_start_is_unknown_so_the_thing_is_released(steps):
@@ -67,16 +67,19 @@ def test_a_step_that_fails_is_repeated_after_growing_pauses(steps):
     for pause in pauses:
         steps.end("take", HolderError("no room"))
         steps.holder.want(is_wanted=True)  # another report of owners is no reason to hurry
-        steps.node.pass_time(pause - 0.01)
+        steps.cluster.run(pause - 0.01)
         assert steps.running == []
-        steps.node.pass_time(0.02)
+        steps.cluster.run(0.02)
     assert pauses[-1] == RETRY_MAX
-    assert steps.node.failures == ["x: cannot be taken: no room"] * len(pauses)
+    stats = steps.cluster.stats()
+    assert (stats.errors, stats.last_error) == (len(pauses), "x: cannot be taken: no room")
+    assert "keeper x: cannot be taken: no room" in [it.cause for it in steps.agent.problems()]
     steps.end("take")
+    assert "owner" not in [it.kind for it in steps.agent.problems()]
     assert (steps.holder.state, steps.holder.error) == ("held", "")
     steps.holder.gone()
     steps.end("take", HolderError("no room"))
-    steps.node.pass_time(1.01)
+    steps.cluster.run(1.01)
     assert len(steps.running) == 1
 
 
@@ -85,7 +88,7 @@ def test_after_a_failure_the_opposite_begins_immediately(steps):
     steps.end("take", HolderError("no room"))
     steps.holder.want(is_wanted=False)
     steps.end("release")
-    steps.node.pass_time(100)
+    steps.cluster.run(100)
     assert steps.running == []
 
 
@@ -105,15 +108,15 @@ def test_settled_waits_for_the_end_of_all_steps_but_not_for_a_repetition(steps):
     assert steps.holder.is_held
 
 
-def test_a_short_pause_stays_as_it_is_and_the_same_failure_is_logged_once_a_minute(caplog):
-    steps = Steps(retry_max=0.5)
+def test_a_short_pause_stays_as_it_is_and_the_same_failure_is_logged_once_a_minute(serf_cluster):
+    steps = Steps(serf_cluster(1), retry_max=0.5)
     steps.holder.want(is_wanted=True)
     for _ in range(130):
         steps.end("take", HolderError("no room"))
-        steps.node.pass_time(0.51)
-    assert len(caplog.messages) == 2
+        steps.cluster.run(0.51)
+    assert steps.cluster.log.count("no room") == 2
     steps.end("take", HolderError("no light"))
-    assert caplog.messages[-1] == "x: cannot be taken: no light; next attempt in 0.5 s"
+    assert "x: cannot be taken: no light; next attempt in 0.5 s" in steps.cluster.log
 
 
 def test_a_thing_that_is_gone_is_taken_again(steps):
@@ -132,6 +135,9 @@ class Stuck:
         self.settings = settings
         self.owners: Any = self
         self.is_closed = False
+
+    def reserve(self):
+        return lambda: None
 
     async def release(self):
         pass

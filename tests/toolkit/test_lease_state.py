@@ -1,13 +1,19 @@
-"""The lease protocol alone, among members that disagree about the owner, on a hostile network."""
+"""The lease protocol alone, among members that disagree about the owner, on a hostile network.
+
+`tests/lease_search` tries every fault with a majority; these tests cover longer runs, no quorum and
+older releases.
+"""
 
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
-from serfd.gossip.votes import ClaimTable, Vote
-from serfd.toolkit.lease_state import LeaseState, Phase, Terms, Work
+from serfd.gossip.ballots import Ballot, Vote
+from serfd.gossip.voter import Voter
+from serfd.toolkit.lease_state import LeaseState, Phase, Terms, View, Work
 
 NAMES = ["a", "b", "c"]
 
@@ -17,11 +23,13 @@ class World:
 
     def __init__(self, seed=1, quorum=2, start=0.0):
         self.rng, self.now, self.agenda, self.order = Random(seed), 0.0, [], count()
-        self.terms = Terms(quorum, term=4, allowance=3, start_max=start, memory=7.2, candidates=3)
+        self.terms = Terms(quorum, term=4, allowance=3, start_max=start, memory=7.2, members=3)
         self.stop = self.terms.allowance
         self.states = {name: LeaseState(name, b"k", n, self.terms) for n, name in enumerate(NAMES)}
-        self.tables = {name: ClaimTable(name, -100) for name in NAMES}
+        self.tables = {name: Voter(name, -100) for name in NAMES}
         self.cut, self.busy, self.starts, self.delay = set(), set(), [], 0.01
+        self.older = set()
+        """The voters that answer as 0.3.0 does; one whose table is None answers as 0.2.0 does."""
 
     def after(self, delay, *call):
         heappush(self.agenda, (self.now + delay + 1e-9, next(self.order), call))
@@ -38,9 +46,11 @@ class World:
     def running(self):
         return [name for name, state in self.states.items() if state.work]
 
-    def want(self, *names):
+    def want(self, *names, **view):
+        """These members are candidates, and each takes itself for the only one."""
         for name, state in self.states.items():
-            state.voters, state.is_wanted = NAMES, name in names
+            ranking = (name,) if name in names else ()
+            state.view = View(tuple(NAMES), ranking, NAMES)._replace(**view)
             self.step(name)
 
     def step(self, name):
@@ -56,9 +66,9 @@ class World:
                 self.starts.append(self.now)
                 self.after(self.terms.start_max, self.done, name, Work.RUNNING)
         due = state.due
-        voters, ballot = state.ballot(self.now) or ((), None)
-        for voter in voters:
-            self.send(name, voter, self.asked, name, voter, ballot)
+        for voters, ballot in state.ballots():
+            for voter in voters:
+                self.send(name, voter, self.asked, name, voter, ballot)
         if state.due != due:
             self.after(state.due - self.now, self.step, name)
 
@@ -75,8 +85,15 @@ class World:
 
     def asked(self, name, voter, ballot):
         table = self.tables[voter]
-        if vote := Vote(voter, ballot) if table is None else table.vote(self.now, name, ballot):
+        vote, news = (
+            (Vote(voter, ballot), []) if table is None else table.vote(self.now, name, ballot)
+        )
+        if vote and voter in self.older:
+            vote = replace(vote, role=None, memory=0.0, holder="")
+        if vote:
             self.send(voter, name, self.voted, name, vote)
+        for each in news:
+            self.after(0, self.voted, voter, each)
 
     def voted(self, name, vote):
         self.states[name].voted(self.now, vote)
@@ -135,12 +152,12 @@ def test_a_holder_that_hears_nothing_does_not_block_the_others():
     assert world.run(7.5) == ["b"]
 
 
-@pytest.mark.parametrize(("start", "heard", "wait"), [(0, 0, 7.6), (20, 0, 27.6), (20, 17, 7.6)])
-def test_restarted_voters_wait_for_the_claims_that_they_may_have_forgotten(start, heard, wait):
+@pytest.mark.parametrize(("start", "heard", "wait"), [(0, 0, 9), (20, 0, 29), (20, 17, 9)])
+def test_restarted_voters_wait_for_the_requests_that_they_may_have_forgotten(start, heard, wait):
     world = World(start=start)
     world.want("a")
     world.run(5.5)
-    world.tables |= {name: ClaimTable(name, world.now) for name in "bc"}
+    world.tables |= {name: Voter(name, world.now) for name in "bc"}
     world.run(heard)
     world.cut = {("a", "b"), ("a", "c")}
     world.want("a", "b")
@@ -150,11 +167,10 @@ def test_restarted_voters_wait_for_the_claims_that_they_may_have_forgotten(start
 @pytest.mark.parametrize(("left_at", "holders"), [(1, ["b"]), (-1, [])])
 def test_a_member_that_has_left_is_awaited_only_if_a_voter_restarted_since(left_at, holders):
     world = World(start=30)
-    world.tables |= {name: ClaimTable(name, 0) for name in "bc"}
+    world.tables |= {name: Voter(name, 0) for name in "bc"}
     world.cut = {("a", "b"), ("a", "c")}
     world.run(2)
-    world.states["b"].departures = [left_at]
-    world.want("b")
+    world.want("b", departures=(left_at,))
     assert world.run(1) == holders
 
 
@@ -178,4 +194,42 @@ def test_a_holder_that_changes_its_term_unanswered_keeps_to_the_shorter_one(befo
     holder.terms = world.terms._replace(term=after)
     world.want("a")
     world.run(1.01)
-    assert holder.phase is Phase.LOOKING
+    assert holder.phase is Phase.STOPPING
+
+
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_the_resource_is_left_to_a_member_of_an_older_release_that_is_elected(release):
+    world = World()
+    if release == "0.2.0":
+        world.tables["a"] = None
+    else:
+        world.older = {"a"}
+    world.want("b", elected="b")
+    assert world.run(5) == ["b"]
+    world.want("b", elected="a")
+    if release == "0.3.0":  # it is stopping, or has no such resource
+        assert world.run(10) == ["b"]
+        for number in range(100):
+            world.after(number / 4, world.asked, "a", "b", Ballot(b"k", 9, number, 0.0))
+    assert world.run(10) == []
+
+
+def test_without_a_quorum_a_broken_link_to_the_holder_makes_no_second_one():
+    world = World(quorum=0)
+    world.want("a")
+    world.run(5)
+    world.cut = {("a", "b"), ("b", "a"), ("a", "c"), ("c", "a")}
+    world.want("a", "b")
+    assert world.run(60) == ["a"]
+
+
+def test_an_unhealthy_voter_counts_only_if_it_is_configured_for_the_resource():
+    world = World()
+    world.cut = {("a", "c")}
+    del world.states["b"]
+    world.tables["b"] = Voter("b", -100)
+    world.want("a", unwell={"b"})
+    assert world.run(10) == []
+    world.states["b"] = LeaseState("b", b"k", 1, world.terms)
+    world.want("a", unwell={"b"})
+    assert world.run(2) == ["a"]

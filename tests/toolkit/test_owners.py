@@ -6,10 +6,11 @@ from typing import Any, ClassVar
 
 import pytest
 
-from serfd.events import MemberEvent, MemberEventKind, Status
+from serfd.events import Status
 from serfd.hooks import hookimpl
-from serfd.toolkit.owners import CLAIMS_MAX, Owners, quorum_size
-from tests.plugins.generated_files import Node, agent_of, member
+from serfd.toolkit.candidates import hash_of, rank
+from serfd.toolkit.owners import STICKY_MAX, Owners, quorum_size
+from tests.plugins.agents import agent_in
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -55,12 +56,9 @@ def holders(nodes, key):
 # One node's view
 
 
-def owners_of(names, **options):
-    node = Node()
-    node.known.clear()
-    node.name = names[0]
-    node.put(*map(member, names))
-    return Owners(agent_of(node, "keeper"), **options)
+def first_in_rank(names, keys, prefer=()):
+    hashes = {name: hash_of(name) for name in names}
+    return [max(names, key=rank(key, prefer, hashes)) for key in keys]
 
 
 def test_things_are_spread_evenly_and_those_of_a_lost_member_go_to_many_others():
@@ -68,8 +66,7 @@ def test_things_are_spread_evenly_and_those_of_a_lost_member_go_to_many_others()
     keys = [str(number) for number in range(20_000)]
 
     def shares(names):
-        owners = owners_of(names)
-        return [owners.owner(key).name for key in keys]
+        return first_in_rank(names, keys)
 
     before, after = shares(names), shares(names[:-1])
     counts = Counter(before)
@@ -83,77 +80,62 @@ def test_things_are_spread_evenly_and_those_of_a_lost_member_go_to_many_others()
 
 def test_preferred_members_own_everything_while_they_are_there():
     for there, first in ((NODES, "n4"), (["n1", "n2", "n5"], "n2")):
-        owners = owners_of(there, prefer=["n4", "n2"])
-        assert {owners.owner(key).name for key in KEYS} == {first}
-    assert len({owners_of(["n1", "n3", "n5"], prefer=["n4"]).owner(key).name for key in KEYS}) == 3
+        assert set(first_in_rank(there, KEYS, prefer=["n4", "n2"])) == {first}
+    assert len(set(first_in_rank(["n1", "n3", "n5"], KEYS, prefer=["n4"]))) == 3
 
 
 def test_a_change_of_other_tags_makes_nobody_look_at_all_members(serf_cluster, monkeypatch):
     cluster = serf_cluster(3)
     (keeper,) = keepers(cluster, on=["n1"]).values()
-    before = keeper.owners._look()
+    before = keeper.owners._candidates.electable()
     monkeypatch.delattr("serfd.serf.node.Node.members")
     cluster.update_tags("n2", load="high")
     cluster.run(1)
-    assert keeper.owners._look() is before
+    assert keeper.owners._candidates.electable() is before
     assert keeper.owners.owner("x", besides=["n1", "n3"]).tags == {"load": "high"}
 
 
-def test_excluded_members_own_nothing():
-    owners = owners_of(NODES)
+def test_excluded_members_own_nothing(serf_cluster):
+    owners = Owners(agent_in(serf_cluster(5)))
     first = owners.owner("x").name
     second = owners.owner("x", besides=[first]).name
     assert first != second
     assert owners.owner("x", besides=NODES) is None
 
 
-def test_others_rely_on_a_member_once_it_has_been_there_for_long_enough():
-    node = Node()
-    node.known.clear()
-    node.name = "n1"
-    node.put(member("n1"))
-    owners = Owners(agent_of(node, "keeper"), prefer=["n2"], settle=10)
-    node.put(member("n2"))
-    for listener in node.listeners:
-        listener(MemberEvent(MemberEventKind.JOIN, (member("n2"),)))
-    node.pass_time(9.9)
+def test_others_rely_on_a_member_once_it_has_been_there_for_long_enough(serf_cluster):
+    cluster = serf_cluster(1)
+    owners = Owners(agent_in(cluster), prefer=["n2"], settle=10)
+    cluster.join("n2")
+    cluster.run(8)
     assert owners.mine("x")
-    node.pass_time(0.2)
+    cluster.run(2.1)
     assert not owners.mine("x")
 
 
-def test_a_node_that_has_not_met_any_other_takes_nothing():
-    node = Node()
-    node.waiting = True
-    owners = Owners(agent_of(node, "keeper"), settle=10)
+def test_a_node_that_has_not_met_any_other_takes_nothing(serf_cluster):
+    cluster = serf_cluster(1, retry_join=["10.9.9.9"])
+    owners = Owners(agent_in(cluster), prefer=["n1"])
     seen = []
     owners.on_change(lambda: seen.append(owners.mine("x")))
-    node.pass_time(100)
+    cluster.run(100)
     assert seen == [False]
-    node.waiting = False
-    node.pass_time(2)
-    assert seen == [False, True]
-    owners.close()
-    node.put(member("n2"))
-    assert node.listeners == []
+    cluster.join("n2")
+    cluster.run(3)
+    assert seen[-1]
 
 
-@pytest.mark.parametrize(("options", "is_relied_on"), [({}, True), ({"quorum": 2}, False)])
-def test_those_whom_a_new_node_meets_were_there_before_it(options, is_relied_on):
-    node = Node()
-    node.waiting = True
-    owners = Owners(agent_of(node, "keeper"), prefer=["n3", "n2"], **options)
-    owners.on_change(lambda: None)
-    node.pass_time(1)
-    node.waiting = False
-    for name, pause in (("n2", 5), ("n3", 0)):
-        node.put(member(name))
-        for listener in node.listeners:
-            listener(MemberEvent(MemberEventKind.JOIN, (member(name),)))
-        node.pass_time(pause)
-    assert owners.owner("x") == (member("n2") if is_relied_on else None)
-    node.pass_time(10.1)
-    assert owners.owner("x") == member("n3")
+@pytest.mark.parametrize(("options", "first"), [({}, "n2"), ({"quorum": 2}, None)])
+def test_those_whom_a_new_node_meets_were_there_before_it(serf_cluster, options, first):
+    cluster = serf_cluster(1, retry_join=["10.9.9.9"])
+    owners = Owners(agent_in(cluster), prefer=["n3", "n2"], **options)
+    cluster.run(11)
+    cluster.join("n2")
+    cluster.run(3)
+    cluster.join("n3")
+    assert getattr(owners.owner("x"), "name", None) == first
+    cluster.run(10.1)
+    assert owners.owner("x").name == "n3"
 
 
 @pytest.mark.parametrize(
@@ -167,9 +149,9 @@ def test_a_quorum_is_a_number_or_a_majority(given, size):
     {"quorum": -1}, {"quorum": "half of 5"}, {"quorum": "majority of 0"}, {"settle": -1},
     {"tags": {"role": "("}},
 ])  # fmt: skip
-def test_invalid_arguments_are_refused(options):
+def test_invalid_arguments_are_refused(serf_cluster, options):
     with pytest.raises(ValueError, match=r"quorum is|settle is|missing"):
-        owners_of(NODES, **options)
+        Owners(agent_in(serf_cluster(1)), **options)
 
 
 # Clusters
@@ -235,7 +217,7 @@ def test_with_a_quorum_there_is_one_owner_in_all(serf_cluster, seed, monkeypatch
     ("options", "counts"),
     [
         ({}, {1, 2}),
-        ({"quorum": "majority of 4"}, {0, 1}),  # none during the handover
+        ({"quorum": "majority of 4"}, {1}),
         ({"sticky": True}, {1}),
     ],
 )
@@ -255,10 +237,8 @@ def test_while_a_member_returns_there_is_a_second_owner_only_without_a_quorum(
     assert seen == counts
 
 
-@pytest.mark.parametrize(("options", "counts"), [({}, {1}), ({"quorum": 2}, {0, 1})])
-def test_after_a_restart_that_nobody_noticed_a_node_with_a_quorum_waits(
-    serf_cluster, options, counts
-):
+@pytest.mark.parametrize("options", [{}, {"quorum": 2}])
+def test_after_a_restart_that_nobody_noticed_each_key_has_one_owner(serf_cluster, options):
     cluster = serf_cluster(4)
     nodes = keepers(cluster, **options)
     cluster.restart("n2")
@@ -267,8 +247,7 @@ def test_after_a_restart_that_nobody_noticed_a_node_with_a_quorum_waits(
     for _ in range(30):
         seen |= {len(holders(nodes, key)) for key in KEYS}
         cluster.run(0.5)
-    assert seen == counts
-    assert {len(holders(nodes, key)) for key in KEYS} == {1}
+    assert seen == {1}
 
 
 def test_a_node_that_leaves_releases_everything_before_the_others_take_it(serf_cluster):
@@ -342,7 +321,7 @@ def test_a_claim_without_room_is_reported_and_its_key_is_still_owned(serf_cluste
     assert nodes["n1"].held == set(KEYS)
     assert "cannot be set, so owners may change: Encoded length" in cluster.log
     assert cluster.stats().errors == 1
-    assert len(KEYS) <= CLAIMS_MAX
+    assert len(KEYS) <= STICKY_MAX
 
 
 def test_a_change_is_reported_once_however_many_members_it_concerns(serf_cluster):

@@ -95,6 +95,8 @@ def _settings(given: Parsed, folder: str, existing: Mapping[str, Any]) -> dict[s
     defaults = {
         "state_dir": usual,
         "snapshot_path": os.path.join(str(existing.get("state_dir") or usual), "snapshot"),
+        # The first node has no join list. After a leave it would be a cluster of its own.
+        "rejoin_after_leave": True,
         "own_process": True,
     }
     return settings | {key: each for key, each in defaults.items() if existing.get(key, "") == ""}

@@ -1,0 +1,167 @@
+"""Ballots and votes, the two messages about leases (docs/spec/leases.md).
+
+A ballot travels in an extra field of a ping, and the vote in its ack. Both are arrays, and a reader
+ignores elements beyond those that it knows, so a later release may only append optional fields.
+"""
+
+from enum import IntEnum
+from typing import Annotated, Final, TypeVar
+
+from msgspec import Meta, MsgspecError, Struct, msgpack, structs
+
+from serfd.errors import WireError
+from serfd.wire.gomsgpack import as_bytes
+
+RIVALS_MAX = 3
+"""Rivals that a vote names."""
+ANY_MARK: Final = 2**53
+"""As `Ballot.mark_max`: no watermark is too high."""
+
+_VERSION = b"\xc1\x01"
+"""Begins ballots and votes. The coordinate in an ordinary ack begins with 1."""
+_Number = Annotated[int, Meta(ge=0, le=ANY_MARK)]
+T = TypeVar("T")
+
+
+class Role(IntEnum):
+    """What a voter says about its own interest in a resource."""
+
+    STRANGER = 0
+    """No plugin on it has the resource, or the plugin has not started yet."""
+    VOTER = 1
+    """It is configured for the resource, but will not take it: it is unhealthy or stopping."""
+    CANDIDATE = 2
+    ASKING = 3
+    """A candidate that a quorum answers, and that asks the holder to hand the resource over."""
+
+
+class Standing(Struct, frozen=True):
+    """What a lease lets the voter on its own node tell the others."""
+
+    role: Role
+    settings: bytes
+    """A digest of the resource's settings."""
+    lasts: float
+    """Seconds after which the voter forgets this, because the plugin's process may have died."""
+
+
+class Ballot(Struct, frozen=True):
+    """A member's request for a lease, or the end of its request."""
+
+    key: bytes
+    session: int
+    """Random; a member starts a new session when it starts the plugin."""
+    number: int
+    """Grows within a session, so that a late ballot cannot undo a newer one."""
+    duration: float
+    """Seconds from now for which the request stands; 0: the member only asks who has one."""
+    mark: int = 0
+    """The watermark: how far the holders have got with their work. A voter keeps the highest."""
+    mark_max: int = 0
+    """A higher watermark is wrong, and is discarded."""
+    is_holding: bool = False
+    mark_since: int = 0
+    """The watermark says nothing about earlier work: a holder that knew none began there."""
+    standing: Standing | None = None
+    """Only for this node's own voter; it is not sent."""
+
+
+class Vote(Struct, frozen=True):
+    """A member's answer to a ballot."""
+
+    voter: str
+    ballot: Ballot
+    rivals: tuple[str, ...] = ()
+    """Other members whose requests come first."""
+    mark: int = 0
+    uptime: float | None = None
+    """Seconds since the voter's daemon started; None if it knows no ballots."""
+    knows_holder: bool = False
+    """Whether it remembers a holder, so that requests from before its memory no longer matter."""
+    mark_since: int = 0
+    role: Role | None = None
+    """None: it runs a release up to 0.3.0, and the following fields are empty too."""
+    memory: float = 0.0
+    """How many seconds its memory of requests reaches back; beyond `uptime` after a restart."""
+    holder: str = ""
+    """Another member whose last ballot said that it holds."""
+    settings: bytes = b""
+    remaining: float = 0.0
+    """Only from this node's own voter: seconds until the requests of all rivals have expired."""
+    given_back_by: str = ""
+    """Only from this node's own voter: the holder whose ballot has just ended its request."""
+    questions: tuple[tuple[str, float], ...] = ()
+    """Only from this node's own voter: the members whose last ballot only asked, and its age."""
+
+
+class _WireVote(Struct, array_like=True):
+    rivals: Annotated[tuple[bytes, ...], Meta(max_length=RIVALS_MAX)]
+    mark: _Number
+    uptime: float
+    knows_holder: bool
+    mark_since: _Number = 0
+    role: Annotated[int, Meta(ge=0)] | None = None
+    memory: float = 0.0
+    holder: bytes = b""
+    settings: bytes = b""
+
+
+class _WireBallot(Struct, array_like=True):
+    key: Annotated[bytes, Meta(max_length=16)]
+    session: _Number
+    number: _Number
+    duration: Annotated[float, Meta(ge=0)]
+    mark: _Number = 0
+    mark_max: _Number = 0
+    is_holding: bool = False
+    mark_since: _Number = 0
+
+
+def encode_ballot(ballot: Ballot) -> bytes:
+    """Return the content of a ping's field."""
+    return _VERSION + msgpack.encode(_WireBallot(*structs.astuple(ballot)[:-1]))
+
+
+def decode_ballot(content: bytes) -> Ballot:
+    """Raises WireError."""
+    return Ballot(*structs.astuple(_decode(content, _WireBallot)))
+
+
+def encode_vote(vote: Vote) -> bytes:
+    """Return the payload of an ack."""
+    wire = _WireVote(
+        tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder,
+        vote.mark_since, vote.role, vote.memory, as_bytes(vote.holder), vote.settings,
+    )  # fmt: skip
+    return _VERSION + msgpack.encode(wire)
+
+
+def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
+    """Return the vote in an ack. Raises WireError.
+
+    Serf and serfd up to 0.2.0 send an ordinary ack, which tells them from a member that is cut off.
+    """
+    if not payload.startswith(_VERSION[:1]):
+        return Vote(voter, ballot)
+    wire = _decode(payload, _WireVote)
+    role = None
+    if wire.role is not None:
+        # A role that a later release adds asks nothing of this node.
+        role = Role(wire.role) if wire.role <= Role.ASKING else Role.CANDIDATE
+    return Vote(
+        voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,
+        wire.mark_since, role, wire.memory, _name(wire.holder), wire.settings,
+    )  # fmt: skip
+
+
+def _name(encoded: bytes) -> str:
+    return encoded.decode("utf-8", "surrogateescape")
+
+
+def _decode(content: bytes, kind: type[T]) -> T:
+    if not content.startswith(_VERSION):
+        raise WireError("a ballot or vote of an unknown version")
+    try:
+        return msgpack.decode(content[len(_VERSION) :], type=kind)
+    except (MsgspecError, RecursionError, UnicodeDecodeError) as error:
+        raise WireError(f"an invalid ballot or vote: {error}") from None

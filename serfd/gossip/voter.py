@@ -1,0 +1,247 @@
+"""`Voter`: what one node remembers about leases, and how it answers ballots.
+
+For each key it keeps the members' requests in the order of their arrival, and answers a ballot with
+the members whose requests come first. `serfd.toolkit.lease_state` draws the conclusions.
+"""
+
+import math
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, Struct
+
+from serfd.gossip.ballots import RIVALS_MAX, Ballot, Role, Standing, Vote
+
+KEYS_MAX = 1024
+"""Keys on which a node votes. While all have requests, it drops ballots for further ones."""
+REQUESTS_MAX = 16
+"""Requests for one key that a node remembers."""
+DURATION_MAX = 86_400.0
+"""Seconds for which a request stands at most."""
+
+_NO_STANDING = Standing(Role.STRANGER, b"", 0.0)
+
+
+class TableFullError(Exception):
+    """A voter cannot record a ballot without forgetting a request that still stands."""
+
+
+class _Request(NamedTuple):
+    number: int
+    until: float
+    is_holding: bool = False
+    has_held: bool = False
+    """Whether the member has held at any time since the request began."""
+    is_question: bool = False
+    """Whether the ballot neither made a request nor ended one; `until` is then its arrival."""
+
+
+class _Local(NamedTuple):
+    """The last ballot of a lease on the voter's own node."""
+
+    ballot: Ballot
+    standing: Standing
+    until: float
+
+
+class _Entry(Struct):
+    requests: dict[tuple[str, int], _Request] = {}
+    """By member and session, oldest first; also those that have ended, for their numbers."""
+    local: dict[int, _Local] = {}
+    """By session. There are two while a reload replaces a lease."""
+    mark: int = 0
+    mark_since: int = 0
+    knows_holder: bool = False
+    given_back_at: float = -math.inf
+    """When this node gave the lease back, unless somebody has held it since."""
+
+
+class RememberedRequest(Struct):
+    """A request that stood when the voter stopped."""
+
+    member: bytes
+    session: int
+    number: int
+    remaining: Annotated[float, Meta(ge=0, le=DURATION_MAX)]
+
+
+class RememberedKey(Struct):
+    """What the voter knew about one key."""
+
+    key: bytes
+    knows_holder: bool
+    requests: Annotated[list[RememberedRequest], Meta(max_length=REQUESTS_MAX)]
+
+
+class Memory(Struct):
+    """What a voter takes across an orderly restart."""
+
+    seconds: Annotated[float, Meta(ge=0)]
+    """How far it reaches back."""
+    keys: Annotated[list[RememberedKey], Meta(max_length=KEYS_MAX)]
+
+
+class Voter:
+    """Has no clock and sends nothing."""
+
+    def __init__(self, name: str, now: float) -> None:
+        self._name = name
+        self._started = now
+        self._remembers_since = now
+        self._entries: dict[bytes, _Entry] = {}
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def vote(self, now: float, member: str, ballot: Ballot) -> tuple[Vote | None, list[Vote]]:
+        """Record a ballot. Raises TableFullError.
+
+        Returns the answer, or None if the ballot is outdated; and new votes for the leases of this
+        node that wait for the resource, so that they need not ask to learn of a change.
+        """
+        entry = self._entry(now, ballot.key)
+        before = self._last_request(now, entry, member, ballot.session)
+        if ballot.number < before.number:
+            return None, []
+        has_held = before.has_held and before.until > now
+        self._record(now, entry, member, ballot, before)
+        if not ballot.mark <= entry.mark <= ballot.mark_max:
+            entry.mark, entry.mark_since = ballot.mark, min(ballot.mark_since, ballot.mark)
+        is_given_back = has_held and not ballot.duration
+        if ballot.is_holding:
+            entry.knows_holder, entry.given_back_at = True, -math.inf
+        news = []
+        if member == self._name:
+            self._note_standing(now, entry, ballot)
+            if is_given_back:
+                entry.given_back_at = now
+        elif ballot.duration or before.until > now:
+            given_back_by = member if is_given_back else ""
+            news = [
+                self._answer(now, entry, self._name, local.ballot, given_back_by)
+                for local in entry.local.values()
+                if local.until > now and not local.ballot.duration
+            ]
+        return self._answer(now, entry, member, ballot), news
+
+    @property
+    def given_back_at(self) -> float:
+        """When this node last gave back a lease that nobody has taken since."""
+        return max((entry.given_back_at for entry in self._entries.values()), default=-math.inf)
+
+    def memory(self, now: float) -> Memory:
+        """Return what to `resume` with. It is complete only if no further ballot is answered."""
+        keys = []
+        for key, entry in self._entries.items():
+            requests = [
+                RememberedRequest(
+                    member.encode("utf-8", "surrogateescape"), session, request.number,
+                    min(request.until - now, DURATION_MAX),
+                )
+                for (member, session), request in entry.requests.items()
+                # This node's own bids end with its process.
+                if request.until > now and (member != self._name or request.has_held)
+            ]  # fmt: skip
+            if requests or entry.knows_holder:
+                keys.append(RememberedKey(key, entry.knows_holder, requests))
+        return Memory(now - self._remembers_since, keys)
+
+    def resume(self, now: float, memory: Memory, downtime: float) -> None:
+        """Before the first ballot: go on from a stop that was at least `downtime` seconds ago."""
+        stopped_at = now - downtime
+        self._remembers_since = stopped_at - memory.seconds
+        for each in memory.keys:
+            entry = self._entries[each.key] = _Entry(knows_holder=each.knows_holder)
+            for request in each.requests:
+                member = request.member.decode("utf-8", "surrogateescape")
+                until = stopped_at + request.remaining
+                entry.requests[member, request.session] = _Request(request.number, until)
+
+    def _entry(self, now: float, key: bytes) -> _Entry:
+        entries = self._entries
+        if key not in entries and len(entries) >= KEYS_MAX:
+            oldest = next(iter(entries))
+            entry = entries.pop(oldest)
+            if any(request.until > now for request in entry.requests.values()):
+                entries[oldest] = entry  # the next ballot tries another one
+                raise TableFullError(f"this node votes on {KEYS_MAX} leases already")
+        entries[key] = entries.pop(key, _Entry())
+        return entries[key]
+
+    def _last_request(self, now: float, entry: _Entry, member: str, session: int) -> _Request:
+        """Return a session's last request; if there is none, make room for its first."""
+        requests = entry.requests
+        if (member, session) not in requests and len(requests) >= REQUESTS_MAX:
+            first = min(requests, key=lambda each: requests[each].until)
+            if requests[first].until > now:
+                raise TableFullError(f"its lease has {REQUESTS_MAX} requests already")
+            del requests[first]
+        return requests.get((member, session), _Request(0, -math.inf))
+
+    def _record(
+        self, now: float, entry: _Entry, member: str, ballot: Ballot, before: _Request
+    ) -> None:
+        own, duration = (member, ballot.session), min(ballot.duration, DURATION_MAX)
+        is_renewal = before.until > now and duration > 0
+        if not is_renewal:
+            entry.requests.pop(own, None)  # it loses its place
+            # n2 bids while n1 holds, is refused, and crashes. If its request stood in line, it
+            # would keep n3 waiting when n1 gives the lease back.
+            if not ballot.is_holding and self._ahead(now, entry, own):
+                duration = 0.0
+        has_held = ballot.is_holding or (is_renewal and before.has_held)
+        is_question = not ballot.duration and before.until <= now
+        entry.requests[own] = _Request(
+            ballot.number, now + duration, ballot.is_holding, has_held, is_question
+        )
+
+    def _note_standing(self, now: float, entry: _Entry, ballot: Ballot) -> None:
+        if (standing := ballot.standing) is not None:
+            entry.local = {
+                session: local
+                for session, local in entry.local.items()
+                if local.until > now and (self._name, session) in entry.requests
+            }
+            entry.local[ballot.session] = _Local(ballot, standing, now + standing.lasts)
+
+    def _ahead(self, now: float, entry: _Entry, own: tuple[str, int]) -> dict[str, float]:
+        """Return the other members whose requests come before a session's, and when these end."""
+        ahead: dict[str, float] = {}
+        for (member, session), request in entry.requests.items():
+            if (member, session) == own and request.until > now:
+                break
+            if request.until > now and member != own[0]:
+                ahead[member] = max(request.until, ahead.get(member, now))
+        return ahead
+
+    def _answer(
+        self, now: float, entry: _Entry, member: str, ballot: Ballot, given_back_by: str = ""
+    ) -> Vote:
+        ahead = self._ahead(now, entry, (member, ballot.session))
+        holders = (
+            name
+            for (name, _), request in entry.requests.items()
+            if request.is_holding and request.until > now and name != member
+        )
+        questions = (
+            (name, now - request.until)
+            for (name, _), request in entry.requests.items()
+            if request.is_question and name != member
+        )
+        standings = [local.standing for local in entry.local.values() if local.until > now]
+        standing = max(reversed(standings), key=lambda each: each.role, default=_NO_STANDING)
+        return Vote(
+            voter=self._name,
+            ballot=ballot,
+            rivals=tuple(ahead)[:RIVALS_MAX],
+            mark=entry.mark,
+            uptime=now - self._started,
+            knows_holder=entry.knows_holder,
+            mark_since=entry.mark_since,
+            role=standing.role,
+            memory=now - self._remembers_since,
+            holder=next(holders, ""),
+            settings=standing.settings,
+            remaining=max(ahead.values(), default=now) - now,
+            given_back_by=given_back_by,
+            questions=tuple(questions) if member == self._name else (),
+        )

@@ -1,0 +1,179 @@
+"""Tries every way of placing a number of faults, from several starting points."""
+
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+from typing import NamedTuple
+
+from tests.lease_search.fingerprint import fingerprint
+from tests.lease_search.world import NAMES, START_MAX, TICK, Violation, World
+
+MODULES = ("serfd.gossip.voter", "serfd.toolkit.lease_state")
+SLOW_START = round(START_MAX / TICK)
+PACKETS_MAX = 200
+"""In one tick."""
+
+
+def load(module="", old="", new=""):
+    """Return the names of the code under test; in one module, `old` is replaced by `new`."""
+    names = {}
+    for name in MODULES:
+        source = Path(find_spec(name).origin).read_text()
+        if name == module:
+            assert source.count(old) == 1, f"{module} has {source.count(old)} times: {old}"
+            source = source.replace(old, new)
+        loaded = sys.modules[f"searched.{name}"] = ModuleType(f"searched.{name}")
+        exec(compile(source, name, "exec"), vars(loaded))
+        names |= vars(loaded)
+    return SimpleNamespace(**names)
+
+
+def run(world, ticks):
+    """Let time pass without a fault, until the last tick's packets have arrived."""
+    end = world.ticks + ticks
+    while world.ticks < end or world.ready():
+        world.go_on()
+    return world
+
+
+def steady(code, **options):
+    """n1 holds."""
+    return run(World(code, **options), SLOW_START + 8)
+
+
+def failing_stop(code):
+    """n1 holds, and the program that stops the resource fails."""
+    return steady(code, stop_fails=True)
+
+
+def broken_link(code):
+    """n1 holds, but cannot reach n2."""
+    world = steady(code)
+    world.cut("n1", "n2")
+    world.is_orderly = False
+    return run(world, 10)
+
+
+def takeover(code):
+    """n1 has just died, and n2 will take as long as it may to start the resource."""
+    world = steady(code)
+    world.start_ticks, world.is_orderly = SLOW_START, False
+    world.die("n1")
+    return run(world, 5)
+
+
+def starting(code):
+    """n1 has begun a slow start with the vote of n3, and has just been cut off."""
+    world = run(World(code, start_ticks=SLOW_START, cuts={("n1", "n2"), ("n2", "n1")}), 2)
+    world.inflict("isolate", "n1")
+    world.start_ticks = 0
+    return world
+
+
+def better_candidate(code):
+    """n2 holds, and the maintenance of n1, which ranks first, has just ended."""
+    world = World(code)
+    world.maintenance("n1")
+    run(world, 10)
+    world.inflict("maintenance", "n1")
+    return world
+
+
+def disagreement(code):
+    """Nobody holds yet, and each node ranks itself first."""
+    return World(code, rankings={name: (name, *(n for n in NAMES if n != name)) for name in NAMES})
+
+
+def cold_start(code):
+    """All start for the first time, and n1 takes as long as it may to start the resource."""
+    return World(code, memory=0.0, start_ticks=SLOW_START)
+
+
+STARTS = {
+    start.__name__: start
+    for start in (
+        steady, failing_stop, broken_link, takeover, starting, better_candidate, disagreement,
+        cold_start,
+    )
+}  # fmt: skip
+
+
+class Step(NamedTuple):
+    """A fault, after so many ticks since the start and so many packets of that tick."""
+
+    tick: int
+    packets: int
+    fault: tuple
+
+    def __str__(self):
+        return f"{self.tick}.{self.packets} {' '.join(map(str, self.fault))}"
+
+    @classmethod
+    def parse(cls, text):
+        when, *words = text.split()
+        tick, packets = map(int, when.split("."))
+        return cls(tick, packets, tuple(int(it) if it.isdigit() else it for it in words))
+
+
+class Counterexample(Exception):
+    def __init__(self, violation, start, steps):
+        self.violation, self.start, self.script = str(violation), start, list(map(str, steps))
+        super().__init__(f"{violation}\nstart = {start!r}\nscript = {self.script}")
+
+
+def search(code, start, faults, *, any_order=False):
+    """Return the number of states. Raises Counterexample.
+
+    Every run goes on until it reaches a known state. With `any_order`, a packet that overtakes
+    another is not counted as a fault.
+    """
+    try:
+        todo = [(STARTS[start](code), (), faults, 0, 0)]
+    except Violation as violation:
+        raise Counterexample(violation, start, ()) from None
+    seen = {}
+    while todo:
+        world, steps, left, tick, packets = todo.pop()
+        try:
+            if steps:
+                world.inflict(*steps[-1].fault)
+                if any_order and steps[-1].fault[0] == "overtake":
+                    world.faults -= 1
+            while True:
+                # Where nothing can branch, it is enough to compare the states between two ticks.
+                if left or any_order or not world.ready():
+                    state = fingerprint(world)
+                    if seen.get(state, -1) >= left:
+                        break
+                    seen[state] = left
+                    for fault in world.possible_faults():
+                        cost = 0 if any_order and fault[0] == "overtake" else 1
+                        if cost <= left:
+                            more = (*steps, Step(tick, packets, fault))
+                            todo.append((world.copy(), more, left - cost, tick, packets))
+                tick, packets = _go_on(world, tick, packets)
+        except Violation as violation:
+            raise Counterexample(violation, start, steps) from None
+    return len(seen)
+
+
+def replay(code, start, script, tell=lambda world: None):
+    """Inflict the faults of a counterexample, and go on for 10 s. Raises Violation."""
+    world, steps = STARTS[start](code), list(map(Step.parse, script))
+    tick, packets, end = 0, 0, (steps[-1].tick if steps else 0) + 10 / TICK
+    while tick < end:
+        # If the code sends fewer packets than it did, the fault comes at the end of its tick.
+        while (
+            steps and steps[0].tick == tick and (steps[0].packets <= packets or not world.ready())
+        ):
+            if (fault := steps.pop(0).fault) in world.possible_faults():
+                world.inflict(*fault)
+        tell(world)
+        tick, packets = _go_on(world, tick, packets)
+
+
+def _go_on(world, tick, packets):
+    if packets > PACKETS_MAX:
+        raise Violation("Progress: packets cause further packets without end")
+    return (tick + 1, 0) if world.go_on() else (tick, packets + 1)
