@@ -23,6 +23,7 @@ from serfd.events import (
     Status,
     Trust,
 )
+from serfd.gossip.questions import Question, Questioner
 from serfd.gossip.votes import Ballot, Vote, Votes
 from serfd.logs.ring import LogRing
 from serfd.net.resolve import resolve
@@ -254,8 +255,7 @@ class Agent(RunningNode):
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
         """Send a ballot about a lease to members, unless the daemon is ending."""
-        sent = self._driver.run(self._node.ask_votes, voters, ballot, self._voted)
-        _ = sent.addErrback(lambda failure: failure.trap(CommandError))
+        _unless_ending(self._driver.run(self._node.ask_votes, voters, ballot, self._voted))
 
     def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
         """Call `listener` with the votes on a session's ballots; the result ends the calls."""
@@ -265,6 +265,28 @@ class Agent(RunningNode):
             self._sessions.pop(session, None)
 
         return end
+
+    def ask_member(self, plugin: str, question: Question) -> None:
+        """Send a question to a plugin of one member."""
+        _unless_ending(self._driver.run(self._node.ask_member, plugin, question))
+
+    def answer_member(self, question: Question, answer: bytes) -> None:
+        """Answer a member's question."""
+        _unless_ending(self._driver.run(self._node.answer_member, question, answer))
+
+    def follow_questions(
+        self,
+        plugin: str,
+        asked: Callable[[Question], None],
+        answered: Callable[[Question, bytes | None], None],
+    ) -> Callable[[], None]:
+        """Pass on the questions and answers for a plugin; the result ends the calls."""
+
+        def follow(questioner: Questioner | None) -> None:
+            _unless_ending(self._driver.run(self._node.follow_questions, plugin, questioner))
+
+        follow(Questioner(asked, answered))
+        return lambda: follow(None)
 
     def hand_over(self, plugin: str, value: object) -> None:
         """Keep a value for the next plugin of this name."""
@@ -400,3 +422,8 @@ def _handlers(specs: Sequence[str]) -> dict[str, str]:
             kind, _, name = event.partition(":")
             shown[f"{kind}:{name}"] = script
     return shown
+
+
+def _unless_ending(command: "Deferred[None]") -> None:
+    """Let a command run whose only error is that the daemon is ending."""
+    _ = command.addErrback(lambda failure: failure.trap(CommandError))

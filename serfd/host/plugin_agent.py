@@ -20,6 +20,7 @@ from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
 from serfd.events import Event
+from serfd.gossip.questions import Question
 from serfd.gossip.votes import Ballot, Vote
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
@@ -308,6 +309,23 @@ class PluginAgent(ClusterAgent):
     def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
         """Call `listener` with a session's votes, also during `stop`; the result ends the calls."""
         return self._agent.follow_votes(session, listener)
+
+    def ask_member(self, member: str, payload: bytes) -> None:
+        """Send a question, once, to the plugin of the same name on a member."""
+        self._agent.ask_member(self.plugin, Question(member, payload))
+
+    def answer_member(self, question: Question, answer: bytes) -> None:
+        """Answer such a question."""
+        self._agent.answer_member(question, answer)
+
+    def follow_questions(
+        self, asked: Callable[[Question], None], answered: Callable[[Question, bytes | None], None]
+    ) -> Callable[[], None]:
+        """Get questions, and the answers to own ones, until the result is called.
+
+        An answer is empty if the member lacks the plugin, and None if it knows no questions.
+        """
+        return self._agent.follow_questions(self.plugin, asked, answered)
 
     def at_stop(self, function: Callable[[], None]) -> Callable[[], None]:
         """Call a function when the running plugin's timers end, or the result is called."""

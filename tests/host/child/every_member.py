@@ -48,6 +48,12 @@ USES = {
         lambda note: a.follow_votes(7, lambda vote: note(vote.ballot)),
         lambda: a.ask_votes(["n1"], BALLOT),
     ),
+    "ask_member answer_member follow_questions": lambda a: heard(
+        lambda note: a.follow_questions(
+            lambda question: a.answer_member(question, b"yes"), lambda _, answer: note(answer)
+        ),
+        lambda: a.ask_member("n1", b"really?"),
+    ),
     "install_key": lambda a: a.install_key(OTHER_KEY),
     "use_key": lambda a: a.use_key(OTHER_KEY),
     "remove_key": lambda a: a.remove_key(KEY),
