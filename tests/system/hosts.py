@@ -39,6 +39,7 @@ class Host:
         if not self._process.stdout.readline():
             pytest.skip("not allowed to create a network")
         self._process.stdout.close()
+        self.pid = self._process.pid
         self.prefix = [require("nsenter"), f"--target={self._process.pid}", "--net", "--mount"]
         """The beginning of a command that runs in the namespace."""
         self._thread = ThreadPoolExecutor(1, initializer=self._enter)
@@ -106,8 +107,7 @@ class Switch:
             host.close()
 
     def _plug_in(self, host: Host, number: int) -> None:
-        pid = host.prefix[1].partition("=")[2]
-        self._host.ip(f"link add p{number} type veth peer name {INTERFACE} netns {pid}")
+        self._host.ip(f"link add p{number} type veth peer name {INTERFACE} netns {host.pid}")
         self._host.ip(f"link set p{number} master br0 up")
         host.ip(f"link set {INTERFACE} up")
         host.ip(f"addr add 10.9.0.{number}/24 dev {INTERFACE}")

@@ -37,8 +37,8 @@ class Reader:
     Default ports are therefore free, and the addresses of the page can exist.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self.host = Host()
+    def __init__(self, folder: Path, host: Host | None = None) -> None:
+        self.host = host or Host()
         self.folder = folder
         path = f"{BIN}{os.pathsep}{os.environ['PATH']}"
         self.env = {**os.environ, "HOME": str(folder), "PATH": path}
@@ -133,13 +133,17 @@ class Reader:
             self._ids.update(zip(_ID.findall(output), _ID.findall(shown[0]), strict=True))
 
     def close(self) -> None:
+        """Close the terminals, and remove the network."""
+        self.close_terminals()
+        self.host.close()
+
+    def close_terminals(self) -> None:
         """End everything that runs in the terminals, and print what they show."""
         for shell, screen in self._terminals:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
             shell.wait(LIMIT)
             print(f"--- {screen.name}:\n{screen.read_text()}")
-        self.host.close()
 
     def _output(self, command: str) -> str:
         done = subprocess.run(

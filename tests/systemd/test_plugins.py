@@ -12,6 +12,7 @@ BACKUP = {
     "backup.service": "[Service]\nType=oneshot\nExecStart=true\n",
     "backup.timer": "[Timer]\nOnCalendar=daily\n",
 }
+STORAGE = '[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/run/images"\n'
 NOTEBOOK = """\
 from serfd.hooks import hookimpl
 
@@ -123,6 +124,32 @@ def test_the_hosts_file_lists_the_members(one: Machine) -> None:
     one.configure("[plugins.hosts]", unit=documented("plugins/hosts.md", "ini", "/etc/hosts"))
     one.run("systemctl start serfd")
     one.until("grep '^10.9.0.1 one$' /etc/hosts")
+
+
+@pytest.mark.interop(*PROGRAMS, "podman", "curl")
+def test_the_socket_of_a_container_engine_opens_only_as_its_page_says(one: Machine) -> None:
+    def comparisons_begin() -> None:
+        one.run("systemctl restart podman.socket serfd")
+        one.until("systemctl is-active podman.service")
+        one.until("curl -s 127.0.0.1:7380/v1/metrics | grep plugins.containers.comparisons")
+
+    page, override = "plugins/containers.md", "/etc/systemd/system/podman.socket.d/override.conf"
+    settings = '[plugins.containers]\nsocket = "/run/podman/podman.sock"\n[plugins.http]'
+    one.write("/etc/containers/storage.conf", STORAGE)
+    one.configure(settings)
+    one.run("systemctl start podman.socket serfd")
+    one.until("serfctl status | grep 'engine .* Permission denied'")
+
+    one.write(override, documented(page, "ini", "SocketGroup"))
+    one.configure(settings)
+    comparisons_begin()
+
+    # Docker's socket belongs to root and the group docker.
+    one.run("systemctl stop serfd podman.service; groupadd --force docker")
+    one.write(override, documented(page, "ini", "SocketGroup").replace("=serfd", "=docker"))
+    one.configure(settings, unit=documented(page, "ini", "SupplementaryGroups"))
+    comparisons_begin()
+    one.run("systemctl stop serfd podman.socket podman.service")
 
 
 def test_an_address_belongs_to_the_machine_while_serfd_runs(one: Machine) -> None:

@@ -1,0 +1,68 @@
+"""`Exits`: notices at once when the main process of a container ends.
+
+Podman sends its event only when it cleans up, some tenths of a second later. Like an event, an exit
+is only a reason to ask the engine: if serfd runs in a container itself, the process id is that of
+another process, or of none.
+"""
+
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Any
+
+WATCHED_MAX = 256
+"""Processes that are watched, each by a file descriptor; for others the engine's event must do."""
+
+
+class Exits:
+    """Calls `exited` with the id of the container."""
+
+    def __init__(self, reactor: Any, exited: Callable[[str], None]) -> None:
+        self._reactor = reactor
+        self._exited = exited
+        self._processes: dict[tuple[str, int], _Process] = {}
+
+    def watch(self, pids: Mapping[str, int]) -> None:
+        """Watch exactly these processes, given by the ids of their containers."""
+        wanted = set(islice(pids.items(), WATCHED_MAX))
+        for key in self._processes.keys() - wanted:
+            self._processes.pop(key).close()
+        for container, pid in wanted - self._processes.keys():
+            # The process may be gone, and old kernels and some builds of Python lack pidfd_open.
+            with suppress(OSError, OverflowError, AttributeError):
+                exited = partial(self._exited, container)
+                self._processes[container, pid] = _Process(
+                    self._reactor, os.pidfd_open(pid), exited
+                )
+
+
+class _Process:
+    """Twisted's IReadDescriptor for a pidfd, which becomes readable when its process ends."""
+
+    def __init__(self, reactor: Any, descriptor: int, exited: Callable[[], None]) -> None:
+        self._reactor = reactor
+        self._descriptor = descriptor
+        self._exited = exited
+        reactor.addReader(self)
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            self._reactor.removeReader(self)
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def doRead(self) -> None:
+        self.close()
+        self._exited()
+
+    def connectionLost(self, reason: object) -> None:
+        """The reactor stops, or newer kernels say that the process has been reaped already."""
+        self.doRead()
+
+    def logPrefix(self) -> str:
+        return "containers"

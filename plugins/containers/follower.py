@@ -1,0 +1,237 @@
+"""`Follower`: knows the running containers of an engine.
+
+An event never changes what is known. It only causes a comparison with the engine's whole list, and
+the details of its container are read again. So it does not matter in which order events come, what
+they claim (`kill` may be a harmless signal), or which were missed while a connection was down.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from math import inf
+
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.python.failure import Failure
+
+from serfd.hooks import Agent, Backoff, Bucket
+
+from .engine import Container, Engine, EngineError, Listed
+from .exits import Exits
+
+RETRY = Backoff(first=0.1, longest=2.0)
+"""Pauses before the engine is connected again."""
+PING_INTERVAL = 5.0
+"""Seconds after which a quiet engine is asked whether it still answers."""
+COMPARISONS_MAX = 5.0
+"""Comparisons per second in the long run, for example while a container crashes in a loop."""
+LAG = 1.0
+"""Seconds by which Podman may be behind what it has said: it sends the headers of the stream of
+events before it has subscribed, and reports a health check before it has stored the result."""
+AFTER_EXIT = (0.005, 0.015, 0.03, 0.06)
+"""Seconds after the exit of a container's process at which the engine is asked whether it knows."""
+UNREADABLE_PAUSE = 30.0
+"""Seconds between requests for the details of a container that the engine does not describe. If it
+is stuck, each of them holds up all other containers for `timeout`."""
+
+_BURST = 20.0
+_WITHOUT_EFFECT = (
+    "archive-path", "attach", "cleanup", "commit", "copy", "create", "detach", "exec", "export",
+    "extract-to-dir", "init", "mount", "resize", "sync", "top", "unmount",
+)  # fmt: skip
+"""How the actions begin that change nothing of a running container."""
+
+
+class Follower:
+    """Calls `changed` after each comparison, and when the engine stops answering."""
+
+    def __init__(self, agent: Agent, changed: Callable[[], None]) -> None:
+        self._agent = agent
+        self._changed = changed
+        self.containers: Mapping[str, Container] | None = None
+        """By id, as the engine last described them; None before its first answer."""
+        self.outage = ""
+        """Why the engine does not answer; empty while it does."""
+        self._attended: Mapping[str, int] = {}
+        """The process ids of the containers that have instances, by their ids."""
+        self._exits = Exits(agent.reactor, self._exited)
+        self._listed: Mapping[str, Listed] = {}
+        """The list that `containers` belongs to."""
+        self._stale: set[str] = set()
+        """The ids of listed containers whose details must be read again."""
+        self._looks: dict[str, list[float]] = {}
+        """By id, the times at which to look whether the details of a container have changed."""
+        self._unreadable: dict[str, str] = {}
+        """By id, why the engine does not describe a container that it lists."""
+        self._retry_at = inf
+        """When to ask for those again."""
+        self._compare_at = inf
+        self._comparisons = Bucket(COMPARISONS_MAX, _BURST)
+        self._task: Deferred[None] = succeed(None)
+        self._pause: Deferred[bool] = succeed(result=False)
+
+    def follow(self, engine: Engine, interval: float) -> None:
+        """Follow this engine from now on, and compare at least every `interval` seconds."""
+        self._task.cancel()
+        self._task = Deferred.fromCoroutine(self._stay_connected(engine, interval))
+        _ = self._task.addErrback(lambda failure: failure.trap(CancelledError))
+
+    def stop(self) -> None:
+        """Close all connections."""
+        self._task.cancel()
+        self._exits.watch({})
+
+    def attend_to(self, containers: Iterable[Container]) -> None:
+        """Follow the health and the processes of these containers closely."""
+        self._attended = {each.id: each.pid for each in containers}
+        self._exits.watch(self._attended)
+
+    def unreadable(self) -> dict[str, str]:
+        """Return by name why the engine does not describe containers that it lists."""
+        return {
+            self._listed[container].name: f"the engine does not describe it: {why}"
+            for container, why in self._unreadable.items()
+            if container in self._listed
+        }
+
+    @property
+    def _now(self) -> float:
+        return float(self._agent.reactor.seconds())
+
+    async def _stay_connected(self, engine: Engine, interval: float) -> None:
+        failures = 0
+        while True:
+            began = self._now
+            try:
+                await self._follow_events(engine, interval)
+            except CancelledError:
+                raise
+            except EngineError as error:
+                self._fail(str(error))
+            except Exception as error:  # noqa: BLE001 - the instances must not go stale unnoticed
+                self._agent.logger.error("a comparison failed", extra={"details": Failure()})
+                self._agent.failed(repr(error))
+            failures = 1 if self._now - began > RETRY.longest else failures + 1
+            await self._agent.sleep(RETRY.pause(failures))
+
+    def _fail(self, why: str) -> None:
+        if why != self.outage:
+            self.outage = why
+            self._changed()
+
+    async def _follow_events(self, engine: Engine, interval: float) -> None:
+        """Return when the engine ends its stream of events."""
+        ended: list[Failure | None] = []
+
+        def end(outcome: Failure | None) -> None:
+            ended.append(outcome)
+            self._wake()
+
+        # Without waiting for the stream: some versions of Podman begin it only with an event.
+        events = Deferred.fromCoroutine(engine.events(self._happened)).addBoth(end)
+        try:
+            self._stale = {*self._listed}
+            self._looks.clear()
+            self._compare_at = self._now
+            following = LAG
+            while not ended:
+                if self._compare_at <= self._now and self._comparisons.take(self._now):
+                    self._compare_at, following = self._now + following, interval
+                    await self._compare(engine)
+                    self._compare_at = min(self._compare_at, self._retry_at)
+                    if not ended:
+                        self.outage = ""
+                    self._changed()
+                elif due := [each for each, at in self._looks.items() if at[0] <= self._now]:
+                    await self._look_at(engine, due[0])
+                elif await self._stays_quiet():
+                    await engine.ping()
+            if (failure := ended[0]) is not None:
+                failure.raiseException()
+        finally:
+            events.cancel()
+
+    def _happened(self, action: str, container: str) -> None:
+        if action == "health_status":
+            # Podman: after every run of a check. Docker adds the status, and reports only changes.
+            if container in self._attended:
+                self._looks.setdefault(container, [self._now + LAG])
+                self._wake()
+        elif not action.startswith(_WITHOUT_EFFECT):
+            self._compare_again(container)
+            self._wake()
+
+    def _exited(self, container: str) -> None:
+        self._looks[container] = [self._now + delay for delay in AFTER_EXIT]
+        self._wake()
+
+    def _compare_again(self, container: str) -> None:
+        if container in self._listed:
+            self._stale.add(container)
+        self._compare_at = self._now
+
+    async def _stays_quiet(self) -> bool:
+        """Wait until something is due or happens; return True if nothing did for a long time."""
+        compare_at = self._compare_at
+        if compare_at <= self._now:
+            compare_at = self._now + 1 / COMPARISONS_MAX
+        wait = min([compare_at, *(at[0] for at in self._looks.values())]) - self._now
+        self._pause = Deferred()
+        timer = self._agent.reactor.callLater(
+            max(0.0, min(wait, PING_INTERVAL)), self._pause.callback, wait >= PING_INTERVAL
+        )
+        try:
+            return await self._pause
+        finally:
+            if timer.active():
+                timer.cancel()
+
+    def _wake(self) -> None:
+        if not self._pause.called:
+            self._pause.callback(result=False)
+
+    async def _look_at(self, engine: Engine, container: str) -> None:
+        if later := self._looks.pop(container)[1:]:
+            self._looks[container] = later
+        known = self.containers or {}
+        if container not in known:
+            return
+        # After an error, the comparison finds out whether the container or the engine is at fault.
+        with suppress(EngineError):
+            details = await engine.inspect(container)
+            if details == known[container]:
+                return
+            if details is None:  # at once: Podman answers no list while it cleans up
+                self.containers = {each: known[each] for each in known if each != container}
+                self._changed()
+        self._compare_again(container)
+
+    async def _compare(self, engine: Engine) -> None:
+        listed = await engine.running()
+        self._agent.metrics.count("comparisons")
+        changed = {each for each in listed if listed[each] != self._listed.get(each)}
+        self._listed = listed
+        found = {each: it for each, it in (self.containers or {}).items() if each in listed}
+        if len(found) < len(self.containers or ()):  # at once: reading details may take long
+            self.containers = dict(found)
+            self._changed()
+        self._unreadable = {each: why for each, why in self._unreadable.items() if each in listed}
+        self._stale |= changed | (listed.keys() - found.keys() - self._unreadable.keys())
+        if self._retry_at <= self._now:
+            self._stale.update(self._unreadable)
+        self._stale.intersection_update(listed)
+        for container in sorted(self._stale):
+            self._stale.discard(container)
+            try:
+                details = await engine.inspect(container)
+                self._unreadable.pop(container, None)
+            except EngineError as error:
+                await engine.ping()  # raises if the whole engine is at fault
+                self._unreadable[container] = str(error)
+                self._retry_at = self._now + UNREADABLE_PAUSE
+                details = None if container in changed else found.get(container)
+            if details is None:
+                found.pop(container, None)
+            else:
+                found[container] = details
+        self.containers = found
+        if not self._unreadable:
+            self._retry_at = inf

@@ -1,0 +1,80 @@
+"""From running containers to the instances that they offer."""
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from serfd.hooks import ProvidedInstance
+
+from .engine import Container
+from .labels import Declared, declared_by_labels
+from .ports import Endpoint, LabelError, Ports
+from .registrator import declared_for_registrator
+from .traefik import port_for_traefik, tags_for_traefik
+
+
+class Offer(NamedTuple):
+    """An instance of a container."""
+
+    container: Container
+    endpoint: Endpoint
+    table: Mapping[str, Any]
+
+    def provided(self, *, check_port: bool) -> ProvidedInstance:
+        """Return it for the registry; with `check_port`, it gets a check if it has none.
+
+        That is for an engine that does not answer: its containers may have ended with it, or not.
+        """
+        table, health = self.table, self.container.health
+        if check_port and "check" not in table and self.endpoint.protocol == "tcp":
+            check = {"tcp": str(self.endpoint), "interval": "5s", "status": "passing"}
+            table = {**table, "check": check}
+        if not health:
+            return ProvidedInstance(table)
+        note = f"the container is {health}"
+        return ProvidedInstance(table, "passing" if health == "healthy" else "critical", note)
+
+
+def offers_of(
+    running: Mapping[str, Container], node: str, *, registrator: bool
+) -> tuple[dict[str, Offer], dict[str, str]]:
+    """Return the instances by id, and by name what is wrong with the containers that have none.
+
+    `node` is this node's IP address. Of two containers that declare the same id, the one that comes
+    first in `running` keeps it.
+    """
+    offers: dict[str, Offer] = {}
+    faults = {}
+    for container in running.values():
+        try:
+            own: dict[str, Offer] = {}
+            ports = Ports(container, running, node)
+            for each in _declared(container, ports, registrator=registrator):
+                if (other := offers.get(each.id) or own.get(each.id)) is not None:
+                    raise LabelError(f"the id {each.id!r} is taken by {other.container.name!r}")
+                own[each.id] = Offer(container, each.endpoint, _completed(each, node))
+            offers |= own
+        except LabelError as error:
+            faults[container.name] = str(error)
+    return offers, faults
+
+
+def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[Declared]:
+    if container.labels.get("com.docker.compose.oneoff") == "True" and not container.published:
+        return []  # `docker compose run` copies a service's labels, but not its ports
+    port = port_for_traefik(container.labels)
+    declared = declared_by_labels(container, ports, port)
+    if registrator and not declared:
+        declared = declared_for_registrator(container, ports)
+    if declared:
+        # Only one instance gets Traefik's labels, or it would send requests to the others too.
+        address = declared[0].table.get("address", "")
+        tags = tags_for_traefik(container.labels, ports, address)
+        routed = ports.endpoint("its port", port, address=address) if port else None
+        chosen = next((each for each in declared if each.endpoint == routed), declared[0])
+        chosen.table["tags"] += tags
+    return declared
+
+
+def _completed(declared: Declared, node: str) -> Mapping[str, Any]:
+    ip, port, _ = declared.endpoint
+    return {"port": port, "address": "" if ip == node else ip, **declared.table}

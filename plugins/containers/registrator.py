@@ -1,0 +1,104 @@
+"""registrator's labels and variables, `SERVICE_*`, with the rules of its Consul backend."""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from .engine import Container
+from .labels import Declared, printable, split_tags, url
+from .ports import Endpoint, LabelError, Ports
+
+_NAME = re.compile("SERVICE_(?:([0-9]+)_)?(.+)", re.DOTALL)
+_OWN_KEYS = ("name", "id", "tags")
+_SECRET_NAME = re.compile("pass|pwd|secret|token|key|credential|auth|private|cert|salt|dsn", re.I)
+_SECRET_VALUE = re.compile("://[^/]*@")
+"""A URL with a user."""
+
+
+def declared_for_registrator(container: Container, ports: Ports) -> list[Declared]:
+    """Return an instance for each published port that has a name, an id, tags or a check."""
+    by_port = _values_by_port(container)
+    shared = by_port.get("", {})
+    found = []
+    for port in ports.known:
+        number, _, protocol = port.partition("/")
+        own = by_port.get(number, {})
+        values = {key: value for key, value in (shared | own).items() if value}
+        if "ignore" in values or not any(map(_is_declaration, values)):
+            continue
+        name = values.get("name") or _base_of(container.image)
+        if len(ports.known) > 1 and not own.get("name"):
+            name = f"{name}-{number}"
+        endpoint = ports.endpoint("its port", port)
+        is_udp = protocol == "udp"
+        tags = split_tags(printable("SERVICE_TAGS", values.get("tags", "")))
+        table: dict[str, Any] = {
+            "name": name,
+            "tags": [*tags, "udp"] if is_udp else tags,
+            "meta": {
+                key: printable(f"SERVICE_{key.upper()}", values[key])
+                for key in sorted(values)
+                if not _is_declaration(key)
+            },
+        }
+        if check := _check(values, endpoint):
+            table["check"] = check
+        default_id = f"{container.name}:{number}:udp" if is_udp else f"{container.name}:{number}"
+        found.append(Declared(values.get("id", default_id), endpoint, table))
+    return found
+
+
+def _values_by_port(container: Container) -> dict[str, dict[str, str]]:
+    """Return the values by port, empty for all ports, and key; a label replaces a variable."""
+    by_port: dict[str, dict[str, str]] = {}
+    for source in (container.variables, container.labels):
+        for name, value in source.items():
+            if (found := _NAME.fullmatch(name)) is None:
+                continue
+            key = found[2].lower()
+            # Programs have variables like SERVICE_PASSWORD, and all members can read meta.
+            is_secret = _SECRET_NAME.search(key) or _SECRET_VALUE.search(value)
+            if source is container.labels or _is_declaration(key) or not is_secret:
+                by_port.setdefault(found[1] or "", {})[key] = value
+    return by_port
+
+
+def _is_declaration(key: str) -> bool:
+    return key in _OWN_KEYS or key.startswith("check_")
+
+
+def _base_of(image: str) -> str:
+    """Return `nginx` for `docker.io/library/nginx:1.27`."""
+    return image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+
+
+def _check(values: Mapping[str, str], endpoint: Endpoint) -> dict[str, Any]:
+    for key in ("check_script", "check_cmd"):
+        if key in values:
+            raise LabelError(
+                f"SERVICE_{key.upper()} is not allowed, because labels never run a command: "
+                "give the container a health check instead"
+            )
+    check: dict[str, Any]
+    if scheme := next((each for each in ("http", "https") if f"check_{each}" in values), ""):
+        key = f"check_{scheme}"
+        check = {
+            "http": url(f"SERVICE_{key.upper()}", scheme, endpoint, values[key]),
+            "method": values.get(f"{key}_method", "GET"),
+            "verify": values.get("check_tls_skip_verify", "false").lower() == "false",
+            "statuses": ["200-299"],
+            "warning_statuses": [429],
+            "follow_redirects": True,
+        }
+    elif "check_ttl" in values:
+        check = {"ttl": values["check_ttl"], "grace": "0s"}
+    elif "check_tcp" in values:
+        check = {"tcp": str(endpoint)}
+    elif "check_grpc" in values:
+        raise LabelError("SERVICE_CHECK_GRPC is not supported: give the container a health check")
+    else:
+        return {}
+    for key in ("interval", "timeout"):
+        if f"check_{key}" in values:
+            check[key] = values[f"check_{key}"]
+    return check | {"failures": 1, "status": values.get("check_initial_status", "critical")}

@@ -1,0 +1,189 @@
+"""What the labels of serfd, registrator and Traefik mean."""
+
+import pytest
+
+from tests.plugins.containers.mock_engine import SOCKET
+
+WEB = {"serfd.service": "web"}
+TWO = {"80/tcp": 8000, "443/tcp": 4443}
+SERVER_PORT = "traefik.http.services.web.loadbalancer.server.port"
+
+
+def described(host):
+    return {key: (it.name, it.address, it.port) for key, it in host.instances().items()}
+
+
+@pytest.mark.parametrize("is_docker", [False, True])
+@pytest.mark.parametrize(
+    ("labels", "container", "expected"),
+    [
+        ({}, {"ports": {"80/tcp": 8080, "81/tcp": None}}, ("", 8080)),
+        ({}, {"ports": {"53/udp": 5300, "53/tcp": 5353}}, ("", 5353)),
+        ({"serfd.port": "53/udp"}, {"ports": {"53/udp": 5300, "53/tcp": 5353}}, ("", 5300)),
+        ({"serfd.port": "443"}, {"ports": TWO}, ("", 4443)),
+        ({SERVER_PORT: "443"}, {"ports": TWO}, ("", 4443)),
+        ({}, {"ports": {"80/tcp": ("192.0.2.7", 8080)}}, ("192.0.2.7", 8080)),
+        ({}, {"network": "host", "ports": {"80/tcp": None}}, ("", 80)),
+        ({"serfd.port": "90"}, {"network": "host", "ports": {}}, ("", 90)),
+        ({"serfd.address": "web.example.org"}, {}, ("web.example.org", 8080)),
+        ({"serfd.address": "192.0.2.9", "serfd.port": "90"}, {"ports": {}}, ("192.0.2.9", 90)),
+    ],
+)
+def test_where_an_instance_is(host, engine, is_docker, labels, container, expected):
+    engine.is_docker = is_docker
+    engine.run("c", WEB | labels, **container)
+    assert described(host) == {"c": ("web", *expected)}
+
+
+def test_a_container_in_the_network_of_another_has_its_ports(host, engine):
+    engine.run("pod")
+    engine.run("c", WEB, ports={}, network=f"container:{engine.containers['pod']['id']}")
+    assert described(host) == {"c": ("web", "", 8080)}
+
+
+def test_a_command_that_compose_runs_once_is_no_instance_and_no_problem(host, engine):
+    engine.run("c", {**WEB, "com.docker.compose.oneoff": "True"}, ports={})
+    assert (described(host), host.agent.problems()) == ({}, [])
+
+
+def test_labels_give_id_tags_meta_weight_and_further_services(host, engine):
+    labels = {
+        "serfd.id": "main", "serfd.port": "80", "serfd.tags": r"a, b\,c", "serfd.weight": "3",
+        "serfd.meta.git.sha": "ü", "serfd.443.service": "admin", "SERVICE_NAME": "unused",
+    }  # fmt: skip
+    engine.run("c", WEB | labels, ports=TWO)
+    assert described(host) == {"main": ("web", "", 8000), "c:443": ("admin", "", 4443)}
+    main = host.instances()["main"]
+    assert (main.tags, main.meta, main.weight) == (("a", "b,c"), {"git.sha": "ü"}, 3)
+
+
+@pytest.mark.parametrize(
+    "labels",
+    [
+        {**WEB, "serfd.check.http": "/health?deep", "serfd.check.statuses": "200, 204"},
+        {"SERVICE_80_CHECK_HTTP": "/health?deep", "SERVICE_80_CHECK_INTERVAL": "15s"},
+    ],
+)
+def test_an_http_check_asks_the_published_port(host, engine, labels):
+    engine.answers["/health?deep"] = 503, b""
+    engine.run("c", labels)
+    assert [*host.health(after=2).values()] == ["critical"]
+    assert engine.requests[-2:] == [f"{host.ip}:8080", "/health?deep"]
+    engine.answers["/health?deep"] = 204, b""
+    assert [*host.health(after=16).values()] == ["passing"]
+
+
+@pytest.mark.parametrize(
+    "labels", [{**WEB, "serfd.check.ttl": "30s"}, {"SERVICE_CHECK_TTL": "30s", "SERVICE_ID": "c"}]
+)
+def test_a_program_reports_for_a_ttl(host, engine, labels):
+    engine.run("c", labels, health="healthy")
+    assert host.health() == {"c": "critical"}
+    host.agent.registry.report("c")
+    assert host.health() == {"c": "passing"}
+
+
+@pytest.mark.parametrize(
+    ("labels", "container", "why"),
+    [
+        ({"serfd.tags": "a"}, {}, "it has the label serfd.tags, but no name in serfd.service"),
+        ({"serfd.servcie": "web"}, {}, "the label 'serfd.servcie' is unknown"),
+        ({"serfd.service": "a\nb"}, {}, "'serfd.service' contains a line break"),
+        ({"serfd.service": "x" * 300}, {}, "expected 1 to 255 printable characters"),
+        (WEB, {"ports": {"80/tcp": None}}, "it publishes no port"),
+        (WEB, {"ports": TWO}, "it has the ports 80, 443: choose one with the label serfd.port"),
+        (WEB, {"ports": {}, "network": "host"}, "name its port with the label serfd.port"),
+        (WEB, {"ports": {"80/tcp": ("127.0.0.1", 8080)}}, "published only at 127.0.0.1"),
+        ({**WEB, "serfd.port": "8080"}, {}, "does not publish that port"),
+        ({**WEB, "serfd.port": "99999"}, {}, "serfd.port is '99999', expected a port"),
+        ({"serfd.0.service": "web"}, {}, "expected a port"),
+        ({**WEB, "serfd.weight": "²"}, {}, "serfd.weight is '²', expected a number"),
+        ({**WEB, "serfd.address": "a b"}, {}, "expected an IP address or a host name"),
+        ({**WEB, "serfd.id": "good"}, {}, "the id 'good' is taken by 'good'"),
+        ({**WEB, "serfd.tags": "x" * 70_000}, {}, "shorten their tags"),
+        ({**WEB, "serfd.check.http": "@example.org/"}, {}, "serfd.check.http is not a path"),
+        ({**WEB, "serfd.check.tcp": "example.org:22"}, {}, "expected 'true' or 'false'"),
+        ({**WEB, "serfd.check.ttl": "soon"}, {}, "soon"),
+        ({**WEB, "serfd.check.interval": "5s"}, {}, "found none of them"),
+        ({**WEB, "serfd.check.command": "true"}, {}, "'serfd.check.command' is not allowed"),
+        ({**WEB, "serfd.check.systemd": "a.service"}, {}, "'serfd.check.systemd' is not allowed"),
+        ({**WEB, "serfd.check.ca_file": "ca.pem"}, {}, "'serfd.check.ca_file' is not allowed"),
+        ({"SERVICE_CHECK_SCRIPT": "true"}, {}, "labels never run a command"),
+        ({}, {"env": ["SERVICE_80_CHECK_CMD=true"]}, "labels never run a command"),
+        ({**WEB, "serfd.port": "80", SERVER_PORT: "81"}, {}, f"{SERVER_PORT} is '81', but"),
+    ],
+)
+def test_a_bad_label_is_reported_and_affects_no_other_container(
+    host, engine, labels, container, why
+):
+    engine.run("good", WEB)
+    host.instances()
+    engine.run("bad", labels, **container)
+    engine.run("later", WEB)
+    assert host.health() == {"good": "passing", "later": "passing"}
+    (problem,) = host.problems("container")
+    assert problem.startswith("container 'bad': ")
+    assert why in problem
+    engine.end("later")
+    host.instances()
+    assert host.cluster.log.count("container 'bad'") == 1
+    engine.end("bad")
+    host.instances()
+    assert not host.agent.problems()
+
+
+# registrator
+
+
+@pytest.mark.parametrize(
+    ("env", "ports", "expected"),
+    [
+        (["SERVICE_NAME=db"], {"6379/tcp": 10000}, {"c:6379": ("db", "", 10000)}),
+        (["SERVICE_TAGS=a"], {"53/udp": 5300}, {"c:53:udp": ("busybox", "", 5300)}),
+        (["SERVICE_NAME=a"], TWO, {"c:80": ("a-80", "", 8000), "c:443": ("a-443", "", 4443)}),
+        (["SERVICE_443_NAME=tls", "SERVICE_443_ID=x"], TWO, {"x": ("tls", "", 4443)}),
+        (["SERVICE_NAME=a", "SERVICE_443_IGNORE=true"], TWO, {"c:80": ("a-80", "", 8000)}),
+        (["SERVICE_NAME=a", "SERVICE_IGNORE=1"], TWO, {}),
+        (["SERVICE_NAME=a"], {"80/tcp": None}, {}),
+        (["SERVICE_URL=http://example.org"], TWO, {}),
+    ],
+)
+def test_registrators_names(host, engine, env, ports, expected):
+    engine.run("c", env=env, ports=ports)
+    assert (described(host), host.agent.problems()) == (expected, [])
+
+
+def test_a_label_replaces_a_variable_and_variables_that_look_secret_are_not_spread(host, engine):
+    env = [
+        "SERVICE_NAME=old", r"SERVICE_TAGS=a,b\,c", "SERVICE_REGION=us2", "SERVICE_80_REGION=eu",
+        "SERVICE_PASSWORD=hunter2", "SERVICE_DB=postgres://app:hunter2@db/app", "OTHER=hunter2",
+    ]  # fmt: skip
+    engine.run("c", {"SERVICE_NAME": "new", "SERVICE_AUTH": "oidc"}, env=env)
+    found = host.instances()["c:80"]
+    assert (found.name, found.tags) == ("new", ("a", "b,c"))
+    assert found.meta == {"auth": "oidc", "region": "eu"}
+
+
+def test_registrators_labels_can_be_switched_off(host, engine):
+    engine.run("c", {"SERVICE_NAME": "a"})
+    assert host.instances().keys() == {"c:80"}
+    host.cluster.reload(socket=SOCKET, registrator=False)
+    assert host.instances() == {}
+
+
+# Traefik
+
+
+@pytest.mark.parametrize(
+    ("labels", "routed"), [({**WEB, "serfd.80.service": "a"}, "c"), ({}, "c:443")]
+)
+def test_traefiks_labels_are_tags_of_one_instance_with_the_published_port(
+    host, engine, labels, routed
+):
+    rule = "traefik.http.routers.web.rule"
+    traefik = {"traefik.enable": "true", rule: "Host(`a`,`b`)\n|| Path(`/`)\n", SERVER_PORT: "443"}
+    engine.run("c", labels | traefik, ports=TWO, env=["SERVICE_NAME=web"])
+    engine.run("only-traefik", traefik, ports=TWO)
+    assert {key: it.tags for key, it in host.instances().items() if it.tags} == {
+        routed: ("traefik.enable=true", f"{rule}=Host(`a`,`b`) || Path(`/`)", f"{SERVER_PORT}=4443")
+    }
