@@ -40,6 +40,7 @@ class Span:
     what: str
     since: float
     until: float = inf
+    has_failed: bool = False
 
 
 class Audit:
@@ -61,7 +62,7 @@ class Audit:
                 spells, after = [one for one in spells if held.who in one.who], programs + REACTION
             else:
                 spells, after = self.truth.during(0, until, ALL - ORDERLY), RECOVERY
-            parts = _without((held.since, until), [(s.since, s.until + after) for s in spells])
+            parts = without((held.since, until), [(s.since, s.until + after) for s in spells])
             judged += [Span(held.who, held.what, *part) for part in parts]
             check = f"seconds of holding, {'with' if has_quorum else 'without'} a quorum: alone"
             self._count(check, parts, until - held.since)
@@ -82,16 +83,16 @@ class Audit:
             served = [
                 part
                 for held in holdings
-                for part in _without((held.since, held.until), self._times(held.who, SILENT))
+                for part in without((held.since, held.until), self._times(held.who, SILENT))
             ]
-            for part in _without((0, self.end), [(one.since, one.until) for one in spells]):
+            for part in without((0, self.end), [(one.since, one.until) for one in spells]):
                 well.append(part)
-                for since, until in _without(part, served):
+                for since, until in without(part, served):
                     if until - since > RECOVERY:
                         why = f"for {until - since:.0f} s, though {' '.join(group)} are well"
                         yield Complaint(since, f"no holder: {why}")
         whole = 0, self.end
-        self._count("seconds: there is a holder", _without(whole, _without(whole, well)), self.end)
+        self._count("seconds: there is a holder", without(whole, without(whole, well)), self.end)
 
     def backends(self, listings, backends, members, exempt=lambda reader, now: False):
         """No healthy backend is missing from a file or an answer, and no dead one stays in it.
@@ -172,7 +173,7 @@ class Audit:
         self.shares.count(check, judged=round(judged), cases=round(seconds))
 
 
-def _without(whole, holes):
+def without(whole, holes):
     """Return the parts of an interval that none of the others covers."""
     (since, until), parts = whole, []
     for start, end in sorted(holes):

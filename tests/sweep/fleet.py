@@ -19,6 +19,8 @@ from serfd.subprocesses.process import ProcessResult
 from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import EPOCH
 from tests.sweep.audits import Span
+from tests.sweep.clock_rates import NodeAtRate
+from tests.sweep.mishaps import DISK, PROGRAM, Mishaps
 from tests.sweep.outputs import OUTPUTS, File
 from tests.sweep.plan import NAME, WARM_UP
 from tests.sweep.stand_ins import SweptMachine
@@ -36,7 +38,7 @@ class Machine:
         self.output = OUTPUTS[fleet.plan.outputs[name]]
         self.edits = Counter()
         self.daemon = self.holding = self.listed = None
-        self.is_ending = False
+        self.is_ending = self.has_stored = False
         self._fleet = fleet
         self._read_when = None
         self._by_pid_file = {}
@@ -66,7 +68,7 @@ class Machine:
                 self._fleet.record.note(self.name, "lists", shown or "(nothing)")
         return self.listed
 
-    def run(self, program, pid_file):
+    def run(self, program, pid_file, timeout):
         """Run a program on virtual time. It goes on while the daemon is paused or dead."""
         fleet, reactor = self._fleet, self.daemon.reactor
         if pid_file and (last := self._by_pid_file.get(pid_file)) and last.until == inf:
@@ -84,6 +86,10 @@ class Machine:
         # Stopping a service that does not run takes no time.
         stops = self.holding if program == "lost" else None
         seconds = 0.05 if program == "lost" and not stops else fleet.plan.takes[program]
+        mishap = fleet.mishaps.current(PROGRAM, self.name)
+        how = mishap.about[1] if mishap and mishap.about[0] == program else ""
+        span.has_failed, hangs = bool(how), how == "hangs"
+        seconds = timeout if hangs else seconds
 
         def kill(_):
             span.until = min(span.until, fleet.now)
@@ -91,13 +97,14 @@ class Machine:
         def end():
             if span.until == inf:
                 span.until = fleet.now
-                if stops is self.holding:
+                if stops is self.holding and not span.has_failed:
                     self._release()
                 reactor.callLater(0, report)
 
         def report():
             if not ended.called:
-                ended.callback(ProcessResult(0, b"", b"", timed_out=False, seconds=seconds))
+                status = 1 if span.has_failed else 0
+                ended.callback(ProcessResult(status, b"", b"", timed_out=hangs, seconds=seconds))
 
         ended = Deferred(kill)
         fleet.after(seconds, end)
@@ -123,6 +130,9 @@ class Fleet(Cluster):
         self.plan = plan
         self.machines = {name: Machine(self, name, folder / name) for name in plan.names}
         self.programs, self.holdings = [], []
+        self.mishaps = Mishaps(self)
+        self.without_state = set()
+        """The processes whose predecessor could not store what it knew as a voter."""
         self.once_runs = []
         """The machine and the runner's line in the log, for each run of the job `once`."""
         self.listings = []
@@ -159,6 +169,9 @@ class Fleet(Cluster):
             lists = {key: one.read() for key, one in self.machines.items() if one.takes_orders}
             self.listings.append((self.now, lists))
 
+    def holders(self):
+        return [key for key, one in self.machines.items() if one.holding and one.takes_orders]
+
     def resolve(self, asker, host):
         """Return the machines behind a name."""
         if host != NAME:
@@ -182,6 +195,8 @@ class Fleet(Cluster):
         machine = self.machines[key]
         self.config = config = machine.config()
         process = super().start(key, **where)
+        if not machine.has_stored:
+            self.without_state.add(process)
         process.node.clock_read(self.now, EPOCH + self.now)
         rng = Random(f"{self.seed} {process.number} joining")
         machine.daemon = daemon = VirtualDaemon(
@@ -189,6 +204,8 @@ class Fleet(Cluster):
             config,
             lambda agent: ClusterJoin(agent, config, agent.reactor, rng=rng),
         )
+        if key in self.plan.rates:
+            process.node = NodeAtRate(process.node, daemon.reactor.rate)
         self.daemons.append(daemon)
         machine.is_ending = False
 
@@ -264,21 +281,18 @@ class Fleet(Cluster):
 
     def cut_off_during_start(self):
         """Let the holder start again, and lose its network just then: chance rarely does."""
-        for key in self._holders():
+        for key in self.holders():
             self.reload(key, "owner")
             self.after(self.plan.takes["lost"] + 0.1, self._cut_off, key)
 
     def cut_off_and_restart_voters(self):
-        for key in self._holders():
+        for key in self.holders():
             self._cut_off(key)
             for other in self.plan.candidates:
                 if other != key:
                     self.restart_daemon(other, 0.2)
 
     # Steps.
-
-    def _holders(self):
-        return [key for key, one in self.machines.items() if one.holding and one.takes_orders]
 
     def _cut_off(self, key):
         inflict(self, Fault(self.now, Kind.PARTITION, (key,), lasts=15.0), None)
@@ -287,6 +301,7 @@ class Fleet(Cluster):
         """End a process. None of its code runs any more, not even to clean up."""
         machine = self.machines[key]
         process = self.processes[key]
+        machine.has_stored = end is not End.CRASHED and not self.mishaps.current(DISK, key)
         if end is End.STOPPED:
             process.node.stopping(self.now)
             self.interpreter.settle(process)

@@ -21,6 +21,8 @@ WARM_UP = 15.0
 """Seconds before the first fault."""
 TURN = 10
 """Seconds between two turns of a job."""
+DRIFT = 0.02
+"""By how much a clock may be fast or slow: two of them differ by almost the lease's margin."""
 NAME = "cluster.test"
 """The name that has the addresses of all machines."""
 
@@ -72,10 +74,15 @@ class Plan:
     declares: bool = False
     """Whether backends declare their service, which others then fetch, or have a role."""
     settle: str = "10s"
+    is_harsh: bool = False
+    minds_health: bool = False
+    """Whether a candidate that is critical or in maintenance must not hold."""
+    rates: dict[str, float] = field(default_factory=dict)
+    """How fast the monotonic clocks of some machines run."""
     steps: list[Fault | Action] = field(default_factory=list)
 
     @classmethod
-    def drawn(cls, seed, size=None):
+    def drawn(cls, seed, size=None, *, harsh=False):
         """Return the plan that a seed stands for. Any change here gives seeds another meaning."""
         rng = Random(f"{seed} plan")
         drawn = rng.randint(*rng.choices(list(SIZES), list(SIZES.values()))[0])
@@ -121,7 +128,41 @@ class Plan:
             plan.steps.append(Action(rng.uniform(0, 15), worst, ()))
             # Neither `settle` nor the end of `gained` may be what keeps two holders apart.
             plan.settle, plan.takes["gained"] = "1s", 7.0
+        if harsh:
+            plan._add_mishaps(Random(f"{seed} mishaps"))
         return plan
+
+    def _add_mishaps(self, rng):
+        self.is_harsh, self.fast = True, []
+        if rng.random() < 1 / 3:
+            self.fast = rng.choice((self.candidates, self.candidates, self.names, self.names[:1]))
+        self.minds_health = rng.random() < 0.5
+        if rng.random() < 0.2:
+            self.rates = {key: 1 + rng.choice((-DRIFT, DRIFT)) for key in self.candidates}
+        if not self.half:
+            count = rng.choice((0, 1, 1, 2))
+            self.steps += [self._draw_mishap(rng) for _ in range(count)]
+
+    def _draw_mishap(self, rng):
+        at = rng.uniform(0, self.seconds * 0.7)
+        rest = self.seconds - at
+        seconds = rng.choice((rest, rng.uniform(1, rest)))
+        key, *others = rng.sample(self.candidates, len(self.candidates))
+        some = others[: rng.randint(1, len(others))]
+        mishaps = [("maintain", key)]
+        if not self.is_gentle:
+            mishaps += [
+                ("cut_links", key, *some),
+                ("cut_links_both_ways", key, *some),
+                ("cut_holder_from_candidates",),
+                ("block_udp", key),
+                ("suspend", key),
+                ("spoil_program", rng.choice(("gained", "lost")), rng.choice(("fails", "hangs"))),
+                ("fill_disk", key),
+                ("set_clock", key, rng.choice((-1, 1)) * rng.choice((3, 45, 7200))),
+            ]
+        method, *arguments = rng.choice(mishaps)
+        return Action(at, method, (seconds, *arguments))
 
     def _draw_steps(self, rng):
         # In a large cluster, faults that are spread evenly would hardly ever hit a candidate.
@@ -183,7 +224,8 @@ class Plan:
     def _acting(self, edits):
         among = {"db": "yes"}
         thing = {
-            "gained": ["gained", str(edits["owner"])], "lost": ["lost"], "tags": among,
+            "gained": ["gained", str(edits["owner"])], "lost": ["lost"],
+            "tags": {**among, "health": "(|passing)"} if self.minds_health else among,
             "quorum": f"majority of {len(self.candidates)}" if self.has_quorum else 0,
             "sticky": self.sticky, "prefer": self.prefer, "settle": self.settle,
         }  # fmt: skip

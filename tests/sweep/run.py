@@ -17,8 +17,12 @@ from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_machine import EPOCH
+from serfd.toolkit.candidates import hash_of, rank
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
+from tests.sweep.mishaps import DISK, MAINTENANCE
+from tests.sweep.outputs import File
+from tests.sweep.ownership import Ownership
 from tests.sweep.plan import TURN, WARM_UP
 from tests.sweep.stand_ins import logging_to
 
@@ -59,7 +63,8 @@ class Run:
             if isinstance(step, Fault):
                 fleet.after(step.at, self._inflict, step)
             else:
-                fleet.after(step.at, getattr(fleet, step.method), *step.arguments)
+                actor = fleet.mishaps if hasattr(fleet.mishaps, step.method) else fleet
+                fleet.after(step.at, getattr(actor, step.method), *step.arguments)
         fleet.watch(plan.seconds)
         deadline, calm = fleet.now + SETTLING_MAX, 0
         while calm < 2 and fleet.now < deadline:
@@ -81,11 +86,17 @@ class Run:
             inflict(fleet, fault, None)
 
     def _new_audit(self, shares=None):
+        truth = self._truth()
+        truth.spells += [spell for one in self.fleet.mishaps.all for spell in one.spells()]
+        return Audit(truth, self.fleet.now, shares)
+
+    def _truth(self):
+        """Return the faults without the mishaps."""
         truth = Truth(self.fleet.history)
         if half := self.plan.half:
             for side in half, self.plan.names[len(half) :]:
                 truth.spells.append(Spell(Kind.PARTITION, tuple(side), 0.0, self._met_at))
-        return Audit(truth, self.fleet.now, shares)
+        return truth
 
     @property
     def _quorum(self):
@@ -95,9 +106,14 @@ class Run:
         fleet, plan, audit = self.fleet, self.plan, self._new_audit(self.shares)
         yield from self._unsettled(audit)
         programs = plan.takes["gained"] + plan.takes["lost"]
-        yield from audit.two_holders(fleet.holdings, has_quorum=plan.has_quorum, programs=programs)
-        yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum)
-        yield from audit.backends(fleet.listings, plan.backends, plan.names, self._spoiled(audit))
+        if plan.has_quorum and plan.is_harsh:
+            order = rank("db", plan.prefer, {key: hash_of(key) for key in plan.candidates})
+            yield from Ownership(fleet, self._truth(), self.shares, order).complaints()
+        else:
+            quorum = plan.has_quorum
+            yield from audit.two_holders(fleet.holdings, has_quorum=quorum, programs=programs)
+            yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum)
+        yield from self._backends()
         yield from audit.overlaps(one for one in fleet.programs if one.what in ("once", "long"))
         for at, record in fleet.log:
             if "Traceback" in (details := details_of(record) or ""):
@@ -122,13 +138,24 @@ class Run:
         for check in self._posts, self._new_events, self._old_events:
             yield from check(audit, heard)
 
-    def _spoiled(self, audit):
-        """Return a function that says whether a machine may still lack the file that it lost."""
+    def _backends(self):
+        def cannot_list(reader, now):
+            return any(who == reader and since <= now <= until for who, since, until in spoiled)
+
+        fleet, audit, spoiled = self.fleet, self._new_audit(self.shares), list(self._spoiled())
+        for one in fleet.mishaps.all:
+            if one.kind == MAINTENANCE:  # such a backend is not healthy
+                audit.truth.spells.append(Spell(Kind.MUTE, (one.who,), one.since, one.until))
+        return audit.backends(fleet.listings, self.plan.backends, self.plan.names, cannot_list)
+
+    def _spoiled(self):
+        """Yield the machines that have lost their file or cannot write it, and for which time."""
         for at, who, _, _ in self.fleet.happened("loses its file"):
             reloads = [one.time for one in self.fleet.happened("reloads") if one.who == who]
-            due = min([at + RESTORED, *(one for one in reloads if one > at)]) + REACTION
-            return lambda reader, now: reader == who and at <= now <= due
-        return lambda reader, now: False
+            yield who, at, min([at + RESTORED, *(one for one in reloads if one > at)]) + REACTION
+        for one in self.fleet.mishaps.all:
+            if one.kind == DISK and isinstance(self.fleet.machines[one.who].output, File):
+                yield one.who, one.since, one.until + RESTORED
 
     def _turns(self):
         """Return who ran each turn of the story, and the turns that are logged as missed."""

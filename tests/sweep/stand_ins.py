@@ -1,15 +1,18 @@
 """All that differs from a real daemon in the sweep, beyond what the testing kit replaces."""
 
 import logging
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from resource import RLIMIT_FSIZE, getrlimit, setrlimit
 
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import execute, succeed
 
 from serfd.http.client import HttpPost, HttpReply
 from serfd.testing.virtual_driver import VirtualDriver
-from serfd.testing.virtual_machine import VirtualMachine, VirtualThreads
+from serfd.testing.virtual_machine import EPOCH, VirtualMachine, VirtualThreads
 from serfd.testing.virtual_reactor import VirtualReactor
+from tests.sweep.clock_rates import Rate
+from tests.sweep.mishaps import CLOCK, DISK
 
 TICK = 1e-6
 """Seconds that an iteration of the reactor takes: a real clock does not stand still."""
@@ -23,15 +26,19 @@ class SweptMachine(VirtualMachine):
     def __init__(self, fleet, process):
         super().__init__(fleet, process)
         self.reactor = _Reactor(fleet, process.key)
-        self.driver = _Driver(fleet, process)
-        self.threads = _NoThreads(fleet)
+        self.driver = _Driver(fleet, process, self.reactor)
+        self.threads = _NoThreads(fleet, process.key)
+
+    def wall_clock(self):
+        wrong = self.cluster.mishaps.current(CLOCK, self.process.key)
+        return EPOCH + self.cluster.now + (wrong.about if wrong else 0.0)
 
     def own_seconds(self):
         """The load of the real machine must not change a run."""
         return 0.0
 
-    def run_program(self, argv, pid_file="", **_):
-        return self.cluster.machines[self.process.key].run(argv[0], pid_file)
+    def run_program(self, argv, pid_file="", timeout=None, **_):
+        return self.cluster.machines[self.process.key].run(argv[0], pid_file, timeout)
 
 
 class _Reactor(VirtualReactor):
@@ -39,6 +46,13 @@ class _Reactor(VirtualReactor):
         super().__init__(fleet)
         self._fleet, self._name = fleet, name
         self._count = 0
+        self.rate = Rate(fleet.plan.rates.get(name, 1.0), fleet.now)
+
+    def seconds(self):
+        return self.rate.own(self._fleet.now)
+
+    def _plan(self, call):
+        self._fleet.after(self.rate.simulated(call.getTime()) - self._fleet.now, self._call, call)
 
     def callLater(self, delay, *call, **kwargs):
         self._count += 1
@@ -54,6 +68,16 @@ class _Reactor(VirtualReactor):
 
 
 class _Driver(VirtualDriver):
+    def __init__(self, fleet, process, reactor):
+        super().__init__(fleet, process)
+        self._reactor = reactor
+
+    def ask(self, ask, *args, **kwargs):
+        def at_own_time(_, *args, **kwargs):
+            return ask(self._reactor.seconds(), *args, **kwargs)
+
+        return super().ask(at_own_time, *args, **kwargs)
+
     def stop(self):
         """A process that has ended does not see its commands fail."""
 
@@ -61,15 +85,29 @@ class _Driver(VirtualDriver):
 class _NoThreads(VirtualThreads):
     """Calls functions directly, which saves time, and passes posts to the fleet's receiver."""
 
-    def __init__(self, fleet):
+    def __init__(self, fleet, name):
         super().__init__()
-        self._fleet = fleet
+        self._fleet, self._name = fleet, name
 
     def run(self, pool, function, /, *args, **kwargs):
         if isinstance(getattr(function, "__self__", None), HttpPost):
+            if function.__name__ == "reach":
+                return succeed(None)
             status = self._fleet.post(args[0])
             return succeed(HttpReply(f"status {status}", status))
-        return execute(function, *args, **kwargs)
+        with _no_room() if self._fleet.mishaps.current(DISK, self._name) else nullcontext():
+            return execute(function, *args, **kwargs)
+
+
+@contextmanager
+def _no_room():
+    """Let the kernel refuse every byte that this process writes to a file."""
+    before = getrlimit(RLIMIT_FSIZE)
+    setrlimit(RLIMIT_FSIZE, (0, before[1]))
+    try:
+        yield
+    finally:
+        setrlimit(RLIMIT_FSIZE, before)
 
 
 class _FleetLog(logging.Handler):

@@ -1,0 +1,135 @@
+"""Faults that the simulator lacks: of single links, whole machines, programs, disks and clocks."""
+
+from contextlib import ExitStack
+from dataclasses import dataclass
+from math import inf
+
+from serfd.sim.faults import Kind
+from serfd.sim.truth import Spell
+
+LINK = "loses all that it sends to"
+PACKETS = "loses all UDP"
+SUSPEND = "is suspended"
+PROGRAM = "has a bad program"
+DISK = "has a full disk"
+CLOCK = "has a wrong clock"
+MAINTENANCE = "is in maintenance"
+
+
+@dataclass
+class Mishap:
+    """One of these faults, and the time for which it lasted."""
+
+    kind: str
+    who: str
+    since: float
+    until: float = inf
+    about: object = None
+    """The machines that it cannot reach; the program and what it does; or the clock's error."""
+
+    def spells(self):
+        """Return what the mishap is to the audits that know only the simulator's faults."""
+        alike = {
+            LINK: [(Kind.MUTE, self.who), *((Kind.DEAF, key) for key in self._targets)],
+            PACKETS: [(Kind.PARTITION, self.who)],
+            CLOCK: [(Kind.CLOCK, self.who)],
+        }
+        return [
+            Spell(kind, (key,), self.since, self.until) for kind, key in alike.get(self.kind, ())
+        ]
+
+    @property
+    def _targets(self):
+        return self.about if self.kind == LINK else ()
+
+
+class Mishaps:
+    """Each public method but `current` is an action of a plan."""
+
+    def __init__(self, fleet):
+        self._fleet = fleet
+        self.all = []
+
+    def current(self, kind, key):
+        """Return the mishap of this kind that a machine has now, if any."""
+        now = (one for one in self.all if one.until == inf)
+        return next((one for one in now if (one.kind, one.who) == (kind, key)), None)
+
+    def cut_links(self, seconds, source, *targets):
+        """Lose what one machine sends to some others. They all still reach the rest."""
+        self._begin(LINK, source, seconds, targets).enter_context(
+            self._fleet.cut([source], targets)
+        )
+
+    def cut_links_both_ways(self, seconds, source, *targets):
+        self.cut_links(seconds, source, *targets)
+        for target in targets:
+            self.cut_links(seconds, target, source)
+
+    def cut_holder_from_candidates(self, seconds):
+        for key in self._fleet.holders():
+            others = [other for other in self._fleet.plan.candidates if other != key]
+            self.cut_links_both_ways(seconds, key, *others)
+
+    def block_udp(self, seconds, key):
+        others = [other for other in self._fleet.machines if other != key]
+        stack = self._begin(PACKETS, key, seconds)
+        stack.enter_context(self._fleet.cut([key], others, packets_only=True))
+        stack.enter_context(self._fleet.cut(others, [key], packets_only=True))
+
+    def suspend(self, seconds, key):
+        """Unlike a paused daemon, a suspended machine finds no packets waiting when it wakes."""
+        if self._fleet.machines[key].takes_orders:
+            self._begin(SUSPEND, key, seconds).enter_context(self._fleet.partition([key]))
+            self._fleet.pause(key, seconds)
+
+    def spoil_program(self, seconds, program, how):
+        """Let `gained` or `lost` of the holder fail or hang, and give it a reason to run."""
+        for key in self._fleet.holders():
+            if not self.current(PROGRAM, key):
+                self._begin(PROGRAM, key, seconds, (program, how))
+                self._fleet.reload(key, "owner")
+
+    def fill_disk(self, seconds, key):
+        if not self.current(DISK, key):
+            self._begin(DISK, key, seconds)
+
+    def set_clock(self, seconds, key, error):
+        """Step the wall clock by `error` seconds, and correct it later."""
+        if not self.current(CLOCK, key):
+            self._begin(CLOCK, key, seconds, error)
+
+    def maintain(self, seconds, key):
+        machine = self._fleet.machines[key]
+
+        def finish():
+            if not machine.takes_orders:
+                self._fleet.after(1.0, finish)
+                return
+            self._set_maintenance(machine, enable=False)
+            self._end(mishap)
+
+        if machine.takes_orders and not self.current(MAINTENANCE, key):
+            mishap = self._note(MAINTENANCE, key, seconds, None)
+            self._set_maintenance(machine, enable=True)
+            self._fleet.after(seconds, finish)
+
+    def _set_maintenance(self, machine, *, enable):
+        changing = machine.daemon.agent.registry.set_maintenance("", enable=enable)
+        changing.addErrback(lambda _: None)  # on a full disk, it holds though it is not stored
+
+    def _begin(self, kind, key, seconds, about=None):
+        """Note a mishap; return the stack of what must be undone at its end."""
+        stack = ExitStack()
+        stack.callback(self._end, self._note(kind, key, seconds, about))
+        self._fleet.after(seconds, stack.close)
+        return stack
+
+    def _note(self, kind, key, seconds, about):
+        self.all.append(Mishap(kind, key, self._fleet.now, about=about))
+        self._fleet.record.note(key, kind, f"{about or ''} for {seconds:.1f} s".strip())
+        return self.all[-1]
+
+    def _end(self, mishap):
+        mishap.until = self._fleet.now
+        self._fleet.record.note(mishap.who, f"no longer {mishap.kind}")

@@ -1,0 +1,241 @@
+"""Audits the four properties of docs/spec/leases.md, for a resource with a majority quorum.
+
+They are judged by what the network, the machines and the programs really did.
+"""
+
+from itertools import combinations, pairwise
+from math import inf
+
+from serfd.sim.faults import Kind
+from serfd.sim.truth import DOWN
+from tests.sweep.audits import REACTION, Complaint, Span, without
+from tests.sweep.mishaps import CLOCK, DISK, LINK, MAINTENANCE, PACKETS, PROGRAM
+
+LEASE, ALLOWANCE, TIMEOUT = 4.0, 3.0, 30.0
+"""The defaults of the settings, which the plans keep."""
+PROGRESS = LEASE + ALLOWANCE + 2.0
+"""Seconds after the last fault in which somebody holds."""
+HANDOVER = 0.3
+"""Seconds that count as one round trip."""
+UNRELIABLE = frozenset({Kind.LOSS, Kind.SLOW, Kind.JUMBLE})
+"""While these last, nobody can say which machines exchange packets in time."""
+HARMLESS = DOWN | {MAINTENANCE, DISK, CLOCK}
+"""These stand between no two running daemons."""
+
+
+class Ownership:
+    def __init__(self, fleet, truth, shares, rank):
+        """`truth` has only the simulator's faults. `rank` is higher for a better candidate."""
+        self._fleet, self._truth, self._shares, self._rank = fleet, truth, shares, rank
+        self._plan, self._mishaps, self._end = fleet.plan, fleet.mishaps.all, fleet.now
+        self._voters = fleet.plan.candidates
+        self._quorum = len(self._voters) // 2 + 1
+        self._reloads = fleet.happened("reloads", about="owner")
+        times = {0.0, self._end, *(one.time for one in self._reloads)}
+        for one in *truth.spells, *self._mishaps:
+            times.update((one.since, min(one.until, self._end)))
+        times.update(one.ended_at for one in fleet.started if not one.is_running)
+        times.update(at for one, at in fleet.joined_at.items() if one.key in self._voters)
+        self._periods = list(pairwise(sorted(times)))
+        """The times in which no fault begins or ends."""
+
+    def complaints(self):
+        yield from self._exclusion()
+        yield from self._progress()
+        yield from self._stability_and_handover()
+
+    def _exclusion(self):
+        """No two hold, unless one's daemon is frozen or dead, or its stop overruns its time."""
+        judged, takes = [], self._plan.takes
+        for held in self._fleet.holdings:
+            until = min(held.until, self._end)
+            holes = [
+                (one.since, one.until + takes["gained"] + takes["lost"] + REACTION)
+                for one in self._truth.during(held.since, until, {Kind.PAUSE, Kind.CRASH})
+                if held.who in one.who
+            ]
+            holes += [(overrun, until)] if (overrun := self._overrun_at(held)) < until else []
+            parts = without((held.since, until), holes)
+            judged += [Span(held.who, held.what, *part) for part in parts]
+            self._count("seconds of holding, with a quorum: alone", parts, until - held.since)
+        for one, other in combinations(judged, 2):
+            since, until = max(one.since, other.since), min(one.until, other.until)
+            if since < until:
+                both = f"{one.who} and {other.who} hold {one.what} for {until - since:.2f} s"
+                yield Complaint(since, f"two holders: {both}")
+
+    def _overrun_at(self, held):
+        """Return when a stop that failed has had its time: `timeout`, if the voters hear of it."""
+        stops = [one for one in self._runs(held, "lost") if one.has_failed]
+        if not stops:
+            return inf
+        began = stops[0].since
+        for since, until in self._periods:
+            if until > began and since < began + TIMEOUT and not self._has_quorum(held.who, since):
+                return max(since, began + ALLOWANCE)
+        return began + TIMEOUT
+
+    def _progress(self):
+        """If a candidate can exchange packets with a quorum, somebody holds in `PROGRESS`."""
+        judged, seconds = [], 0.0
+        for since, until in self._periods:
+            able = [key for key in self._voters if self._is_able(key, since)]
+            due = max(since, self._free_at(until)) + PROGRESS
+            if not able:
+                continue
+            seconds += until - since
+            if due >= until:
+                continue
+            judged.append((since, until))
+            served = list(self._served(since))
+            for start, end in without((due, until), served):
+                if start == due or end - start > HANDOVER:
+                    why = f"for {end - start:.2f} s too long, though {able[0]} has a quorum"
+                    yield Complaint(start, f"no holder: {why}")
+        self._count("seconds with a quorum: there is a holder", judged, seconds)
+
+    def _served(self, time):
+        """Yield when the machines hold that may have a quorum at this time."""
+        for held in self._fleet.holdings:
+            if self._has_quorum(held.who, time):
+                yield held.since, held.until
+            elif self._has_quorum(held.who, time, is_lucky=True):
+                yield held.since, held.until + PROGRESS  # its luck may end at any moment
+
+    def _free_at(self, until):
+        """Return until when the voters must assume that somebody starts or stops the resource."""
+        free_at = 0.0
+        for run in self._fleet.programs:
+            is_unsure = run.what == "gained" or (run.what == "lost" and run.has_failed)
+            if is_unsure and run.since < until:
+                silent_at = self._loses_quorum_at(run.who, run.since, run.until + LEASE)
+                if silent_at < until:
+                    free_at = max(free_at, silent_at + TIMEOUT)
+                if run.has_failed:
+                    free_at = max(free_at, min(run.until, run.since + TIMEOUT))
+        for process in self._fleet.without_state:
+            is_voter = process.key in self._voters and process.started_at < until
+            if is_voter and not self._has_asked_all(process, until):
+                free_at = max(free_at, process.started_at + TIMEOUT)
+        return free_at
+
+    def _has_asked_all(self, process, before):
+        """A voter without its state may have forgotten a request, and only its maker can tell."""
+        return any(
+            process.started_at <= since < min(until - REACTION, before)
+            and all(
+                self._links(process.key, key, since) and self._has_joined(key, since)
+                for key in self._voters
+            )
+            for since, until in self._periods
+        )
+
+    def _stability_and_handover(self):
+        """A fit holder lets go only for an operator or a better candidate, who starts at once."""
+        judges = self._shares.judges
+        for held in self._fleet.holdings:
+            stops = self._runs(held, "lost")
+            if not stops:
+                continue
+            at, key = stops[0].since, held.who
+            is_renewed = self._loses_quorum_at(key, at - LEASE - REACTION, at) == inf
+            is_ordered = self._is_ordered_to_stop(key, at)
+            if not judges("holders that let go had a reason", is_renewed or is_ordered):
+                continue
+            if not is_ordered and not self._has_better_rival(key, at):
+                yield Complaint(at, f"disturbed holder: {key} lets go, though it has a quorum")
+            elif judges("orderly moves are handovers", self._can_hand_over(held, at)):
+                later = [one.since for one in self._fleet.holdings if one.since >= held.until]
+                if (gap := min(later, default=self._end) - held.until) > HANDOVER:
+                    yield Complaint(held.until, f"slow handover: {gap:.2f} s after {key}")
+
+    def _is_ordered_to_stop(self, key, at):
+        return (
+            key in self._truth.ailing(at - REACTION, at, DOWN)
+            or any(one.who == key and at - TIMEOUT <= one.time <= at for one in self._reloads)
+            or any(self._mishap(MAINTENANCE, key, time) for time in (at - TIMEOUT, at))
+            or self._mishap(PROGRAM, key, at)
+        )
+
+    def _has_better_rival(self, key, at):
+        better = [other for other in self._voters if self._rank(other) > self._rank(key)]
+        times = [since for since, until in self._periods if until > at - LEASE and since <= at]
+        return not self._plan.sticky and any(
+            self._is_able(other, time) for other in better for time in times
+        )
+
+    def _can_hand_over(self, held, at):
+        """Whether the network is whole, a quorum stays, and only the holder's stop is news."""
+        since, until = at - LEASE, held.until + HANDOVER
+        others = [key for key in self._voters if key != held.who]
+        for fault in (*self._truth.spells, *self._mishaps):
+            if fault.since > until or fault.until < since:
+                continue
+            is_own_stop = fault.kind in (Kind.LEAVE, Kind.BOUNCE, MAINTENANCE) and (
+                held.who in fault.who
+            )
+            is_old = fault.since < since and until < fault.until
+            if not (is_own_stop or (is_old and fault.kind in HARMLESS)):
+                return False
+        return (
+            until < self._end
+            and self._free_at(until) < at
+            and any(self._is_able(key, until) for key in others)
+            and not any(one.who in others and since <= one.time <= until for one in self._reloads)
+        )
+
+    # What was true at a moment.
+
+    def _is_able(self, key, time):
+        """Whether a machine is a candidate, and exchanges packets with a quorum."""
+        is_unfit = self._plan.minds_health and self._mishap(MAINTENANCE, key, time)
+        return not is_unfit and self._has_quorum(key, time) and self._has_joined(key, time)
+
+    def _has_joined(self, key, time):
+        process = [one for one in self._fleet.started if one.key == key and one.started_at <= time]
+        return bool(process) and self._fleet.joined_at.get(process[-1], inf) <= time
+
+    def _has_quorum(self, key, time, *, is_lucky=False):
+        linked = [self._links(key, other, time, is_lucky=is_lucky) for other in self._voters]
+        return sum(linked) >= self._quorum
+
+    def _loses_quorum_at(self, key, since, until):
+        for start, end in self._periods:
+            if end > since and start <= until and not self._has_quorum(key, start):
+                return max(start, since)
+        return inf
+
+    def _links(self, one, other, time, *, is_lucky=False):
+        """Whether two machines' daemons run and exchange packets: surely, or at least with luck."""
+        pair = {one, other}
+        for spell in self._truth.during(time, time):
+            if spell.until <= time or (spell.who and pair.isdisjoint(spell.who)):
+                continue
+            if spell.kind in DOWN or spell.kind is Kind.PAUSE:
+                return False
+            is_cut = spell.kind in (Kind.PARTITION, Kind.DEAF, Kind.MUTE)
+            is_unsure = spell.kind in UNRELIABLE and not is_lucky
+            if one != other and (is_unsure or (is_cut and spell.separates(one, other))):
+                return False
+        return one == other or not any(
+            mishap.since <= time < mishap.until
+            and mishap.who in pair
+            and (mishap.kind == PACKETS or (mishap.kind == LINK and pair & set(mishap.about)))
+            for mishap in self._mishaps
+        )
+
+    def _mishap(self, kind, key, time):
+        return any(
+            (one.kind, one.who) == (kind, key) and one.since <= time < one.until
+            for one in self._mishaps
+        )
+
+    def _runs(self, held, program):
+        return [
+            run for run in self._fleet.programs
+            if (run.who, run.what) == (held.who, program) and held.since <= run.since < held.until
+        ]  # fmt: skip
+
+    def _count(self, check, parts, seconds):
+        judged = sum(until - since for since, until in parts)
+        self._shares.count(check, judged=round(judged), cases=round(seconds))
