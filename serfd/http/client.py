@@ -110,6 +110,16 @@ class HttpPost:
         finally:
             self._connection.close()
 
+    def reach(self) -> HttpReply | None:
+        """Only connect, instead of `run`, and block until then; return None if that works."""
+        try:
+            self._connection.connect()
+        except OSError as error:
+            return HttpReply(repr(error)[:200])
+        finally:
+            self._connection.close()
+        return None
+
     def abort(self) -> None:
         """Let `run` fail. Any thread may call this at any time."""
         connected = self._connection.sock

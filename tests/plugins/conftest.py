@@ -3,9 +3,10 @@
 import pytest
 
 from serfd.host import hook_caller
+from tests.plugins.receivers import receiver
 from tests.reactors import port, reactor, run_until
 
-__all__ = ["port", "reactor", "run_until"]
+__all__ = ["port", "reactor", "receiver", "run_until"]
 
 
 @pytest.fixture(autouse=True)

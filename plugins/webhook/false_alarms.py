@@ -1,0 +1,59 @@
+"""`FalseAlarms`: holds back the failures that a node has seen only because it was cut off.
+
+n5 loses its network, and sees n1 to n4 fail. It cannot tell that from their real end, so it tries
+to post the failures. Its network returns, and with it the receiver, a moment before n5 has met the
+others again. So once the receiver can be reached, n5 gives them that moment. A member that returns
+and has been running all the time was never down.
+"""
+
+from collections.abc import Sequence
+
+from serfd.hooks import Agent, Backlog, Status
+
+from .ledger import Entry
+
+RETURN_TIME = 5.0
+"""Seconds in which a node whose network has returned meets the other members again."""
+ASKED_MAX = 5
+"""Questions to a member that has returned."""
+ANSWER_TIME = 0.1
+"""Seconds between two of them."""
+
+
+class FalseAlarms:
+    """Tells false alarms from real failures."""
+
+    def __init__(self, agent: Agent, backlog: Backlog) -> None:
+        self._agent = agent
+        self._backlog = backlog
+        self._running_since: dict[str, float | None] = {}
+        """For the members that are being asked; None until they have answered."""
+
+    def backlog_answered(self, member: str, intact: float) -> None:
+        """A member has been running for at least `intact` seconds."""
+        if member in self._running_since:
+            self._running_since[member] = self._agent.reactor.seconds() - intact
+
+    async def among(self, failures: Sequence[Entry]) -> list[Entry]:
+        """Return the false ones. Call it when the receiver has just been reached."""
+        agent = self._agent
+        if not agent.trust:
+            # If the receiver was reached at once, the network was not the cause.
+            age = agent.reactor.seconds() - failures[0].arrived
+            await agent.sleep(min(RETURN_TIME, age, agent.hook_timeout / 4))
+        returned = [each for each in failures if self._is_alive(each.about)]
+        self._running_since = since = dict.fromkeys(each.about for each in returned)
+        for _ in range(ASKED_MAX):
+            if silent := [name for name, time in since.items() if time is None]:
+                self._backlog.ask(silent)
+                await agent.sleep(ANSWER_TIME)
+        self._running_since = {}
+        return [
+            each
+            for each in returned
+            if (time := since[each.about]) is not None and time < each.arrived
+        ]
+
+    def _is_alive(self, name: str) -> bool:
+        member = self._agent.member(name)
+        return member is not None and member.status is Status.ALIVE

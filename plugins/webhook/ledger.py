@@ -1,0 +1,130 @@
+"""`Ledger`: the events that this node knows, and how far each has got."""
+
+import math
+from collections import OrderedDict
+from enum import Enum, auto
+from hashlib import sha256
+from typing import Any, TypeAlias
+
+from serfd.hooks import Member, Struct, UserEvent
+
+ENTRIES_MAX = 8192
+"""Events that are remembered, and as many joins: of more, the oldest are forgotten."""
+DIGEST_SIZE = 12
+
+Subject: TypeAlias = Member | UserEvent
+
+
+class Stage(Enum):
+    """What this node knows about the post of an event."""
+
+    WAITING = auto()
+    """Another member may post it, and is asked until it has."""
+    CLAIMING = auto()
+    """No member before this node will post it. Some others are asked whether they have."""
+    OWN = auto()
+    """This node will post it, or is posting it."""
+    DONE = auto()
+    """It was posted, or its reporter has given it up."""
+    IGNORED = auto()
+    """It is no news, or not this node's business. Other members are told nothing of it."""
+
+
+class Entry(Struct, eq=False, kw_only=True):
+    """A user event, or the change of one member. Times are those of the reactor."""
+
+    event: str
+    subject: Subject
+    date: float
+    """When it arrived, in seconds since 1970."""
+    arrived: float
+    place: tuple[int, int]
+    """Sorts the entries in the order of the mailbox."""
+    stage: Stage = Stage.WAITING
+    not_before: float = -math.inf
+    """What a reporter got before this time was an earlier event with the same digest."""
+    posted: float = -math.inf
+    """When its post ended."""
+    overtaken: float = -math.inf
+    """When this node posted an earlier change of the same member, although it had this one."""
+    is_replayed: bool = False
+    """Whether only the mailbox had it, for example because it is from before a restart."""
+    is_doubtful: bool = False
+    """Whether it is a failure that may only mean that this node was cut off."""
+
+    @property
+    def about(self) -> str:
+        """The name of the member that has changed; empty for a user event."""
+        return self.subject.name if isinstance(self.subject, Member) else ""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it may still have to be posted."""
+        return self.stage not in (Stage.DONE, Stage.IGNORED)
+
+    def plain(self) -> dict[str, Any]:
+        """Return the fields as values that `agent.hand_over` accepts."""
+        fields = {name: getattr(self, name) for name in self.__struct_fields__}
+        return fields | {"stage": self.stage.name}
+
+    @classmethod
+    def from_plain(cls, fields: dict[str, Any]) -> "Entry":
+        """Undo `plain`."""
+        return cls(**fields | {"stage": Stage[fields["stage"]]})
+
+
+def key_of(event: str, subject: Subject) -> bytes:
+    """Return the key that ranks the members for an event; all releases must agree on it."""
+    if isinstance(subject, UserEvent):
+        return _bytes(f"user\0{subject.ltime}\0{subject.name}\0") + subject.payload
+    return _bytes(f"{event}\0{subject.name}")
+
+
+def digest_of(event: str, subject: Subject) -> bytes:
+    """Return the name by which all members know an event."""
+    text = key_of(event, subject)
+    if isinstance(subject, Member) and event == "member-update":
+        text += ascii((subject.address, sorted(subject.tags.items()))).encode()
+    return sha256(text).digest()[:DIGEST_SIZE]
+
+
+class Ledger:
+    """Finds the latest entry of a digest, and of a member."""
+
+    def __init__(self) -> None:
+        # Joins are kept apart: a node that starts asks about those of all members, however old.
+        self._joins: OrderedDict[bytes, Entry] = OrderedDict()
+        self._others: OrderedDict[bytes, Entry] = OrderedDict()
+        self._by_member: OrderedDict[str, Entry] = OrderedDict()
+
+    def entries(self) -> list[Entry]:
+        """Return all entries."""
+        return [*self._joins.values(), *self._others.values()]
+
+    def get(self, digest: bytes) -> Entry | None:
+        """Return the latest entry with this digest."""
+        return self._joins.get(digest) or self._others.get(digest)
+
+    def latest_about(self, member: str) -> Entry | None:
+        """Return the latest change of a member."""
+        return self._by_member.get(member)
+
+    def add(self, entry: Entry) -> None:
+        """Remember an entry."""
+        table = self._joins if entry.event == "member-join" else self._others
+        renew(table, digest_of(entry.event, entry.subject), entry)
+        latest = self.latest_about(entry.about)
+        if entry.about and (latest is None or latest.place < entry.place):
+            renew(self._by_member, entry.about, entry)
+
+
+def renew(table: OrderedDict[Any, Any], key: object, value: object) -> None:
+    """Make this the newest item of a table, and forget the oldest beyond `ENTRIES_MAX`."""
+    table[key] = value
+    table.move_to_end(key)
+    if len(table) > ENTRIES_MAX:
+        table.popitem(last=False)
+
+
+def _bytes(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")

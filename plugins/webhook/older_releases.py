@@ -1,0 +1,50 @@
+"""`OlderReleases`: guesses the answers of members that cannot be asked about an event.
+
+0.3.0 says through `Backlog` whether it is idle, and for how long it has lost nothing. 0.2.0 says
+nothing at all.
+"""
+
+import math
+
+from serfd.hooks import Agent, MemberEvent
+
+from .ledger import Entry
+from .questions import Answer, State
+
+SPREAD = 5.0
+"""Seconds after which an event has reached every member."""
+SETTLED = 30.0
+"""A member that starts takes events from up to so many seconds before for past ones."""
+TAKEOVER = 120.0
+"""The same for failures and leaves: it never meets a member that is already suspected."""
+
+
+class OlderReleases:
+    """Knows for how long each member has been there."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._joined: dict[str, float] = {}
+        """When this node saw each living member join; without those that it met at its start."""
+        agent.follow(self._happened)
+
+    def guess(self, entry: Entry, reporter: str, *, intact: float, is_idle: bool) -> Answer:
+        """Return what a reporter would answer that has lost nothing for `intact` seconds."""
+        now = self._agent.reactor.seconds()
+        age = now - entry.arrived
+        # Of 0.2.0, one only knows that it has posted or given up after `hook_timeout`.
+        busy_for = SPREAD if math.isfinite(intact) else min(self._agent.hook_timeout, TAKEOVER)
+        intact = min(intact, now - self._joined.get(reporter, -math.inf))
+        is_end = entry.event in ("member-failed", "member-leave")
+        if intact < age + (TAKEOVER if is_end else SETTLED):
+            return Answer(State.UNKNOWN)
+        if not is_idle or age < busy_for:
+            return Answer(State.POSTING)
+        return Answer(State.DONE, arrived=round(age * 1000), posted=round(age * 1000))
+
+    def _happened(self, event: object) -> None:
+        if isinstance(event, MemberEvent) and event.name != "member-update":
+            for member in event.members:
+                self._joined.pop(member.name, None)
+                if event.name == "member-join" and member.since is not None:
+                    self._joined[member.name] = self._agent.reactor.seconds()

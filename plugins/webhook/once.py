@@ -1,0 +1,287 @@
+"""`Once`: posts the events for which this node turns out to be the reporter, in their order.
+
+An event is entered in the ledger when it arrives, so that other members can ask about it while it
+waits in the mailbox. It is posted when the mailbox has got to it, or later if it is taken over.
+The hook of this node's own event lasts until it is posted: so a durable mailbox keeps it.
+"""
+
+import math
+from bisect import insort
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import count, takewhile
+from operator import attrgetter
+from typing import Any
+
+from twisted.internet.defer import DeferredLock
+
+from serfd.hooks import (
+    Agent,
+    Backlog,
+    Member,
+    MemberEvent,
+    Query,
+    RetryLater,
+    Status,
+    Trust,
+    UserEvent,
+)
+
+from .false_alarms import RETURN_TIME, FalseAlarms
+from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, Subject, digest_of
+from .posting import Poster
+from .reporters import CLAIM_TIME, Reporters
+from .reports import Report, new_id
+
+LAG = 30.0
+"""Seconds by which a reporter may have learned of a member's change before this node could."""
+MEMBERS_MAX = 64
+"""Members in one post."""
+BEFORE_START = (0, 0)
+"""The place of the joins of the members that were there when the plugin started."""
+POLL_INTERVAL = 0.01
+"""Seconds between two looks of a hook at an event whose reporter is not known yet."""
+
+
+class Once:
+    """Create it in the plugin's `start`."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        poster: Poster,
+        tags: Mapping[str, str],
+        is_wanted: Callable[[str, Subject], bool],
+    ) -> None:
+        """`tags` select the reporters, and `is_wanted` the events."""
+        self._agent = agent
+        self._poster = poster
+        self._is_wanted = is_wanted
+        self._started = agent.reactor.seconds()
+        self._ledger = Ledger()
+        self._backlog = Backlog(agent, self._backlog_answered)
+        self._reporters = Reporters(agent, self._ledger, tags, self._backlog, self._decided)
+        self._false_alarms = FalseAlarms(agent, self._backlog)
+        self._numbers = count(1)
+        self._reached = 0
+        """The number of the last arrival that has come out of the mailbox."""
+        self._own: list[Entry] = []
+        """What this node has to post, in order."""
+        self._unfinished: tuple[list[Entry], Report] | None = None
+        """The post that is under way, or was interrupted."""
+        self._posting = DeferredLock()
+        self._cancel_timer: Callable[[], None] = lambda: None
+        self._resume(agent.take_over())
+        agent.follow(self._arrived)
+
+    def close(self) -> None:
+        """Stop, and leave the ledger to the plugin that replaces this one."""
+        self._reporters.close()
+        self._backlog.close()
+        entries = {*self._ledger.entries(), *self._reporters.entries(), *self._own}
+        kept = [each.plain() for each in sorted(entries, key=attrgetter("place"))]
+        self._agent.hand_over((self._reached, kept))
+
+    async def delivered(self, event: str, subjects: Sequence[Subject]) -> None:
+        """The mailbox has got to an event. Raises RetryLater while it must keep the event."""
+        clock, deadline = self._agent.reactor, self._poster.deadline()
+        entries = [self._entry_of(event, subject) for subject in subjects]
+        self._reached = max(self._reached, *(each.place[0] for each in entries))
+        # The first answers take a round trip; others take too long for a hook.
+        until = clock.seconds() + min(2 * CLAIM_TIME, self._agent.hook_timeout / 4)
+        while any(map(self._is_undecided, entries)):
+            if clock.seconds() >= until:
+                raise RetryLater(CLAIM_TIME)
+            await self._agent.sleep(POLL_INTERVAL)
+        if any(each.stage is Stage.OWN for each in entries):
+            if self._posting.locked:
+                await self._posting.run(lambda: None)
+            else:
+                await self._post_next(deadline)
+            if any(each.stage is Stage.OWN for each in entries):
+                raise RetryLater(0)  # each post gets a whole `hook_timeout`
+        self._post_later(0)
+
+    # Entries.
+
+    def _resume(self, kept: Any) -> None:
+        """Continue after a reload. Members that are there already have joined long ago."""
+        self._reached, entries = kept or (0, [])
+        for entry in map(Entry.from_plain, entries):
+            self._numbers = count(max(next(self._numbers), max(entry.place) + 1))
+            self._ledger.add(entry)
+            if entry.is_open:
+                self._reporters.inquire(entry)
+        for member in self._agent.members(status=Status.ALIVE):
+            if self._ledger.get(digest_of("member-join", member)) is None:
+                entry = self._new_entry("member-join", member, place=BEFORE_START)
+                entry.arrived = -math.inf
+                entry.stage = Stage.IGNORED if member.name == self._agent.name else Stage.DONE
+                self._ledger.add(entry)
+
+    def _arrived(self, event: MemberEvent | UserEvent | Query) -> None:
+        if isinstance(event, Query):
+            return
+        name = "user" if isinstance(event, UserEvent) else event.name
+        subjects = [event] if isinstance(event, UserEvent) else event.members
+        for subject in subjects:
+            if self._is_wanted(name, subject):
+                entry = self._new_entry(name, subject, place=(next(self._numbers), 0))
+                is_cut_off = self._agent.trust in (Trust.ISOLATED, Trust.RECOVERING)
+                entry.is_doubtful = is_cut_off and name == "member-failed"
+                self._enter(entry)
+
+    def _entry_of(self, event: str, subject: Subject) -> Entry:
+        """Return the entry of an event in the mailbox; a new one if it came before the start."""
+        entry = self._ledger.get(digest_of(event, subject))
+        if entry is None or _is_other_change(entry, subject):
+            entry = self._new_entry(event, subject, place=(self._reached, next(self._numbers)))
+            entry.is_replayed, entry.is_doubtful = True, event == "member-failed"
+            if isinstance(subject, Member) and subject.since is not None:
+                entry.arrived -= max(0.0, entry.date - subject.since)
+            self._enter(entry, delay=0.0 if self._agent.trust else RETURN_TIME)
+        return entry
+
+    def _new_entry(self, event: str, subject: Subject, place: tuple[int, int]) -> Entry:
+        date, now = self._agent.wall_clock(), self._agent.reactor.seconds()
+        return Entry(event=event, subject=subject, date=date, arrived=now, place=place)
+
+    def _enter(self, entry: Entry, delay: float = 0.0) -> None:
+        same = self._ledger.get(digest_of(entry.event, entry.subject))
+        if entry.about and same is not None:
+            # n3 fails at 10:00 and again at 10:10. A reporter that got the failure before 10:05
+            # speaks of the first one.
+            entry.not_before = (max(same.arrived, self._started - LAG) + entry.arrived) / 2
+        elif entry.about and entry.event != "member-join":
+            entry.not_before = min(self._started, entry.arrived) - LAG
+        if self._repeats_latest(entry) and same is not None:
+            return
+        is_mine = entry.about != self._agent.name and self._reporters.ranking.includes_me
+        if is_mine and not self._repeats_latest(entry):
+            self._reporters.inquire(entry, delay=delay)
+        else:
+            entry.stage = Stage.IGNORED
+        self._ledger.add(entry)
+
+    def _repeats_latest(self, entry: Entry) -> bool:
+        """Whether an update changes nothing that is posted: only some members get such a one."""
+        latest = self._ledger.latest_about(entry.about)
+        if entry.event != "member-update" or latest is None or entry.is_replayed:
+            return False
+        return digest_of(entry.event, latest.subject) == digest_of(entry.event, entry.subject)
+
+    def _is_undecided(self, entry: Entry) -> bool:
+        """Whether the mailbox must keep an event because it may be this node's alone."""
+        if entry.stage is Stage.WAITING:
+            return self._reporters.is_unexplored(entry)
+        return entry.stage is Stage.CLAIMING
+
+    def _backlog_answered(self, member: str, intact: float, is_idle: bool) -> None:  # noqa: FBT001
+        self._reporters.backlog_answered(member, intact, is_idle=is_idle)
+        self._false_alarms.backlog_answered(member, intact)
+
+    def _decided(self, entry: Entry) -> None:
+        """Queue an entry that is this node's, or whose post is no longer the last word."""
+        if entry.stage is Stage.DONE and entry.posted < entry.overtaken:
+            entry.stage = Stage.OWN
+        if entry.stage is Stage.OWN:
+            insort(self._own, entry, key=attrgetter("place"))
+            if len(self._own) > ENTRIES_MAX:
+                self._own.pop().stage = Stage.IGNORED
+                self._agent.metrics.count("gave_up")
+            self._post_later(0)
+
+    # Posts.
+
+    def _post_later(self, delay: float) -> None:
+        self._cancel_timer()
+        if self._is_due():
+            self._cancel_timer = self._agent.later(delay, self._post_on_time)
+
+    def _is_due(self) -> bool:
+        return bool(self._own) and self._own[0].place[0] <= self._reached
+
+    async def _post_on_time(self) -> None:
+        if self._is_due() and not self._posting.locked:
+            with suppress(RetryLater):
+                await self._post_next(self._poster.deadline())
+
+    async def _post_next(self, deadline: float) -> None:
+        """Post the first entries. Raises RetryLater."""
+        await self._posting.acquire()
+        pause = 0.0
+        try:
+            entries, report = self._unfinished = self._unfinished or self._next_report()
+            check = partial(self._without_false_alarms, entries) if entries[0].is_doubtful else None
+            with self._backlog.working():  # for members of 0.3.0, which ask about nothing else
+                await self._poster.post(report, deadline, check)
+            self._unfinished = None
+            for entry in entries:
+                self._posted(entry)
+        except RetryLater as later:
+            pause = later.seconds
+            raise
+        finally:
+            self._posting.release()
+            self._post_later(pause)
+
+    def _next_report(self) -> tuple[list[Entry], Report]:
+        """Return the first entry, with those after it that are the same change of other members."""
+        first = self._own[0]
+        report = Report(new_id(self._agent), first.date, first.event, ())
+        if isinstance(first.subject, UserEvent):
+            return [first], report._replace(what=first.subject)
+        names: set[str] = set()
+
+        def fits(entry: Entry) -> bool:
+            is_alike = (entry.event, entry.is_doubtful) == (first.event, first.is_doubtful)
+            is_new = entry.about not in names
+            names.add(entry.about)
+            return is_alike and is_new
+
+        entries = list(takewhile(fits, self._own[:MEMBERS_MAX]))
+        return entries, report._replace(what=_members(entries))
+
+    async def _without_false_alarms(self, failures: list[Entry], report: Report) -> Report | None:
+        for entry in await self._false_alarms.among(failures):
+            self._agent.logger.info("%r was not down: this node was cut off", entry.about)
+            failures.remove(entry)
+            self._ignore(entry)
+            latest = self._ledger.latest_about(entry.about)
+            is_last_failure = self._ledger.get(digest_of(entry.event, entry.subject)) is entry
+            if is_last_failure and latest is not None and latest.event == "member-join":
+                self._ignore(latest)  # its return is no news either
+        report = report._replace(what=_members(failures))
+        self._unfinished = (failures, report) if failures else None
+        return report if failures else None
+
+    def _ignore(self, entry: Entry) -> None:
+        self._reporters.abandon(entry)
+        if entry.stage is Stage.OWN:
+            self._own.remove(entry)
+        entry.stage = Stage.IGNORED
+
+    def _posted(self, entry: Entry) -> None:
+        self._own.remove(entry)
+        entry.stage, entry.posted = Stage.DONE, self._agent.reactor.seconds()
+        # n3 fails and returns. n2 posts the return while n1 is still retrying the failure, which
+        # would so be the last word. Then n1 posts the return once more.
+        latest = self._ledger.latest_about(entry.about)
+        if latest is not None and latest is not entry:
+            latest.overtaken = entry.posted
+            if latest.stage is Stage.DONE:
+                self._decided(latest)
+
+
+def _is_other_change(entry: Entry, subject: Subject) -> bool:
+    """Whether a change in the mailbox has only the same digest as an entry, and never arrived."""
+    if not (isinstance(subject, Member) and isinstance(entry.subject, Member) and subject.since):
+        return False
+    if entry.place == BEFORE_START:
+        return subject.since != entry.subject.since
+    return entry.subject.since is not None and subject.since > entry.subject.since
+
+
+def _members(entries: Sequence[Entry]) -> list[Member]:
+    return [each.subject for each in entries if isinstance(each.subject, Member)]

@@ -1,0 +1,140 @@
+"""`Poster`: delivers reports to the receiver, with signatures, retries and a rate limit."""
+
+import hmac
+import math
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from itertools import count
+from typing import TypeAlias, TypeVar
+
+from twisted.internet.defer import Deferred, TimeoutError
+
+from serfd.hooks import Agent, Backoff, Bucket, HttpPost, HttpReply, HttpTarget, RetryLater
+
+from .reports import Report
+
+RETRY = Backoff(first=1.0, longest=60.0)
+"""Seconds to wait after failed attempts."""
+HOOK_SHARE = 0.95
+"""The share of the hook's time to use: a hook that is cancelled cannot report what it gave up."""
+
+T = TypeVar("T")
+Check: TypeAlias = Callable[[Report], Awaitable[Report | None]]
+"""Returns the part of a report that is still true, if any."""
+
+
+class Poster:
+    """Posts one report at a time."""
+
+    def __init__(
+        self, agent: Agent, target: HttpTarget, *, secret: str, timeout: float, rate: float
+    ) -> None:
+        self._agent = agent
+        self._target = target
+        self._secret = secret
+        self._timeout = timeout
+        self._rate = rate
+        self._bucket = Bucket(rate, burst=max(rate, 1.0))
+        self._not_before = -math.inf
+        """Until when the receiver wants no request."""
+        self._postponed = ""
+        """The id of the last report that was postponed after an attempt."""
+
+    def deadline(self) -> float:
+        """Return when a hook that begins now must have given up."""
+        return float(self._agent.reactor.seconds() + HOOK_SHARE * self._agent.hook_timeout)
+
+    async def post(self, report: Report, deadline: float, check: Check | None = None) -> None:
+        """Post the report until it is accepted or refused, or the deadline has come.
+
+        Raises RetryLater if the receiver has asked for a pause that does not fit before the
+        deadline. With `check`, each attempt first makes sure that the receiver can be reached, and
+        then posts only what the check returns.
+        """
+        agent, now = self._agent, self._agent.reactor.seconds
+        if self._not_before > now():
+            raise RetryLater(self._not_before - now())
+        for attempts in count(1):
+            await self._wait_for_rate()
+            reply = None
+            if check is not None:
+                reply = await self._request(deadline, lambda post: agent.in_thread(post.reach))
+                if reply is None:
+                    if (checked := await check(report)) is None:
+                        return
+                    report = checked
+            reply = reply or await self._attempt(report, deadline)
+            if reply.is_accepted:
+                agent.metrics.count("posted")
+                return
+            agent.metrics.count("failed")
+            if reply.is_retryable:
+                self._not_before = now() + reply.pause
+            left = deadline - now()
+            pause = RETRY.pause(attempts, agent.random)
+            if 0 < left - self._timeout < pause:
+                pause = left - self._timeout  # just in time for one more attempt
+            pause = max(pause, reply.pause)
+            # Only once, or a receiver that always asks for a pause would get no other report.
+            is_postponed = reply.pause >= left > 0 and report.id != self._postponed
+            if not reply.is_retryable or (pause >= left and not is_postponed):
+                self._give_up(report, attempts, reply.problem)
+                return
+            agent.logger.warning(
+                "Failed to post %s to %s, retrying in %.1f s: %s",
+                report, self._target.name, pause, reply.problem,
+            )  # fmt: skip
+            if is_postponed:
+                self._postponed = report.id
+                raise RetryLater(reply.pause)
+            await agent.sleep(pause)
+
+    async def _wait_for_rate(self) -> None:
+        now = self._agent.reactor.seconds()
+        missing = self._bucket.missing(now)
+        self._bucket.charge(now, 1.0)
+        if missing > 0:
+            await self._agent.sleep(missing / self._rate)
+
+    async def _attempt(self, report: Report, deadline: float) -> HttpReply:
+        agent, started = self._agent, self._agent.reactor.seconds()
+        body = report.body(agent.name)
+        headers = {"Idempotency-Key": report.id, **signature(self._secret, body)}
+        try:
+            return await self._request(
+                deadline, lambda post: agent.in_thread(post.run, body, headers)
+            )
+        finally:
+            agent.metrics.sample("seconds", agent.reactor.seconds() - started)
+
+    async def _request(
+        self, deadline: float, begin: Callable[[HttpPost], Deferred[T]]
+    ) -> T | HttpReply:
+        """Carry out a new request under a time limit."""
+        clock = self._agent.reactor
+        limit = min(deadline - clock.seconds(), self._timeout)
+        if limit <= 0:
+            return HttpReply("no time left")
+        post = self._target.post(limit)
+        try:
+            return await begin(post).addTimeout(limit, clock)
+        except TimeoutError:
+            return HttpReply(f"no answer within {limit:.1f} s")
+        finally:
+            post.abort()
+
+    def _give_up(self, report: Report, attempts: int, why: str) -> None:
+        self._agent.metrics.count("gave_up")
+        self._agent.logger.error(
+            "Giving up %s, %s, after %d attempts: %s", report, self._target.name, attempts, why
+        )
+        self._agent.failed(f"gave up {report}: {why}")
+
+
+def signature(secret: str, body: bytes) -> dict[str, str]:
+    """Return the headers that prove the origin and time of a post to a receiver with the secret."""
+    if not secret:
+        return {}
+    time = str(int(datetime.now(UTC).timestamp()))
+    digest = hmac.new(secret.encode(), f"{time}.".encode() + body, "sha256").hexdigest()
+    return {"X-Serfd-Timestamp": time, "X-Serfd-Signature": f"sha256={digest}"}

@@ -1,0 +1,290 @@
+"""`Reporters`: finds out, for each event, whether this node has to post it.
+
+All members rank each other in the same order for an event, say n1, n2, n3. Then n2 and n3 ask n1
+until it answers *done*. If n1 answers *unknown* or fails, n3 asks n2 instead; n2 has nobody left
+before it, and so it posts. A member relies on an answer *waiting* only from one that comes before
+it, so no two members ever wait for each other.
+
+The event may still reach n1 afterwards. So before a member posts, it asks the next few in the
+order, and whoever has asked it too early, whether they are posting already.
+"""
+
+import heapq
+import math
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from itertools import count, islice
+from typing import Any
+
+from msgspec import field
+
+from serfd.hooks import Agent, Backlog, Member, Status, Struct
+
+from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
+from .older_releases import OlderReleases
+from .questions import Answer, Questions, State
+from .ranking import Ranking
+
+INTERVAL = 2.0
+"""Seconds after an event at which the second member asks the first, and between two questions."""
+QUESTIONS_RATE = 100
+"""Members that ask a reporter within one second: those that come later in the order wait longer."""
+CLAIM_TIME = 0.5
+"""Seconds for which a member that is about to post waits for answers."""
+NEXT_MAX = 3
+"""Members after this one that it asks before it posts."""
+UNAWARE_MAX = 8
+"""After so many members have not known an event, the others before this one are not asked."""
+SILENCES_MAX = 60
+"""Unanswered questions after which a member that is still alive is no longer relied on."""
+STEPS_MAX = 20
+"""Events that are worked on at once; ranking 5,000 members takes milliseconds."""
+STEP_PAUSE = 0.02
+"""Seconds before more events are worked on."""
+
+
+class _Inquiry(Struct, eq=False):
+    """The search for the reporter of one event."""
+
+    entry: Entry
+    digest: bytes
+    asked: dict[str, bool] = field(default_factory=dict)
+    """The members that may post it, in order; for each, whether it comes before this node."""
+    unaware: set[str] = field(default_factory=set)
+    """The members that will not post it."""
+    askers: set[str] = field(default_factory=set)
+    """Members that were looking for its reporter earlier."""
+    interval: float = INTERVAL
+    due: float = math.inf
+    silences: int = 0
+    """Questions since the first of `asked` has last answered."""
+    is_shared: bool = False
+    """Whether another member has said that it knows the event."""
+
+
+class Reporters:
+    """Moves entries from `WAITING` to `OWN` or `DONE`."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        ledger: Ledger,
+        tags: Mapping[str, str],
+        backlog: Backlog,
+        decided: Callable[[Entry], None],
+    ) -> None:
+        """`decided` gets each entry when the search for its reporter has ended."""
+        self._agent = agent
+        self._backlog = backlog
+        self._decided = decided
+        self.ranking = Ranking(agent, tags)
+        self._questions = Questions(agent, ledger, self._answered)
+        self._older = OlderReleases(agent)
+        self._inquiries: dict[Entry, _Inquiry] = {}
+        self._by_digest: dict[bytes, list[_Inquiry]] = {}
+        self._guessed: dict[str, dict[_Inquiry, None]] = {}
+        """The inquiries that wait for the backlog of each member of an older release."""
+        self._agenda: list[tuple[float, int, _Inquiry]] = []
+        """A heap; an item is outdated unless it has its inquiry's `due`."""
+        self._numbers = count()
+        self._timer: Any = None
+        self._witnesses: list[str] = []
+        """Two members that are asked about the joins of those that were there before this node."""
+
+    def close(self) -> None:
+        """Ask and answer no more."""
+        self._questions.close()
+        self._agenda.clear()
+        self._set_timer()
+
+    def entries(self) -> list[Entry]:
+        """Return the entries that are undecided."""
+        return list(self._inquiries)
+
+    def is_unexplored(self, entry: Entry) -> bool:
+        """Whether there is no reason yet to think that another member will post a waiting entry.
+
+        A member that comes first will have got a new event too, but perhaps not a replayed one.
+        """
+        inquiry = self._inquiries[entry]
+        return not (inquiry.is_shared or (inquiry.asked and not entry.is_replayed))
+
+    def abandon(self, entry: Entry) -> None:
+        """End the search for an entry's reporter, if there is one."""
+        if entry in self._inquiries:
+            self._decide(self._inquiries[entry], Stage.IGNORED)
+
+    def inquire(self, entry: Entry, *, delay: float = 0.0) -> None:
+        """Begin to search for the reporter of an entry."""
+        if len(self._inquiries) >= ENTRIES_MAX:
+            self._decide(next(iter(self._inquiries.values())), Stage.OWN)
+        entry.stage = Stage.WAITING
+        inquiry = self._inquiries[entry] = _Inquiry(entry, digest_of(entry.event, entry.subject))
+        self._by_digest.setdefault(inquiry.digest, []).append(inquiry)
+        subject = entry.subject
+        if isinstance(subject, Member) and subject.since is None and entry.event == "member-join":
+            # A node that starts sees all members join. One older member can tell it that this
+            # is no news, which saves it a ranking and a question for each.
+            self._ask_witness(inquiry)
+        self._plan(inquiry, delay)
+
+    def backlog_answered(self, member: str, intact: float, *, is_idle: bool) -> None:
+        """A member has said how its work stands in general."""
+        for inquiry in self._guessed.pop(member, ()):
+            if inquiry.entry in self._inquiries:
+                answer = self._older.guess(inquiry.entry, member, intact=intact, is_idle=is_idle)
+                self._consider(inquiry, member, answer)
+
+    # Questions.
+
+    def _ask_witness(self, inquiry: _Inquiry) -> None:
+        if sum(map(self._may_answer, self._witnesses)) < 2:
+            self._witnesses = self.ranking.of(b"", besides=self._agent.name)[:2]
+        others = [name for name in self._witnesses if name != inquiry.entry.about]
+        inquiry.asked = dict.fromkeys(others[:1], False)
+
+    def _plan(self, inquiry: _Inquiry, delay: float) -> None:
+        inquiry.due = self._agent.reactor.seconds() + delay
+        heapq.heappush(self._agenda, (inquiry.due, next(self._numbers), inquiry))
+        if self._timer is None or inquiry.due < self._timer.getTime() - STEP_PAUSE:
+            self._set_timer()
+
+    def _set_timer(self, pause: float = 0.0) -> None:
+        # The reactor's own timer, because those of the agent end before the mailbox is empty.
+        clock = self._agent.reactor
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        self._timer = None
+        if self._agenda:
+            delay = max(pause, self._agenda[0][0] - clock.seconds())
+            self._timer = clock.callLater(delay, self._work)
+
+    def _work(self) -> None:
+        now, steps = self._agent.reactor.seconds(), 0
+        questions: dict[str, list[bytes]] = defaultdict(list)
+        # A little ahead of time, so that events that came together share their questions.
+        while self._agenda and self._agenda[0][0] <= now + STEP_PAUSE and steps < STEPS_MAX:
+            due, _, inquiry = heapq.heappop(self._agenda)
+            if due == inquiry.due:
+                steps += 1
+                for member in self._step(inquiry):
+                    questions[member].append(inquiry.digest)
+        self._set_timer(STEP_PAUSE)
+        for member, digests in questions.items():
+            self._questions.ask(member, digests)
+
+    def _step(self, inquiry: _Inquiry) -> list[str]:
+        """Take the next step for an event; return the members to ask about it."""
+        if inquiry.entry.stage is Stage.CLAIMING:
+            self._decide(inquiry, Stage.OWN)
+            return []
+        if inquiry.silences >= SILENCES_MAX:
+            self._pass(inquiry, next(iter(inquiry.asked)))
+        for member in list(inquiry.asked):
+            if not self._may_answer(member):
+                self._drop(inquiry, member)
+        if not inquiry.asked:
+            is_new = not (inquiry.unaware or inquiry.is_shared or inquiry.entry.is_replayed)
+            self._choose(inquiry)
+            if inquiry.entry.stage is not Stage.WAITING:
+                return list(inquiry.asked)
+            wait = inquiry.entry.arrived + inquiry.interval - self._agent.reactor.seconds()
+            if is_new and wait > STEP_PAUSE:
+                self._plan(inquiry, wait)
+                return []
+        inquiry.silences += 1
+        self._plan(inquiry, inquiry.interval)
+        # While the first member is silent, the next ones may know that it has posted.
+        return list(islice(inquiry.asked, min(inquiry.silences, NEXT_MAX)))
+
+    def _choose(self, inquiry: _Inquiry) -> None:
+        """Choose the members before this node to rely on; without any, claim the event."""
+        entry, me = inquiry.entry, self._agent.name
+        ranked = self.ranking.of(key_of(entry.event, entry.subject), besides=entry.about)
+        if inquiry.unaware:
+            ranked = [name for name in ranked if name not in inquiry.unaware]
+        place = ranked.index(me) if me in ranked else len(ranked)
+        inquiry.interval = INTERVAL + place / QUESTIONS_RATE
+        if before := ranked[: min(place, max(0, UNAWARE_MAX - len(inquiry.unaware)))]:
+            inquiry.asked = dict.fromkeys(before, True)
+            return
+        askers = {*inquiry.askers, self._questions.take_asker(inquiry.digest)} - inquiry.unaware
+        others = [*ranked[place + 1 : place + 1 + NEXT_MAX], *sorted(askers - {me})]
+        inquiry.asked = dict.fromkeys(filter(self._may_answer, others), False)
+        if inquiry.asked:
+            entry.stage = Stage.CLAIMING
+            self._plan(inquiry, CLAIM_TIME)
+        else:
+            self._decide(inquiry, Stage.OWN)
+
+    def _may_answer(self, name: str) -> bool:
+        member = self._agent.member(name)
+        return member is not None and member.status in (Status.ALIVE, Status.LEAVING)
+
+    # Answers.
+
+    def _answered(self, member: str, digest: bytes, answer: Answer | None) -> None:
+        for inquiry in list(self._by_digest.get(digest, ())):
+            if answer is not None:
+                self._consider(inquiry, member, answer)
+            elif inquiry.entry.stage is Stage.CLAIMING or inquiry.unaware:
+                # An older release may have left the event to a member that does not know it.
+                self._consider(inquiry, member, Answer(State.UNKNOWN))
+            elif member == next(iter(inquiry.asked), None):
+                waiting = self._guessed.setdefault(member, {})
+                if not waiting or inquiry in waiting:
+                    self._backlog.ask([member])
+                waiting[inquiry] = None
+
+    def _consider(self, inquiry: _Inquiry, member: str, answer: Answer) -> None:
+        if member not in inquiry.asked:
+            return
+        entry, now = inquiry.entry, self._agent.reactor.seconds()
+        arrived = now - answer.arrived / 1000
+        is_first = member == next(iter(inquiry.asked))
+        if answer.state is State.DONE and arrived >= entry.not_before:
+            entry.arrived, entry.posted = min(entry.arrived, arrived), now - answer.posted / 1000
+            self._decide(inquiry, Stage.DONE)
+        elif answer.state is State.POSTING and entry.stage is Stage.CLAIMING:
+            entry.stage, inquiry.is_shared = Stage.WAITING, True
+            inquiry.asked = {member: False}
+            self._plan(inquiry, inquiry.interval)
+        elif answer.state is State.POSTING or (
+            answer.state is State.WAITING and inquiry.asked[member]
+        ):
+            inquiry.is_shared = True
+            if is_first:
+                inquiry.silences = 0
+        else:
+            if answer.asker and len(inquiry.askers) < NEXT_MAX:
+                inquiry.askers.add(answer.asker.decode("utf-8", "surrogateescape"))
+            if answer.state is State.WAITING:
+                self._drop(inquiry, member)
+            else:
+                self._pass(inquiry, member)
+            if entry.stage is Stage.CLAIMING:
+                if not inquiry.asked:
+                    self._decide(inquiry, Stage.OWN)
+            elif is_first:
+                self._plan(inquiry, 0)
+
+    def _pass(self, inquiry: _Inquiry, member: str) -> None:
+        """Never rely on this member for this event again."""
+        inquiry.unaware.add(member)
+        self._drop(inquiry, member)
+
+    def _drop(self, inquiry: _Inquiry, member: str) -> None:
+        if member == next(iter(inquiry.asked)):
+            inquiry.silences = 0
+        del inquiry.asked[member]
+        self._guessed.get(member, {}).pop(inquiry, None)
+
+    def _decide(self, inquiry: _Inquiry, stage: Stage) -> None:
+        for member in list(inquiry.asked):
+            self._drop(inquiry, member)
+        inquiry.entry.stage, inquiry.due = stage, math.inf
+        del self._inquiries[inquiry.entry]
+        self._by_digest[inquiry.digest].remove(inquiry)
+        if not self._by_digest[inquiry.digest]:
+            del self._by_digest[inquiry.digest]
+        self._decided(inquiry.entry)
