@@ -28,6 +28,7 @@ class SweptMachine(VirtualMachine):
         self.reactor = _Reactor(fleet, process.key)
         self.driver = _Driver(fleet, process, self.reactor)
         self.threads = _NoThreads(fleet, process.key)
+        self.log_suffix = f".{process.key}"
 
     def wall_clock(self):
         wrong = self.cluster.mishaps.current(CLOCK, self.process.key)
