@@ -31,6 +31,8 @@ class Due(Enum):
     """Ask a member for definitions of services."""
     SERVICES = auto()
     """Give members the services that were fetched."""
+    DEFINITIONS = auto()
+    """The definitions of a member's services are overdue."""
     ISOLATED = auto()
     """Log again that no other member is alive."""
 

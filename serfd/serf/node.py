@@ -162,6 +162,8 @@ class Node:
                     self.layer.services.fetches.due()
                 case Due.SERVICES:
                     self.layer.services.review()
+                case Due.DEFINITIONS:
+                    self.layer.services.overdue()
                 case Due.ISOLATED:
                     self.layer.trust_rule.log_change()
 

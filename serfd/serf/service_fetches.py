@@ -13,7 +13,6 @@ from serfd.gossip.peer import Peer
 from serfd.limits import Backoff, Bucket
 from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.fetch_sources import OWNER_AFTER, FetchSources
-from serfd.text import shown
 from serfd.timers import Timers
 from serfd.wire.service_messages import decode_answer
 
@@ -21,8 +20,6 @@ FETCHES_MAX = 3
 """Fetches that a node makes at the same time."""
 BATCH = 32
 """Digests in one fetch; its answer is decoded in one iteration of the reactor."""
-PATIENCE = 21
-"""Tries, in four to five seconds, after which definitions count as unavailable."""
 ACKS_FREE = 24
 """Requests to agents that merely ack which do not count as tries, in a large cluster."""
 PAUSE_MAX = 30.0
@@ -37,8 +34,8 @@ class FetchListener(Protocol):
     def definitions_arrived(self, digest: bytes, data: bytes, owner: str) -> bool:
         """Keep definitions; return False if there is no room."""
 
-    def try_over(self, names: Iterable[str], *, is_hopeless: bool) -> None:
-        """These members' definitions were asked for; `is_hopeless`: others lack them too."""
+    def try_over(self, names: Iterable[str]) -> None:
+        """These members' definitions were asked for, with or without success."""
 
 
 class _Want:
@@ -48,7 +45,7 @@ class _Want:
         self.owners: dict[str, Peer] = {}
         self.tries = self.acks = 0
         self.is_denied = False
-        """Whether an owner or a serfd node has answered that it lacks them."""
+        """Whether a member has answered a request for them, and did not have them."""
 
     @property
     def owner(self) -> Peer:
@@ -106,6 +103,10 @@ class ServiceFetches:
         """Whether an answer about these definitions is awaited."""
         return digest in self._wants and digest not in self._next_tries
 
+    def is_denied(self, digest: bytes) -> bool:
+        """Whether a member has answered without these definitions, so TCP works on this node."""
+        return digest in self._wants and self._wants[digest].is_denied
+
     def due(self) -> None:
         """Start a fetch. Its first digest decides who is asked; the others ride along."""
         batch: dict[bytes, _Want] = {}
@@ -132,6 +133,9 @@ class ServiceFetches:
         for position, (digest, want) in enumerate(batch.items()):
             if self._wants.get(digest) is not want:
                 continue
+            # An answer that is full may lack definitions that the member has.
+            is_refused = found is not None and digest not in found and not (found and position)
+            want.is_denied |= is_refused or fetch.is_acked
             if found and digest in found:
                 if self._listener.definitions_arrived(digest, found[digest], want.owner.name):
                     del self._wants[digest]
@@ -145,12 +149,8 @@ class ServiceFetches:
                 want.acks += 1
                 self._next_tries.set(digest, self._context.time.now)
             else:
-                is_no_serfd = fetch.is_acked and source == want.owner.address
-                if found is not None or is_no_serfd:
-                    want.is_denied = True
                 self._missed(digest, want)
-            is_hopeless = want.is_denied and want.tries >= PATIENCE and digest in self._wants
-            self._listener.try_over(want.owners, is_hopeless=is_hopeless)
+            self._listener.try_over(want.owners)
         if len(self._wants) == wanted:
             self._fruitless.charge(self._context.time.now, 1)
         self._schedule()
@@ -172,13 +172,6 @@ class ServiceFetches:
         owner = want.owner
         if want.tries % 2 == 0:  # Of several owners, the next one is asked.
             want.owners[owner.name] = want.owners.pop(owner.name)
-        if want.tries == PATIENCE:
-            self._context.log.warn_limited(
-                "fetch",
-                "Cannot fetch the services of %s from any member; is TCP to %s open?",
-                shown(owner.name),
-                owner.address,
-            )
         if want.tries <= OWNER_AFTER:
             pause = self._while_spreading.pause(want.tries)
         else:

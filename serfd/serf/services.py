@@ -1,11 +1,13 @@
 """The services of all members, kept in step with the tag by which each announces its own."""
 
 from collections.abc import Iterable, Sequence
-from itertools import islice
+from itertools import islice, zip_longest
+
+from msgspec.structs import replace
 
 from serfd.config.settings import GossipConfig
 from serfd.errors import CommandError
-from serfd.events import SERVICES_TAG, Service
+from serfd.events import HEALTHS, SERVICES_TAG, Service
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.merges import SLICE_GAP
 from serfd.serf.deadlines import Due, SerfContext
@@ -16,11 +18,14 @@ from serfd.serf.service_fetches import ServiceFetches
 from serfd.serf.service_store import MEMORY_MAX, ServiceStore
 from serfd.serf.trust import TrustRule
 from serfd.text import shown
+from serfd.timers import Timers
 from serfd.wire import service_messages as wire
 from serfd.wire.service_messages import DEFINITIONS_MAX, INSTANCES_MAX, Announcement
 
 SLICE = 32
 """Members that get their fetched services in one iteration of the reactor."""
+WAIT_MAX = 5.0
+"""Seconds for which a node waits for a member's definitions before it does without them."""
 
 
 class Services:
@@ -49,6 +54,10 @@ class Services:
         """By member, the digest of the services in its record."""
         self.lacking: dict[str, Announcement] = {}
         """By member, what is being fetched."""
+        self._deadlines: Timers[str] = Timers()
+        """When the definitions of each of these members are overdue; missing once they are."""
+        self._previous: dict[str, tuple[Service, ...]] = {}
+        """The services that such a member keeps meanwhile, with their last certain health."""
         self._to_review: dict[str, None] = {}
         context.sizes.add("members with services", self._shown, lambda: len(members))
         context.sizes.add("members whose services are lacking", self.lacking, lambda: len(members))
@@ -111,6 +120,8 @@ class Services:
         lacked = self.lacking.get(name)
         if lacked is not None and lacked.digest == announced.digest:
             self.lacking[name] = announced
+            if _has_worsened(lacked, announced):
+                self._lower_health(record, announced)
         # A running fetch ends first, or a member that keeps changing would never be shown.
         elif lacked is None or not self.fetches.is_asking(lacked.digest):
             self._cancel(name)
@@ -118,10 +129,19 @@ class Services:
             self._store.retain(announced.digest)
             self.fetches.want(announced.digest, record.peer)
             self._trust_rule.services_lacking(name, has_previous=name in self._shown)
+            # The member may have removed an instance that was withdrawn, so that one stays so.
+            self._previous[name] = record.services
+            if lacked is None:
+                self._deadlines.set(name, self._context.time.now + WAIT_MAX)
+                self._set_timer()
+        if name not in self._deadlines:
+            self._do_without(record, announced)
 
     def give_up(self, name: str) -> None:
         """Fetch nothing more for a member."""
         self._cancel(name)
+        self._deadlines.cancel(name)
+        self._previous.pop(name, None)
         self._trust_rule.services_settled(name)
 
     def forget(self, name: str) -> None:
@@ -145,14 +165,22 @@ class Services:
         self._store.add(digest, data, services)
         return True
 
-    def try_over(self, names: Iterable[str], *, is_hopeless: bool) -> None:
+    def try_over(self, names: Iterable[str]) -> None:
         """Look at these members again."""
         for name in names:
             self._to_review[name] = None
-            if is_hopeless:
-                self._trust_rule.services_settled(name)
         if Due.SERVICES not in self._context.timers:
             self._context.timers.set(Due.SERVICES, self._context.time.now)
+
+    def overdue(self) -> None:
+        """The deadline for the definitions of some members has passed."""
+        while (name := self._deadlines.pop_due(self._context.time.now)) is not None:
+            record = self._members.get(name)
+            assert record is not None
+            line = "Cannot fetch the services of %s from any member; is TCP to %s open?"
+            self._context.log.warn_limited("fetch", line, shown(name), record.peer.address)
+            self.try_over([name])
+        self._set_timer()
 
     def review(self) -> None:
         """Give a slice of members the services that have arrived."""
@@ -170,6 +198,30 @@ class Services:
         if self._to_review:
             self._context.timers.set(Due.SERVICES, self._context.time.now + SLICE_GAP)
 
+    def _set_timer(self) -> None:
+        if (due := self._deadlines.next_deadline()) is not None:
+            self._context.timers.set(Due.DEFINITIONS, due)
+
+    def _do_without(self, record: Record, announced: Announcement) -> None:
+        """A member's definitions are overdue: let neither its health nor trust wait for them."""
+        name = record.peer.name
+        self._lower_health(record, announced)
+        # If several members were asked and none has answered, the fault is probably on this node,
+        # and its catalog would be empty.
+        is_only_source = self._memberlist.table.present <= 2
+        if is_only_source or self.fetches.is_denied(self.lacking[name].digest):
+            self._trust_rule.services_settled(name)
+
+    def _lower_health(self, record: Record, announced: Announcement) -> None:
+        """Give each previous instance the worst announced health, since any may be the one."""
+        worst = max(_healths(announced), default=0)
+        services = tuple(
+            replace(each, health=HEALTHS[worst]) if HEALTHS.index(each.health) < worst else each
+            for each in self._previous[record.peer.name]
+        )
+        if services != record.services:
+            self._members.set_services(record.peer.name, services)
+
     def _show(self, name: str, announced: Announcement | None) -> None:
         old = self._shown.pop(name, None)
         if announced is not None:
@@ -186,3 +238,13 @@ class Services:
             self._to_review.pop(name, None)
             self.fetches.cancel(lacked.digest, name)
             self._store.release(lacked.digest)
+
+
+def _healths(announced: Announcement) -> list[int]:
+    """Return the health of each instance as an index of `HEALTHS`, up to the last unwell one."""
+    return [announced.healths >> at & 3 for at in range(0, announced.healths.bit_length(), 2)]
+
+
+def _has_worsened(before: Announcement, after: Announcement) -> bool:
+    pairs = zip_longest(_healths(before), _healths(after), fillvalue=0)
+    return any(old < new for old, new in pairs)

@@ -9,6 +9,7 @@ from serfd.config.settings import Config
 from serfd.errors import CommandError
 from serfd.events import HEALTHS, SERVICES_TAG, MemberEvent, Service, Status, Trust
 from serfd.serf import service_fetches, service_store
+from serfd.serf.services import WAIT_MAX
 from serfd.sim.cluster import Cluster
 from serfd.wire import service_messages as wire
 from serfd.wire.swim_messages import Ack, encode
@@ -137,6 +138,64 @@ def test_the_previous_services_stay_until_the_new_ones_arrive(monkeypatch, caplo
     assert "Cannot fetch the services of" in caplog.text
     monkeypatch.undo()
     spread(cluster, "n0", API, limit=service_fetches.PAUSE_MAX)
+
+
+def healths(cluster, name, by):
+    return [each.health for each in seen(cluster, name, by)]
+
+
+@pytest.mark.parametrize("after", [0.5, 60])
+def test_an_instance_is_withdrawn_and_offered_again_while_definitions_cannot_be_fetched(after):
+    cluster, events = make(3, 1), []
+    spread(cluster, "n0", WEB)
+    with cluster.network.without_streams("n0"):
+        publish(cluster, "n0", API, WEB)
+        cluster.pass_time(after)
+        assert seen(cluster, "n0", "n1") == (WEB,)
+        cluster.processes["n1"].listeners.append(events.append)
+        for health in ("critical", "passing"):
+            publish(cluster, "n0", API, replace(WEB, health=health))
+            cluster.pass_time(0.3 if health == "critical" else WAIT_MAX)
+            assert healths(cluster, "n0", "n1") == [health]
+            assert events[-1].members[0].services[0].health == health
+
+
+def test_a_new_instance_that_starts_as_critical_withdraws_no_other_before_the_deadline():
+    cluster = make(3, 1)
+    spread(cluster, "n0", WEB)
+    with cluster.network.without_streams("n0"):
+        # Further changes do not put the deadline off.
+        for port in range(1, 10):
+            publish(cluster, "n0", replace(API, port=port, health="critical"), WEB)
+            cluster.pass_time(WAIT_MAX / 10)
+            assert healths(cluster, "n0", "n1") == ["passing"]
+        cluster.pass_time(WAIT_MAX / 5)
+        assert healths(cluster, "n0", "n1") == ["critical"]
+    spread(cluster, "n0", API, WEB, limit=15)
+
+
+def test_a_withdrawn_instance_that_was_removed_is_not_offered_again():
+    cluster = make(3, 1)
+    spread(cluster, "n0", replace(WEB, health="maint"), API)
+    with cluster.network.without_streams("n0"):
+        publish(cluster, "n0", API)
+        cluster.pass_time(3 * WAIT_MAX)
+        assert healths(cluster, "n0", "n1") == ["maint", "passing"]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_member_whose_streams_hang_delays_a_newcomer_only_until_the_deadline(size):
+    cluster = make(size, 1)
+    node = newcomer(cluster)
+    publish(cluster, "n0", WEB)
+    cluster.run_until(lambda: node.member_count > 1, 1, every=0.0001)
+    with cluster.network.without_streams("n0"):
+        for process in cluster.running[1:-1]:
+            only_acks(process)
+        publish(cluster, "n0", API)
+        cluster.pass_time(WAIT_MAX - 1)
+        assert node.trust is Trust.FETCHING
+        cluster.run_until(lambda: node.trust, 1.5)
 
 
 @pytest.mark.parametrize("outage", [20, 100])
