@@ -77,14 +77,17 @@ def test_a_stale_alive_message_does_not_revive_a_member(
     assert state(one, "n3") is State.ALIVE
 
 
-def test_a_member_that_a_very_late_alive_message_revives_fails_again() -> None:
+def test_a_very_late_alive_message_revives_only_a_member_that_answers() -> None:
     one = OneNode("n2", "n3")
     one.hear(Dead(1, "n3", "n2"))
     one.run_until(31.0, answering=["n2"])
     one.events()
     one.hear(OneNode.alive("n3"))
-    one.run_until(31.0 + checks.detection_bound(Config().gossip, 3, score=0), answering=["n2"])
-    assert one.events() == [("member-join", ["n3"]), ("member-failed", ["n3"])]
+    one.run_until(60.0, answering=["n2"])
+    assert one.events() == []
+    one.hear(OneNode.alive("n3"))
+    one.run_until(61.0, answering=["n2", "n3"])
+    assert one.events() == [("member-join", ["n3"])]
 
 
 def test_a_node_that_is_cut_off_lists_all_others_as_failed_and_is_isolated() -> None:

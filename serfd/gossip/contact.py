@@ -71,6 +71,8 @@ class Contact:
         """Whether the first state has come, but other addresses of a join may still answer. The
         first may be from a node that has just restarted too. This lasts two probe intervals at
         most."""
+        self.was_away = False
+        """Whether this node has slept or was cut off since it last got a state on request."""
         self._met_at = math.inf
         self._joins = 0
         self._pings = acks.open_pings("connectivity pings", CHECK_PINGS_MAX, self._acked)
@@ -92,8 +94,12 @@ class Contact:
 
     def doubt(self, peer: Peer) -> None:
         """A member is declared failed although nobody answers."""
-        self.lacks_state = True
+        self.lacks_state = self.was_away = True
         self.doubtful[peer.name] = (peer, CHECKS)
+
+    def woke_up(self) -> None:
+        """This process was suspended for so long that members may have ended unnoticed."""
+        self.was_away = True
 
     def settled(self, name: str) -> None:
         """A member is back, or has left."""
@@ -118,6 +124,7 @@ class Contact:
         if self.lacks_state and not self.has_met:
             self.is_meeting, self._met_at = self._joins > 0 or not asked, self._context.time.now
         self.has_met = True
+        self.was_away &= not asked
         self.lacks_state = False
         self._state_asked_at = -math.inf
         self._prober.answered()

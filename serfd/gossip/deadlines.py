@@ -23,6 +23,8 @@ class Due(Enum):
     """Exchange full state with a member."""
     MERGE = auto()
     """Merge the next slice of a peer's state."""
+    DISPUTES = auto()
+    """Ping again the members of which it is disputed whether they are alive."""
     HEARTBEAT = auto()
     """Tell this node's watchers that it is alive."""
 

@@ -32,6 +32,10 @@ class Doubted(NamedTuple):
     why: str
 
 
+class Hearsay(NamedTuple):
+    """The member has ended, and the rumour may be older than that: ask the member."""
+
+
 class Refute(NamedTuple):
     """The rumour is about this node and wrong: announce an incarnation above this one."""
 
@@ -73,6 +77,8 @@ class Gone(NamedTuple):
     peer: Peer
 
 
-AliveDecision: TypeAlias = Ignored | Refused | Crowded | Doubted | Refute | Conflict | Revived
+AliveDecision: TypeAlias = (
+    Ignored | Refused | Crowded | Doubted | Hearsay | Refute | Conflict | Revived
+)
 SuspectDecision: TypeAlias = Ignored | Doubted | Refute | Accused | Suspected
 DeadDecision: TypeAlias = Ignored | Doubted | Refute | Gone

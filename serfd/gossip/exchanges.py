@@ -365,6 +365,7 @@ class Exchanges:
         assert exchange.head is not None
         if isinstance(exchange.purpose, TcpPing | Fetch | StreamTest):
             self._close(exchange)
+            self._failed(exchange, "it answered a ping with its state")
             return
         if isinstance(exchange.purpose, Inbound):
             # The answer goes out before anything is merged, so that a failing merge does not cost
@@ -389,6 +390,7 @@ class Exchanges:
                 ack = Ack(ping.seq, self._listener.stream_pinged(ping, exchange.peer))
                 self._write(exchange.stream, encode(ack), calling=False)
         self._close(exchange)
+        self._failed(exchange, "it answered with a ping")
 
     def _answer_fetch(self, exchange: Exchange, request: bytes) -> None:
         try:
@@ -404,6 +406,7 @@ class Exchanges:
             self._close(exchange)
         else:
             self._close(exchange)
+            self._failed(exchange, "it answered with a user message")
             self._delegate.message_received(payload, exchange.peer)
 
     def _ack_received(self, exchange: Exchange, ack: Ack) -> None:
@@ -415,6 +418,8 @@ class Exchanges:
         self._close(exchange)
         if isinstance(purpose, TcpPing) and ack.seq == purpose.probe.seq:
             purpose.probe.reached_by_stream = True
+        elif isinstance(purpose, PushPull):
+            self._failed(exchange, "it answered with an ack")
 
     def _error_received(self, exchange: Exchange, reason: str) -> None:
         self._close(exchange)

@@ -9,6 +9,7 @@ from copy import copy
 from functools import lru_cache
 from random import Random
 
+from serfd.bounded import BoundedMap
 from serfd.effects import Address
 from serfd.gossip.decisions import (
     Accused,
@@ -18,6 +19,7 @@ from serfd.gossip.decisions import (
     DeadDecision,
     Doubted,
     Gone,
+    Hearsay,
     Ignored,
     Refused,
     Refute,
@@ -35,6 +37,8 @@ MEMBERS_MAX = 100_000
 STATE_SIZE_MAX = 7_864_320
 """Bytes of all entries in a state exchange: 7.5 MiB, or 100,000 short ones. Together with events
 and status times, they stay below the 20 MiB that a peer accepts in encrypted form."""
+TOMBSTONES_MAX = 8192
+"""Members whose end is remembered after they have left the table; the oldest are forgotten."""
 SILENT_DRAWS = 16
 """Members that are looked at to find one that has never answered. If invented members have filled
 the table, almost all of them are like that."""
@@ -80,6 +84,8 @@ class MemberTable:
         self._reach = Reach()
         self._peers: dict[str, Peer] = {local.name: local}
         self._order: list[Peer] = [local]
+        self.tombstones: BoundedMap[str, int] = BoundedMap(TOMBSTONES_MAX)
+        """The highest known incarnation of each member that has ended and left the table."""
         self._probe_index = 0
         self._gossip_index = 0
         self._present = 0
@@ -159,11 +165,18 @@ class MemberTable:
         return self._own_alive()
 
     def alive(
-        self, rumour: Alive, now: float, rng: Random, *, moves: bool = False
+        self,
+        rumour: Alive,
+        now: float,
+        rng: Random,
+        *,
+        moves: bool = False,
+        is_first_hand: bool = False,
     ) -> AliveDecision:
         """Decide about a rumour that a member is alive (spec/gossip 5.3).
 
         `moves`: the old address of the name is silent, so the name may move to the new one.
+        `is_first_hand`: the member has just been heard at the address in the rumour.
         """
         is_self = rumour.node == self.local.name
         if is_self and self.leaving:
@@ -173,6 +186,7 @@ class MemberTable:
         peer = self._peers.get(rumour.node)
         if peer is not None and self._is_over(peer, now):
             # Other nodes may have forgotten it a few seconds earlier, and believe its new life.
+            self._bury(peer.name, peer.incarnation)
             self.remove(peer, now)
             peer = None
         is_elsewhere = peer is not None and (rumour.port != peer.port or rumour.addr != peer.addr)
@@ -186,6 +200,8 @@ class MemberTable:
             if (fault := self._reach.alive(rumour.node, rumour.incarnation, held, now)) is not None:
                 return Refused(fault) if peer is None or is_elsewhere else Doubted(peer, fault)
             self.has_leapt = True
+        if is_new and not (is_first_hand or is_elsewhere) and self._is_hearsay(rumour, peer):
+            return Hearsay()
         if peer is None:
             size = self.size + _size(rumour.node, rumour.addr, rumour.meta)
             if len(self._order) >= self._members_max or size > STATE_SIZE_MAX:
@@ -280,8 +296,14 @@ class MemberTable:
         for at, peer in enumerate(self._order):
             if self._is_over(peer, now):
                 self._probe_index -= at < probed
+                self._bury(peer.name, peer.incarnation)
                 self._drop(peer)
         self._order = [peer for peer in self._order if peer.name in self._peers]
+
+    def note_end(self, name: str) -> None:
+        """A peer lists a member as failed or left that this node may never have known."""
+        if name not in self._peers and name not in self.tombstones and name_fault(name) is None:
+            self.tombstones[name] = 0
 
     def may_move(self, peer: Peer, now: float) -> bool:
         """Whether the member's name may move to another address if the old one is silent."""
@@ -380,6 +402,8 @@ class MemberTable:
             return Refused(f"there are members of {self.size} bytes already")
         self.size += growth
         self.version += 1
+        if self.tombstones and rumour.incarnation >= self.tombstones.get(peer.name, 0):
+            self.tombstones.pop(peer.name, None)
         joined = not peer.is_present
         is_updated = not joined and (is_elsewhere or rumour.meta != peer.meta)
         before = copy(peer) if is_updated else None
@@ -436,6 +460,18 @@ class MemberTable:
         del self._peers[peer.name]
         self.size -= _size(peer.name, peer.addr, peer.meta)
         self.version += 1
+
+    def _bury(self, name: str, incarnation: int) -> None:
+        self.tombstones.renew(name, max(incarnation, self.tombstones.get(name, 0)))
+
+    def _is_hearsay(self, rumour: Alive, peer: Peer | None) -> bool:
+        """Whether a rumour that would revive a member may be older than the member's end."""
+        highest = self.tombstones.get(rumour.node)
+        if highest is None:
+            return False
+        # n3 ends at incarnation 5, starts again at 1, and ends again. A rumour from its first life
+        # now looks newer than the entry in the table.
+        return peer is None or peer.incarnation < rumour.incarnation <= highest
 
     def _is_over(self, peer: Peer, now: float) -> bool:
         """Whether a member died or left so long ago that it is forgotten."""

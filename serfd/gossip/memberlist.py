@@ -29,13 +29,14 @@ from serfd.gossip.deadlines import (
     StreamReadable,
     SuspicionExpired,
 )
+from serfd.gossip.disputes import Disputes
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.examiner import Examiner
 from serfd.gossip.exchange import Exchange, Fetch
 from serfd.gossip.exchanges import ExchangeDelegate, Exchanges
 from serfd.gossip.heartbeats import Heartbeats
 from serfd.gossip.join import JoinRun
-from serfd.gossip.member_table import MemberTable
+from serfd.gossip.member_table import TOMBSTONES_MAX, MemberTable
 from serfd.gossip.merges import MergeDelegate, Merges
 from serfd.gossip.outbox import Outbox, OutboxOwner
 from serfd.gossip.peer import Peer, State
@@ -119,6 +120,7 @@ class Memberlist:
             forget_after=config.gossip_to_the_dead_time,
             upgraded=delegate.member_upgraded,
         )
+        context.sizes.add("tombstones", table.tombstones, TOMBSTONES_MAX)
         self.outbox = Outbox(
             context,
             config,
@@ -159,6 +161,14 @@ class Memberlist:
         self.contact = Contact(
             context, config, table, acks=acks, prober=self._prober, exchanges=self._exchanges
         )
+        self._disputes = Disputes(
+            context,
+            config,
+            acks=acks,
+            prober=self._prober,
+            exchanges=self._exchanges,
+            decided=self._dispute_decided,
+        )
         self._rumours = Rumours(
             context,
             config,
@@ -169,6 +179,7 @@ class Memberlist:
             prober=self._prober,
             exchanges=self._exchanges,
             contact=self.contact,
+            disputes=self._disputes,
             listener=delegate,
             dropped=self._dropped,
             symptoms=self.symptoms,
@@ -263,6 +274,7 @@ class Memberlist:
         due = self._context.timers.next_deadline()
         self.symptoms.check_delay(due)
         if due is not None and now - due >= TIME_LOST:
+            self.contact.woke_up()
             self._exchanges.catch_up(now - due)
         while (timer := self._context.timers.pop_due(now)) is not None:
             match timer:
@@ -280,6 +292,8 @@ class Memberlist:
                     self._prober.relay_overdue(seq)
                 case SuspicionExpired(name):
                     self._rumours.suspicion_due(name)
+                case Due.DISPUTES:
+                    self._disputes.round_due()
                 case Due.FLOOD:
                     for parts, to in self.outbox.flood_round(self._prober.missed_at):
                         self._sender.send(parts, to)
@@ -447,6 +461,9 @@ class Memberlist:
     def _heard_again(self) -> None:
         self._rumours.heard_again()
 
+    def _dispute_decided(self) -> None:
+        self._merges.finish_decided()
+
     def _handle(self, message: Message, source: Address, packet_size: int) -> None:
         match message:  # The most frequent first.
             case User():
@@ -465,6 +482,7 @@ class Memberlist:
                 self._prober.relay_ping(message, source)
             case Nack(seq):
                 self._prober.nacked(seq)
+                self._disputes.nacked(seq)
 
     def _pinged(self, ping: Ping, source: Address, packet_size: int) -> None:
         if ping.ballot:

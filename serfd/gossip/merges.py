@@ -1,18 +1,19 @@
 """Merging peers' states, slice by slice, so that a large cluster does not stall the reactor."""
 
-from collections.abc import Iterable, Iterator
-from typing import Protocol
+from collections.abc import Collection, Generator, Iterable, Iterator
+from typing import NamedTuple, Protocol
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.contact import Contact
 from serfd.gossip.deadlines import Due, GossipContext
+from serfd.gossip.disputes import Dispute
 from serfd.gossip.exchange import Exchange, Inbound, PushPull
 from serfd.gossip.incarnations import LEAP_MAX
 from serfd.gossip.join import JoinRun
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.outbox import Outbox
-from serfd.gossip.peer import State, versions_misfit
+from serfd.gossip.peer import Peer, State, versions_misfit
 from serfd.gossip.prober import Prober
 from serfd.gossip.rumours import NAME_LOGGED_MAX, Rumours
 from serfd.gossip.stream_limits import HeldBytes
@@ -72,8 +73,8 @@ class Merge:
     """A peer's full state that is being merged."""
 
     __slots__ = (
-        "_states", "asked", "held", "is_news", "join", "member", "other_key", "peer", "present",
-        "rest", "user_state", "with_join",
+        "_states", "asked", "disputes", "held", "is_news", "join", "member", "other_key", "peer",
+        "present", "present_there", "rest", "user_state", "with_join",
     )  # fmt: skip
 
     def __init__(
@@ -101,6 +102,10 @@ class Merge:
         self.rest: Iterator[None] | None = None
         """Merges the state of the layer above, step by step; set once every member is merged."""
         self.is_news = is_news
+        self.present_there: set[str] = set()
+        """The members that the peer lists as alive or suspect."""
+        self.disputes: list[Dispute] = []
+        """About the members that the state would revive; the merge ends when they are decided."""
 
     @property
     def is_over(self) -> bool:
@@ -114,12 +119,20 @@ class Merge:
         return taken
 
 
+class Listing(NamedTuple):
+    """The members in the layer above's part of a state, which remembers them long after gossip."""
+
+    names: Collection[str] = ()
+    """The members in any status."""
+    left: Collection[str] = ()
+
+
 class MergeDelegate(Protocol):
     """What merging asks of the layer above."""
 
     def merge_remote_state(
         self, state: bytes, source: Address, *, join: bool, asked: bool
-    ) -> Iterator[None]:
+    ) -> Generator[None, None, Listing]:
         """Merge the layer above's part of a peer's state; `asked`: this node asked for it.
 
         Each `next` merges a part, within a few milliseconds.
@@ -167,7 +180,11 @@ class Merges:
         self._held = held
         self._delegate = delegate
         self._waiting: list[Merge] = []
-        context.sizes.add("states to merge", self._waiting, MERGES_MAX)
+        self._disputed: list[Merge] = []
+        """The states that are merged, except for members that have to answer first."""
+        context.sizes.add(
+            "states to merge", lambda: len(self._waiting) + len(self._disputed), MERGES_MAX
+        )
         self._shares = HostShares(MERGES_MAX, MERGES_SHARE)
         self._growth = Growth()
 
@@ -207,6 +224,24 @@ class Merges:
             self._context.timers.set(Due.MERGE, self._context.time.now + SLICE_GAP)
             return
         self._outbox.schedule()
+        self._disputed.append(merge)
+        self._shares.take(merge.peer.host)
+        self.finish_decided()
+
+    def finish_decided(self) -> None:
+        """Finish each merge whose disputes are all decided.
+
+        Until then the list of members is incomplete, so no join ends, and trust does not return.
+        """
+        for merge in list(self._disputed):
+            while merge.disputes and merge.disputes[-1].is_over:
+                merge.disputes.pop()
+            if not merge.disputes:
+                self._disputed.remove(merge)
+                self._shares.give_back(merge.peer.host)
+                self._finish(merge)
+
+    def _finish(self, merge: Merge) -> None:
         if self._is_from_another_node(merge):
             self._contact.state_merged(asked=merge.asked)
         if merge.with_join:
@@ -241,22 +276,56 @@ class Merges:
                     break
             if not merge.is_over:
                 return True
-            merge.rest = iter(())
-            if merge.user_state:
-                merge.rest = self._delegate.merge_remote_state(
-                    merge.user_state, merge.peer, join=merge.with_join, asked=merge.asked
-                )
+            merge.rest = self._merge_rest(merge)
         return next(merge.rest, _OVER) is not _OVER
+
+    def _merge_rest(self, merge: Merge) -> Iterator[None]:
+        """Merge the layer above's part, and then ask the members that the peer knows to be gone."""
+        if not merge.user_state:
+            return
+        listing = yield from self._delegate.merge_remote_state(
+            merge.user_state, merge.peer, join=merge.with_join, asked=merge.asked
+        )
+        table, was_away = self._table, self._contact.was_away
+        gone = [name for name in listing.names if name not in merge.present_there]
+        if was_away and merge.asked and listing.names:
+            # After a day the peer has reaped them, and its state does not mention them at all.
+            gone += [peer.name for peer in table if peer.name not in listing.names]
+        disputed: list[Peer] = []
+        for count, name in enumerate(gone, 1):
+            peer = table.get(name)
+            if peer is None:
+                table.note_end(name)
+            elif peer.is_present and peer is not table.local:
+                disputed.append(peer)
+            if not count % SLICE:
+                yield
+        # If n1 was cut off, it lists all as failed, and n2 must not take its word for one that
+        # happens to pause. So the smaller side of a split believes the larger one, not the reverse.
+        is_credible = was_away or len(disputed) < len(merge.present_there)
+        for count, peer in enumerate(disputed, 1):
+            has_left = peer.name in listing.left
+            self._rumours.ended_elsewhere(peer, has_left=has_left, is_credible=is_credible)
+            if not count % SLICE:
+                yield
+        merge.present_there.clear()
 
     def _merge_state(self, s: NodeState, merge: Merge) -> None:
         """Merge one entry of a peer's state (spec/gossip 5.6)."""
         source = merge.peer
         if merge.asked and (s.incarnation >= LEAP_MAX or self._table.has_leapt):
             self._rumours.answered(s.name, s.incarnation, source)
+        if s.state <= State.SUSPECT:
+            merge.present_there.add(s.name)
         match s.state:
             case State.ALIVE:
                 rumour = Alive(s.incarnation, s.name, s.addr, s.port, s.meta, s.vsn)
-                self._rumours.alive(rumour, source, is_news=merge.is_news)
+                dispute = self._rumours.alive(rumour, source, is_news=merge.is_news)
+                if dispute is not None:
+                    # Gossip reaches all nodes at once, so it leads to direct pings only. A member
+                    # that those do not reach gets its chance here.
+                    dispute.is_thorough = True
+                    merge.disputes.append(dispute)
             case State.LEFT:
                 self._rumours.dead(Dead(s.incarnation, s.name, s.name), source)
             case _:

@@ -5,6 +5,7 @@
 
 import logging
 from collections.abc import Hashable, KeysView, Sequence
+from functools import partial
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
@@ -21,12 +22,14 @@ from serfd.gossip.decisions import (
     Crowded,
     Doubted,
     Gone,
+    Hearsay,
     Ignored,
     Refused,
     Refute,
     Revived,
     Suspected,
 )
+from serfd.gossip.disputes import Dispute, Disputes
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.incarnations import LEAP_MAX
@@ -88,6 +91,7 @@ class Rumours:
         prober: Prober,
         exchanges: Exchanges,
         contact: Contact,
+        disputes: Disputes,
         listener: MemberListener,
         dropped: DroppedInput,
         symptoms: Symptoms,
@@ -101,6 +105,7 @@ class Rumours:
         self._prober = prober
         self._exchanges = exchanges
         self._contact = contact
+        self._disputes = disputes
         self._listener = listener
         self._dropped = dropped
         self._symptoms = symptoms
@@ -128,17 +133,20 @@ class Rumours:
 
     # Rumours of others.
 
-    def alive(self, rumour: Alive, source: Address, *, is_news: bool = True) -> None:
-        """A member is said to be alive; `is_news`: others may not know it yet."""
+    def alive(self, rumour: Alive, source: Address, *, is_news: bool = True) -> Dispute | None:
+        """A member is said to be alive; `is_news`: others may not know it yet.
+
+        Return the dispute, if the member has to answer before the rumour is believed.
+        """
         peer = self._table.get(rumour.node)
         if peer is not None and peer.is_alive_as(rumour):
-            return  # Most rumours are copies.
+            return None  # Most rumours are copies.
         if not self._is_let_in(rumour, source):
-            return
-        if is_news or peer is not None:
-            self._alive(rumour, source)
-        else:
-            self._alive_known_to_all(rumour, source)
+            return None
+        if is_news or peer is not None or rumour.node in self._table.tombstones:
+            return self._alive(rumour, source)
+        self._alive_known_to_all(rumour, source)
+        return None
 
     def suspect(self, rumour: Suspect, source: Address) -> None:
         """A member is said to be silent."""
@@ -191,6 +199,17 @@ class Rumours:
                 self._listener.member_left(peer)
                 self.conflicts.holder_gone(peer)
 
+    def ended_elsewhere(self, peer: Peer, *, has_left: bool, is_credible: bool) -> None:
+        """A peer knows of the end of a member that is present here: ask the member.
+
+        If it is silent, it is suspected. If the peer `is_credible`, it is gone at once, because it
+        has had its time to refute there.
+        """
+        accuser = peer.name if has_left else self._local.name
+        notice = Dead(peer.incarnation, peer.name, accuser)
+        over = partial(self._end_disputed, notice, is_credible=is_credible)
+        self._disputes.add(Dispute(peer, over, is_thorough=True))
+
     def answered(self, name: str, incarnation: int, source: Address) -> None:
         """A member that this node asked for its state says this about another, itself or this node.
 
@@ -214,7 +233,9 @@ class Rumours:
             self._dropped.add("member", source, f"{rumour.node!r} at {refusal}")
         return refusal is None
 
-    def _alive(self, rumour: Alive, source: Address, *, moves: bool = False) -> None:
+    def _alive(
+        self, rumour: Alive, source: Address, *, moves: bool = False, is_first_hand: bool = False
+    ) -> Dispute | None:
         """Believe a rumour if it is right; `moves`: the name has moved to its address.
 
         Spec/gossip 5.3. A rumour about this node may have to be refuted. A rumour that places a
@@ -222,7 +243,7 @@ class Rumours:
         """
         if rumour.port == 0:
             rumour = rumour._replace(port=self._local.port)
-        match self._decide(rumour, moves=moves):  # The most frequent first.
+        match self._decide(rumour, moves=moves, is_first_hand=is_first_hand or moves):
             case Revived(peer, joined, before):
                 peer.told_by = source
                 self._forget_suspicion(peer.name)
@@ -239,6 +260,8 @@ class Rumours:
                 self._refused(rumour.node, why, source)
             case Doubted(peer, why):
                 self._doubted(peer, why, source)
+            case Hearsay():
+                return self._ask_revived(rumour, source)
             case Refute(incarnation):
                 self._refute(incarnation, f"an alive at {rumour.incarnation}")
             case Conflict(held, claimant):
@@ -249,6 +272,38 @@ class Rumours:
                     self._listener.name_conflict(held, claimant)
                 else:
                     self.conflicts.raised(held, claimant)
+        return None
+
+    def _ask_revived(self, rumour: Alive, source: Address) -> Dispute | None:
+        """Believe a rumour about a member that has ended once the member itself is heard."""
+        peer = Peer(rumour.node, rumour.addr, rumour.port, rumour.meta, rumour.vsn)
+        peer.incarnation = rumour.incarnation
+        peer.told_by = source
+        if source == peer.address:
+            return self._alive(rumour, source, is_first_hand=True)
+        dispute = self._disputes.add(Dispute(peer, self._revival_disputed, is_thorough=False))
+        if dispute is not None and dispute.peer.incarnation < peer.incarnation:
+            dispute.peer = peer
+        return dispute
+
+    def _revival_disputed(self, dispute: Dispute) -> None:
+        p = dispute.peer
+        if dispute.has_answered:
+            rumour = Alive(p.incarnation, p.name, p.addr, p.port, p.meta, p.versions)
+            self._alive(rumour, p.told_by or p.address, is_first_hand=True)
+
+    def _end_disputed(self, notice: Dead, dispute: Dispute, *, is_credible: bool) -> None:
+        peer, local = dispute.peer, self._local
+        # Without a witness, this node may be the one that is not heard.
+        if dispute.has_answered or not dispute.is_witnessed:
+            return
+        if self._table.get(peer.name) is not peer or peer.address != dispute.address:
+            return  # The name has moved meanwhile.
+        self._prober.answered()
+        if is_credible:
+            self.dead(notice, local.address)
+        else:
+            self.suspect(Suspect(notice.incarnation, peer.name, local.name), local.address)
 
     def _alive_known_to_all(self, rumour: Alive, source: Address) -> None:
         decision = self._decide(rumour)
@@ -259,18 +314,21 @@ class Rumours:
         elif isinstance(decision, Refused | Crowded):
             self._refused(rumour.node, decision.why, source)
 
-    def _decide(self, rumour: Alive, *, moves: bool = False) -> AliveDecision:
+    def _decide(
+        self, rumour: Alive, *, moves: bool = False, is_first_hand: bool = False
+    ) -> AliveDecision:
         """Let the table decide; if it is full, a member that never answered may give way."""
-        decision = self._table.alive(rumour, self._context.time.now, self._context.rng, moves=moves)
-        if not isinstance(decision, Crowded) or not self._given_up.take(self._context.time.now):
+        now, rng = self._context.time.now, self._context.rng
+        decision = self._table.alive(rumour, now, rng, moves=moves, is_first_hand=is_first_hand)
+        if not isinstance(decision, Crowded) or not self._given_up.take(now):
             return decision
         silent = decision.peer
         was_present = silent.is_present
         self._forget_suspicion(silent.name)
-        self._table.remove(silent, self._context.time.now)
+        self._table.remove(silent, now)
         if was_present:
             self._listener.member_left(silent)
-        return self._table.alive(rumour, self._context.time.now, self._context.rng, moves=moves)
+        return self._table.alive(rumour, now, rng, moves=moves, is_first_hand=is_first_hand)
 
     def _refused(self, name: str, why: str, source: Address) -> None:
         self._dropped.add("member", source, f"{name[:NAME_LOGGED_MAX]!r}: {why}")

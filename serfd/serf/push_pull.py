@@ -1,12 +1,13 @@
 """Serf's part of a state exchange: encoding this node's, merging a peer's (spec/serf 7)."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from operator import itemgetter
 from typing import TypeVar
 
 from serfd.effects import Address
 from serfd.errors import WireError
 from serfd.events import UserEvent
+from serfd.gossip.merges import Listing
 from serfd.serf.deadlines import SerfContext
 from serfd.serf.handled import is_encoding
 from serfd.serf.joins import Joins
@@ -72,7 +73,9 @@ class PushPullMerger:
             )
         )
 
-    def merge(self, state: bytes, source: Address, *, join: bool, asked: bool) -> Iterator[None]:
+    def merge(
+        self, state: bytes, source: Address, *, join: bool, asked: bool
+    ) -> Generator[None, None, Listing]:
         """Merge a peer's state; each `next` merges a part, within a few milliseconds.
 
         `asked`: this node asked for the state.
@@ -83,7 +86,7 @@ class PushPullMerger:
             self._context.log.error_limited(
                 "state", "Failed to decode remote state of %s: %s", source, error
             )
-            return
+            return Listing()
 
         def take(step: Callable[[T], object], part: T) -> None:
             try:
@@ -147,3 +150,4 @@ class PushPullMerger:
                     yield
                 take(step, UserEvent(ltime, name, payload, coalesce=False))
         self._events.exchanged(late=late)
+        return Listing(remote.status_ltimes, left)

@@ -5,13 +5,14 @@ and keys. `Node` feeds both.
 """
 
 import logging
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Generator, Hashable, Mapping, Sequence
 
 from serfd.config.settings import Config
 from serfd.effects import Address, Command, Finish
 from serfd.errors import CommandError, WireError
 from serfd.events import MemberEventKind, UserEvent
 from serfd.gossip.join import JoinRun
+from serfd.gossip.merges import Listing
 from serfd.gossip.outbox import Topic
 from serfd.gossip.peer import Peer
 from serfd.serf import name_conflict
@@ -269,7 +270,7 @@ class SerfLayer:
 
     def merge_remote_state(
         self, state: bytes, source: Address, *, join: bool, asked: bool
-    ) -> Iterator[None]:
+    ) -> Generator[None, None, Listing]:
         """Merge Serf's part of a peer's state, step by step."""
         if not asked and not self.memberlist.contact.has_met and self.memberlist.table.anyone_else:
             self.reconnector.try_lost()  # The peer may be as new as this node.

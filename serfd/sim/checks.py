@@ -300,8 +300,7 @@ def endings(running: Sequence[Process], ended: Iterable[Process]) -> str | None:
     """A member that announced its leave has left for everybody; any other one has failed.
 
     Holds once all agree, unless a member was forced to leave. There are exceptions: all nodes that
-    heard of a leave may have ended, too; a node that was cut off for long may report a member that
-    left meanwhile as alive, which then fails; and a member that left, came back and crashed may be
+    heard of a leave may have ended, too; and a member that left, came back and crashed may be
     shown as left (docs/guarantees).
     """
     for gone in ended:
@@ -329,10 +328,32 @@ def is_end_known(gone: Process, running: Iterable[Process]) -> bool:
         return not any(
             kind is MemberEventKind.LEAVE and at < gone.ended_at for at, kind in reported
         )
-    left = any(kind is MemberEventKind.LEAVE and at > gone.started_at for at, kind in reported)
-    return left and not any(
-        kind is MemberEventKind.JOIN and at > gone.ended_at for at, kind in reported
-    )
+    return any(kind is MemberEventKind.LEAVE and at > gone.started_at for at, kind in reported)
+
+
+def revivals(process: Process, started: Sequence[Process], *, grace: float) -> str | None:
+    """A member that has ended, and whose end a process has reported, does not join it again.
+
+    `started`: all processes of the run. For `grace` seconds after the report, a rumour that the
+    member sent just before its end may still arrive, with a higher incarnation.
+    """
+    reported_at: dict[str, float] = {}
+    for time, event in process.events:
+        if not isinstance(event, MemberEvent):
+            continue
+        for name in (member.name for member in event.members):
+            if event.kind in (MemberEventKind.FAILED, MemberEventKind.LEAVE):
+                reported_at.setdefault(name, time)
+            elif event.kind is MemberEventKind.JOIN and name in reported_at:
+                since = reported_at.pop(name)
+                lives = [one for one in started if one.name == name and one.started_at <= time]
+                is_over = all(not one.is_running and one.ended_at <= since for one in lives)
+                if lives and is_over and time > since + grace:
+                    return (
+                        f"{process.key} revived {name} at {time:.3f} s, though it had reported "
+                        f"its end at {since:.3f} s"
+                    )
+    return None
 
 
 def reports(process: Process, *, coalesced: bool = False) -> str | None:

@@ -39,6 +39,8 @@ BACK = 5.0
 """Seconds until all nodes see that a member is back."""
 LEFT = 2.0
 """Seconds in which a member leaves."""
+CAUGHT_UP = 2.0
+"""Seconds in which a node that wakes up drops the members that have ended meanwhile."""
 ERROR_MAX = 0.5
 """How uncertain a coordinate may be in the end; it starts at 1.5 (spec/serf 14)."""
 PACKETS_MAX = 30_000
@@ -78,6 +80,7 @@ class ScriptedRun:
         self.twins()
         self.partition()
         self.deaf_node()
+        self.sleeper()
         self.reaping(failed)
         for process in self._cluster.running:
             self._cluster.record.fail_on(checks.reports(process))
@@ -321,6 +324,26 @@ class ScriptedRun:
             lambda: self._all_agree() and self._all_heard({"unheard"}),
         )
         self._soon(30.0, f"{deaf} is healthy", lambda: process.machine.health_score == 0)
+
+    def sleeper(self) -> None:
+        """A node sleeps while two members end. It revives neither, and soon drops them itself."""
+        cluster = self._cluster
+        sleeper, crashed, leaver = self._pick(3)
+        ends = {crashed: Status.FAILED, leaver: Status.LEFT}
+        asleep = self._detection_limit + cluster.config.gossip.gossip_to_the_dead_time
+        with cluster.partition([sleeper]):
+            cluster.pause(sleeper, asleep)
+            cluster.kill(crashed)
+            cluster.leave(leaver)
+            cluster.pass_time(asleep - 0.01)
+        self._soon(
+            CAUGHT_UP,
+            f"{sleeper} drops {crashed} and {leaver}",
+            lambda: all(self._is_seen(name, status) for name, status in ends.items()),
+        )
+        self._soon(BACK, f"{sleeper} is back", lambda: self._is_back(sleeper))
+        for process in cluster.running:
+            cluster.record.fail_on(checks.revivals(process, cluster.started, grace=0.0))
 
     def reaping(self, failed: str) -> None:
         """A member that failed long ago is forgotten."""

@@ -119,8 +119,10 @@ def play(
         for island in checks.find_islands(cluster.running):
             cluster.record.fail_on(checks.endings(island, cluster.ended()))
         coalesced = cluster.config.coalesce_period > 0
+        grace = cluster.config.gossip.gossip_to_the_dead_time + cluster.config.coalesce_period
         for process in cluster.running:
             cluster.record.fail_on(checks.reports(process, coalesced=coalesced))
+            cluster.record.fail_on(checks.revivals(process, cluster.started, grace=grace))
         _count_judged(cluster, traffic, shares)
         _check_service(cluster, traffic, shares)
     except CheckFailed as failed:

@@ -11,6 +11,7 @@ from serfd.gossip.decisions import (
     Conflict,
     Crowded,
     Gone,
+    Hearsay,
     Ignored,
     Refused,
     Refute,
@@ -314,7 +315,8 @@ def test_a_member_that_was_gone_for_long_may_come_back_at_any_incarnation(accuse
     made.dead(Dead(5, "n2", accuser), 0.0)
     # Otherwise members that have forgotten it would believe its new life, and this node the old.
     assert isinstance(made.alive(alive(1, node="n2"), 29.0, Random(1)), Ignored)
-    assert isinstance(made.alive(alive(1, node="n2"), 31.0, Random(1)), Revived)
+    assert made.alive(alive(6, node="n2"), 31.0, Random(1)) == Hearsay()
+    assert isinstance(made.alive(alive(1, node="n2"), 31.0, Random(1), is_first_hand=True), Revived)
 
 
 def test_each_round_probes_every_present_member_once_and_never_this_node() -> None:

@@ -29,6 +29,8 @@ class Rumours(RuleBasedStateMachine):
         self.now = 0.0
         self.known: dict[str, tuple[int, State]] = {}
         """The other members: incarnation and state."""
+        self.ended: dict[str, int] = {}
+        """The highest incarnation of members that were forgotten, until they are beyond it."""
         self.heard = 1
         """The highest incarnation that was rumoured about this node."""
 
@@ -43,17 +45,23 @@ class Rumours(RuleBasedStateMachine):
         if isinstance(decision, Refute):
             assert self.table.refute(decision.incarnation).incarnation == incarnation + 1
 
-    @rule(name=NAMES, incarnation=INCARNATIONS)
-    def alive(self, name: str, incarnation: int) -> None:
+    @rule(name=NAMES, incarnation=INCARNATIONS, is_first_hand=st.booleans())
+    def alive(self, name: str, incarnation: int, is_first_hand: bool) -> None:
         rumour = Alive(incarnation, name, HERE, 7946, b"x", VSN)
         now = self.tick()
-        # A member that is gone for long may come back at any incarnation.
+        # A member that is gone for long may come back at any incarnation, if it is heard itself.
         self.forget_if_old(name)
-        decision = self.table.alive(rumour, now, self.rng)
+        decision = self.table.alive(rumour, now, self.rng, is_first_hand=is_first_hand)
+        held, state = self.known.get(name, (0, None))
+        may_be_old = name in self.ended and (
+            state is None or (state > State.SUSPECT and incarnation <= self.ended[name])
+        )
         if name == "me":
             self.about_self(decision, incarnation)
-        elif incarnation > self.known.get(name, (0, State.DEAD))[0]:
+        elif incarnation > held and (is_first_hand or not may_be_old):
             self.known[name] = (incarnation, State.ALIVE)
+            if incarnation >= self.ended.get(name, 0):
+                self.ended.pop(name, None)
 
     @rule(name=NAMES, incarnation=INCARNATIONS)
     def suspect(self, name: str, incarnation: int) -> None:
@@ -88,7 +96,7 @@ class Rumours(RuleBasedStateMachine):
         if name in self.known and self.known[name][1] in (State.DEAD, State.LEFT):
             assert peer is not None
             if peer.changed_at < self.now - FORGET_AFTER:
-                del self.known[name]
+                self.ended[name] = max(self.known.pop(name)[0], self.ended.get(name, 0))
 
     @invariant()
     def the_table_agrees(self) -> None:

@@ -51,7 +51,7 @@ def test_a_node_is_isolated_from_the_last_failure_until_a_member_is_back(logged:
     assert isolated(one) == "true"
     assert logged() == [("WARNING", "Isolated: no other member is alive; 2 are looked for")]
     one.now = 90.0
-    one.hear(OneNode.alive("n3", 2))
+    one.hear(OneNode.alive("n3", 2), source="n3")
     assert isolated(one) == "false"
     assert logged() == [("INFO", "No longer isolated, after 90 s")]
     one.run_until(3600, answering=["n3"])

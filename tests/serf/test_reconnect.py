@@ -91,7 +91,7 @@ def test_while_others_are_alive_a_lost_member_is_tried_now_and_then() -> None:
 )
 def test_a_member_that_is_back_or_forced_to_leave_is_no_longer_tried(news: Alive | User) -> None:
     one = having_lost("n2", "n4")
-    one.hear(news, source="n3")
+    one.hear(news, source="n2")
     # If n2 is alive, it leaves again, so that only a lost n2 would be tried.
     one.hear(Dead(2, "n2", "n2"), source="n3")
     run(one, one.now + 60)

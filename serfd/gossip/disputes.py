@@ -1,0 +1,164 @@
+"""Disputes: one node lists a member as alive, another knows of its end. The member is asked.
+
+Say n5 sleeps, n3 crashes, and a minute later n5 wakes up and exchanges state with n1. Incarnations
+cannot tell who is right, because n3 might have restarted and begun again at 1. So both nodes ping
+n3: n1 lists it again only if it answers, and n5 drops it if it does not (spec/membership 1).
+"""
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import TypeAlias
+
+from serfd.bounded import BoundedMap
+from serfd.config.settings import GossipConfig
+from serfd.effects import Address
+from serfd.gossip.acks import AwaitedAcks
+from serfd.gossip.deadlines import Due, GossipContext
+from serfd.gossip.exchange import StreamTest
+from serfd.gossip.exchanges import Exchanges
+from serfd.gossip.peer import Peer
+from serfd.gossip.prober import TCP_PING_PROTOCOL, Prober
+from serfd.wire.swim_messages import Ack
+
+DISPUTES_MAX = 8192
+"""Disputes about whether a member is alive; further ones wait for the next state exchange."""
+PINGED_MAX = 64
+"""Of these, the ones whose members are being pinged; the others wait."""
+STREAMS_MAX = 16
+"""Of these, the ones whose members are also being pinged over TCP."""
+ROUNDS_PER_INTERVAL = 4
+"""Rounds of pings in one probe interval."""
+DIRECT_ROUNDS = 2
+"""Rounds after which other members are asked to ping too, and TCP is tried."""
+ROUNDS = 5
+"""Rounds after which a member counts as silent."""
+
+_Key: TypeAlias = tuple[str, Address, bool]
+
+
+class Dispute:
+    """The question whether one member answers at one address."""
+
+    __slots__ = (
+        "address", "has_answered", "is_over", "is_thorough", "is_witnessed", "key", "over", "peer",
+        "rounds", "seq",
+    )  # fmt: skip
+
+    def __init__(self, peer: Peer, over: Callable[["Dispute"], None], *, is_thorough: bool) -> None:
+        """`over` is called once. `is_thorough`: whether more than direct pings are tried."""
+        self.peer = peer
+        self.address = peer.address
+        self.key: _Key = peer.name, self.address, peer.is_present
+        self.over = over
+        self.is_thorough = is_thorough
+        self.seq = 0
+        self.rounds = 0
+        self.is_over = False
+        self.has_answered = False
+        self.is_witnessed = False
+        """Whether another member has reported that it cannot reach this one either."""
+
+
+class Disputes:
+    """Pings the disputed members, a few at a time."""
+
+    def __init__(
+        self,
+        context: GossipContext,
+        config: GossipConfig,
+        *,
+        acks: AwaitedAcks,
+        prober: Prober,
+        exchanges: Exchanges,
+        decided: Callable[[], None],
+    ) -> None:
+        """`decided` is called after each dispute's own `over`."""
+        self._context = context
+        self._round_time = config.probe_interval / ROUNDS_PER_INTERVAL
+        self._prober = prober
+        self._exchanges = exchanges
+        self._decided = decided
+        self._all: BoundedMap[_Key, Dispute] = context.sizes.mapping("disputes", DISPUTES_MAX)
+        self._waiting: deque[Dispute] = deque()
+        self._pings = acks.open_pings("pinged disputed members", PINGED_MAX, self._acked)
+        self._streams = 0
+
+    def add(self, dispute: Dispute) -> Dispute | None:
+        """Return the dispute that is open for this question from now on; None: there is no room."""
+        held = self._all.get(dispute.key)
+        if held is not None:
+            held.is_thorough |= dispute.is_thorough
+            return held
+        if self._all.is_full:
+            return None
+        self._all[dispute.key] = dispute
+        self._waiting.append(dispute)
+        self._begin_next()
+        return dispute
+
+    def round_due(self) -> None:
+        """Ping the silent members again, or give them up."""
+        for dispute in list(self._pings.subjects()):
+            if dispute.rounds >= ROUNDS:
+                self._end(dispute)
+            else:
+                self._ping(dispute)
+        self._set_timer()
+
+    def nacked(self, seq: int) -> None:
+        """A member reports that it could not reach the one that it was asked to ping."""
+        if seq in self._pings:
+            self._pings[seq].is_witnessed = True
+
+    def _begin_next(self) -> None:
+        while self._waiting and len(self._pings) < PINGED_MAX:
+            dispute = self._waiting.popleft()
+            dispute.seq = self._pings.open(dispute)
+            self._ping(dispute)
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        timers = self._context.timers
+        if not len(self._pings):
+            timers.cancel(Due.DISPUTES)
+        elif Due.DISPUTES not in timers:
+            timers.set(Due.DISPUTES, self._context.time.now + self._round_time)
+
+    def _ping(self, dispute: Dispute) -> None:
+        peer = dispute.peer
+        self._prober.ping(dispute.seq, peer.name, dispute.address)
+        if dispute.is_thorough and dispute.rounds >= DIRECT_ROUNDS:
+            if not dispute.is_witnessed:
+                self._prober.ping_through_others(dispute.seq, peer)
+            if dispute.rounds == DIRECT_ROUNDS:
+                self._ping_over_tcp(dispute)
+        dispute.rounds += 1
+
+    def _ping_over_tcp(self, dispute: Dispute) -> None:
+        peer = dispute.peer
+        if self._streams >= STREAMS_MAX or peer.protocol_max < TCP_PING_PROTOCOL:
+            return
+        self._streams += 1
+        ping = self._prober.ping_message(dispute.seq, peer.name)
+        timeout = (ROUNDS - DIRECT_ROUNDS) * self._round_time
+        self._exchanges.test(
+            dispute.address, StreamTest(ping, partial(self._stream_over, dispute)), timeout
+        )
+
+    def _stream_over(self, dispute: Dispute, outcome: Ack | str) -> None:
+        self._streams -= 1
+        if isinstance(outcome, Ack) and outcome.seq == dispute.seq and not dispute.is_over:
+            self._acked(dispute, outcome)
+
+    def _acked(self, dispute: Dispute, _: Ack) -> None:
+        dispute.has_answered = True
+        self._end(dispute)
+
+    def _end(self, dispute: Dispute) -> None:
+        dispute.is_over = True
+        self._pings.close(dispute.seq)
+        del self._all[dispute.key]
+        self._begin_next()
+        dispute.over(dispute)
+        self._decided()
