@@ -138,7 +138,7 @@ class ProblemList:
             yield NodeProblem("join", trust.reason, remedy, "error")
         elif trust in (Trust.RECOVERING, Trust.FETCHING):
             yield NodeProblem("view", trust.reason, f"if this lasts for a minute, {_DOCTOR}")
-        if self.join_error and not memberlist.contact.has_met:
+        if self.join_error and not memberlist.contact.standing.has_met:
             cause, remedy = f"never joined: {self.join_error}", _explained(self.join_error)[2]
             yield NodeProblem("join", cause, remedy, "warning" if trust else "error")
         if memberlist.heartbeats.fail_after and (why := memberlist.heartbeats.fallback):

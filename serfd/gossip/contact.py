@@ -10,6 +10,7 @@ a node asks for the state of one that pings it but is not listed as alive.
 """
 
 import math
+from collections.abc import Callable, Iterable
 from itertools import islice
 
 from serfd.bounded import BoundedMap
@@ -17,10 +18,11 @@ from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
-from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import SILENCE_INTERVALS, Prober
+from serfd.gossip.standing import Standing
+from serfd.gossip.state_requests import StateRequests
 from serfd.wire.swim_messages import Ack
 
 CHECKED_MEMBERS = 32
@@ -35,8 +37,10 @@ CHECKS = 5
 """Checks that others answer, after which the failure of a silent member is certain."""
 DOUBTFUL_MAX = 8192
 """Doubtful failures that are kept; of more, the oldest are not checked again."""
-ASKED_MAX = 3
-"""Doubtful members that are asked for their state in one connectivity check."""
+CATCH_UP_MEMBERS = 3
+"""Members that are asked for their state after this process was suspended."""
+ABSENT_MAX = 16
+"""Members that are not listed as alive, and whose answers to pings are awaited."""
 MISSING_INTERVALS = 3
 """Probe intervals after which a node that has pinged this one is asked, if it is still missing."""
 
@@ -52,33 +56,24 @@ class Contact:
         *,
         acks: AwaitedAcks,
         prober: Prober,
-        exchanges: Exchanges,
+        requests: StateRequests,
     ) -> None:
         self._context = context
         self._config = config
         self._table = table
         self._prober = prober
-        self._exchanges = exchanges
+        self._requests = requests
         self.doubtful: BoundedMap[str, tuple[Peer, int]] = context.sizes.mapping(
             "doubtful failures", DOUBTFUL_MAX
         )
         """Members declared failed while nobody answered, each with the checks that remain."""
-        self.lacks_state = False
-        """Whether this node needs another node's full state; it asks as soon as it knows one."""
-        self.has_met = False
-        """Whether another node's full state was ever merged."""
-        self.is_meeting = False
-        """Whether the first state has come, but other addresses of a join may still answer. The
-        first may be from a node that has just restarted too. This lasts two probe intervals at
-        most."""
-        self.was_away = False
-        """Whether this node has slept or was cut off since it last got a state on request."""
+        self.standing = Standing.FOUNDING
         self._met_at = math.inf
         self._joins = 0
         self._pings = acks.open_pings("connectivity pings", CHECK_PINGS_MAX, self._acked)
         """The pings of the last connectivity check."""
         self._checked_at = -math.inf
-        self._asked: set[str] = set()
+        self._absent = acks.open_pings("pinged absent members", ABSENT_MAX, self._absent_acked)
         self._state_asked_at = -math.inf
         self._missing: tuple[str, Address, float] | None = None
         """One such node, with the time at which it is asked."""
@@ -90,20 +85,40 @@ class Contact:
 
     def expect_state(self) -> None:
         """This node belongs to a cluster that it has not met since it started."""
-        self.lacks_state = True
+        self.standing = self.standing.cluster_expected()
 
     def doubt(self, peer: Peer) -> None:
         """A member is declared failed although nobody answers."""
-        self.lacks_state = self.was_away = True
+        self.standing = self.standing.failure_doubted()
         self.doubtful[peer.name] = (peer, CHECKS)
 
-    def woke_up(self) -> None:
-        """This process was suspended for so long that members may have ended unnoticed."""
-        self.was_away = True
+    def woke_up(self, lost: float) -> None:
+        """This process was suspended, or had no CPU: ask members for what it missed."""
+        if not self._table.anyone_else:
+            return
+        self._context.log.warning(
+            "This process had no CPU time for %.0f s: asking other members what it missed", lost
+        )
+        self.standing = self.standing.woke_up()
+        self._state_asked_at = self._context.time.now
+        # Several, because some of them may be gone.
+        for peer in self._table.choose_alive(CATCH_UP_MEMBERS, self._context.rng):
+            self._requests.ask(peer.address, peer.name)
 
     def settled(self, name: str) -> None:
         """A member is back, or has left."""
         self.doubtful.pop(name, None)
+
+    def ping_absent(
+        self, places: Iterable[tuple[str, Address]], acked: Callable[[str], bool]
+    ) -> None:
+        """Ping members that are not listed as alive; answers to earlier such pings no longer count.
+
+        `acked` gets the name of each that answers, until it returns True.
+        """
+        self._absent.close_all()
+        for name, address in places:
+            self._prober.ping(self._absent.open((name, acked)), name, address)
 
     def pinged_by(self, name: str, source: Address) -> None:
         """A node that takes this one for a member has pinged it."""
@@ -111,50 +126,53 @@ class Contact:
             due = self._context.time.now + MISSING_INTERVALS * self._config.probe_interval
             self._missing = name, source, due
             # All nodes that this one joins may have restarted too.
-            if self.is_meeting or (self.lacks_state and not self.has_met):
-                self._exchanges.ask_member(source)
+            if self.standing in (Standing.JOINING, Standing.MEETING):
+                self._requests.ask(source)
 
     def count_joins(self, change: int) -> None:
         """A join has begun (1) or ended (-1)."""
         self._joins += change
-        self.is_meeting &= self._joins > 0
+        if not self._joins:
+            self.standing = self.standing.meeting_over()
 
     def state_merged(self, *, asked: bool) -> None:
-        """Another node's full state was merged; if not `asked`, a join of this node may follow."""
-        if self.lacks_state and not self.has_met:
-            self.is_meeting, self._met_at = self._joins > 0 or not asked, self._context.time.now
-        self.has_met = True
-        self.was_away &= not asked
-        self.lacks_state = False
+        """Another node's full state was merged; `asked`: this node has asked for it."""
+        if not self.standing.has_met:
+            self._met_at = self._context.time.now
+        self.standing = self.standing.state_merged(asked=asked, is_join_running=self._joins > 0)
         self._state_asked_at = -math.inf
         self._prober.answered()
 
     def probe_due(self) -> None:
         """A probe is due: check connectivity, and ask for a state, if there is a need."""
         now, config = self._context.time.now, self._config
-        self.is_meeting &= now < self._met_at + config.probe_timeout
+        if now >= self._met_at + config.probe_timeout:
+            self.standing = self.standing.meeting_over()
         if self._missing is not None and now >= self._missing[2]:
             (name, address, _), self._missing = self._missing, None
             if self._is_missing(name, address):
-                self._exchanges.ask_member(address)
+                self._requests.ask(address)
         if now < self._checked_at + config.probe_timeout:
             return
         self._count_checks()
         is_unanswered = self._prober.missed_at > self._prober.acked_at
         if self.doubtful or (is_unanswered and self._silent_intervals > CHECK_AFTER_INTERVALS):
             self._check_connectivity()
-        may_ask = now >= self._state_asked_at + config.tcp_timeout
-        if self.lacks_state and may_ask and self._table.anyone_else and not self.is_lost:
+        is_due = self.standing.wants_state and now >= self._state_asked_at + config.tcp_timeout
+        if is_due and self._table.anyone_else and not self.is_lost:
             self._state_asked_at = now
-            self._exchanges.exchange_now()
+            self._requests.ask_any()
 
     def _acked(self, peer: Peer, _: Ack) -> None:
         self._prober.answered(peer)
-        has_room = len(self._asked) < ASKED_MAX and peer.name not in self._asked
-        if (self.lacks_state or peer.name in self.doubtful) and has_room:
+        if self.standing.wants_state or peer.name in self.doubtful:
             # Gossip will not bring its refutation if it lists this node as failed.
-            self._asked.add(peer.name)
-            self._exchanges.ask_member(peer.address)
+            self._requests.ask(peer.address)
+
+    def _absent_acked(self, subject: tuple[str, Callable[[str], bool]], _: Ack) -> None:
+        name, acked = subject
+        if acked(name):
+            self._absent.close_all()
 
     @property
     def _silent_intervals(self) -> float:
@@ -179,7 +197,6 @@ class Contact:
 
     def _check_connectivity(self) -> None:
         self._checked_at = self._context.time.now
-        self._asked.clear()
         prober = self._prober
         present = self._table.choose_alive(CHECKED_MEMBERS, self._context.rng)
         # Among thousands of dead members, chance would rarely find the same survivor again.

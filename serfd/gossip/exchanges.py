@@ -1,13 +1,11 @@
 """Streams to and from peers: state exchanges, joins, fetches, pings over TCP (spec/gossip 4)."""
 
-import math
-from collections import deque
 from typing import Protocol
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address, Close, Connect, StreamId, Write
 from serfd.errors import WireError
-from serfd.gossip.deadlines import Due, GossipContext, StreamOverdue, StreamReadable
+from serfd.gossip.deadlines import GossipContext, StreamOverdue, StreamReadable
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.exchange import Exchange, Fetch, Inbound, Purpose, PushPull, StreamTest, TcpPing
 from serfd.gossip.join import JoinRun
@@ -28,20 +26,12 @@ from serfd.wire.swim_messages import (
     encode_user_stream,
 )
 
-EXCHANGE_DELAY = 1.0
-"""Seconds, at most, until this node exchanges state once more (`merges.Growth` decides when)."""
-CATCH_UP_MEMBERS = 3
-"""Members that are asked for their state after this process was suspended."""
-PARTNERS_KEPT = 4
-"""The latest partners of an exchange, which are avoided by one that passes news on."""
 READ_GAP = 0.001
 """Seconds from reading one slice of a stream to the next: one iteration of the reactor."""
 KEY_UNKNOWN = "o installed keys could decrypt the message"
 """Part of the error for a stream that no key decrypts; old agents start it with a capital N."""
 OPENED_MAX = 64
 """Streams that this node opens itself at the same time, as far as the simulator has seen."""
-SMALL_CLUSTER_MAX = 32
-"""Members up to which the push/pull interval is not stretched (spec/gossip 8.5)."""
 
 
 class ExchangeDelegate(Protocol):
@@ -107,15 +97,6 @@ class Exchanges:
         context.sizes.add("accepted streams", self._places, ACCEPTED_MAX)
         context.sizes.add("streams", self._streams, ACCEPTED_MAX + OPENED_MAX)
         self._stream_count = 0
-        self._partners: deque[str] = deque(maxlen=PARTNERS_KEPT)
-        self.wants_new_partner = False
-
-    def start(self) -> None:
-        """Start exchanging state at the regular interval."""
-        interval = self._config.push_pull_interval
-        if interval > 0:
-            due = self._context.time.now + interval * (1 + self._context.rng.random())
-            self._context.timers.set(Due.PUSH_PULL, due)
 
     # What happens to a stream.
 
@@ -183,41 +164,9 @@ class Exchanges:
         if run.is_over:
             self._delegate.join_over(run)
 
-    def exchange_now(self) -> None:
-        """Exchange state with a member now, because a message may have been missed."""
-        self._context.timers.set(Due.PUSH_PULL, self._context.time.now)
-
-    def schedule_exchange(self, *, with_another: bool = False) -> None:
-        """Exchange state once more within a second; `with_another` than the latest partners."""
-        self.wants_new_partner |= with_another
-        due = self._context.timers.deadline(Due.PUSH_PULL)
-        if due is not None:
-            delay = EXCHANGE_DELAY * (1 + self._context.rng.random()) / 2
-            self._context.timers.set(Due.PUSH_PULL, min(due, self._context.time.now + delay))
-
-    def push_pull_due(self) -> None:
-        """Exchange state with a member at the regular interval."""
-        interval = self._config.push_pull_interval
-        if interval > 0:
-            self._context.timers.set(
-                Due.PUSH_PULL, self._context.time.now + interval * self._interval_scale
-            )
-        self._exchange_with(1)
-
-    def catch_up(self, lost: float) -> None:
-        """This process was suspended, or had no CPU: ask members for what it missed."""
-        if not self._table.anyone_else:
-            return
-        self._context.log.warning(
-            "This process had no CPU time for %.0f s: asking other members what it missed", lost
-        )
-        # Several, because some of them may be gone; and the more members report a failure, the
-        # sooner this node is certain of it.
-        self._exchange_with(CATCH_UP_MEMBERS)
-
-    def ask_member(self, address: Address) -> None:
-        """Exchange state with the member at this address."""
-        self._push_pull(address, PushPull(None))
+    def push_pull(self, to: Address, *, member: str | None) -> None:
+        """Exchange state with the member at this address; `member`: its name, if it is known."""
+        self._push_pull(to, PushPull(None, member=member))
 
     def ping_over_tcp(self, probe: Probe) -> None:
         """Ping the probed member over TCP; sets `probe.reached_by_stream` if it answers."""
@@ -235,22 +184,6 @@ class Exchanges:
         """Send a ping, and wait `timeout` seconds for the ack."""
         stream = self._open(to, test, until=self._context.time.now + timeout)
         self._write(stream, encode(test.ping), calling=True)
-
-    @property
-    def _interval_scale(self) -> int:
-        members = len(self._table)
-        if members <= SMALL_CLUSTER_MAX:
-            return 1
-        return math.ceil(math.log2(members) - math.log2(SMALL_CLUSTER_MAX)) + 1
-
-    def _exchange_with(self, count: int) -> None:
-        """Exchange state with `count` random members."""
-        spare = PARTNERS_KEPT if self.wants_new_partner else 0
-        self.wants_new_partner = False
-        chosen = self._table.choose_alive(count + spare, self._context.rng)
-        for peer in sorted(chosen, key=lambda peer: peer.name in self._partners)[:count]:
-            self._partners.append(peer.name)
-            self._push_pull(peer.address, PushPull(None, member=peer.name))
 
     def _push_pull(self, to: Address, purpose: PushPull) -> None:
         stream = self._open(to, purpose, until=self._context.time.now + self._config.tcp_timeout)

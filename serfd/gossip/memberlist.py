@@ -44,6 +44,7 @@ from serfd.gossip.prober import ProbeDelegate, Prober
 from serfd.gossip.questions import Questions
 from serfd.gossip.rumours import MemberListener, Rumours
 from serfd.gossip.sender import Sender
+from serfd.gossip.state_requests import StateRequests
 from serfd.gossip.stream_limits import HELD_MAX, HeldBytes
 from serfd.gossip.symptoms import Symptoms
 from serfd.gossip.votes import Votes
@@ -158,8 +159,9 @@ class Memberlist:
             symptoms=self.symptoms,
             heard_again=self._heard_again,
         )
+        self.state_requests = StateRequests(context, config, table, self._exchanges)
         self.contact = Contact(
-            context, config, table, acks=acks, prober=self._prober, exchanges=self._exchanges
+            context, config, table, acks=acks, prober=self._prober, requests=self.state_requests
         )
         self._disputes = Disputes(
             context,
@@ -177,7 +179,7 @@ class Memberlist:
             allow_list=allow_list,
             outbox=self.outbox,
             prober=self._prober,
-            exchanges=self._exchanges,
+            requests=self.state_requests,
             contact=self.contact,
             disputes=self._disputes,
             listener=delegate,
@@ -193,6 +195,7 @@ class Memberlist:
             outbox=self.outbox,
             contact=self.contact,
             joins=self._exchanges,
+            requests=self.state_requests,
             held=self._held,
             delegate=delegate,
         )
@@ -229,7 +232,7 @@ class Memberlist:
         self._context.metrics.count("memberlist.msg.alive")
         self._delegate.member_joined(self._local)
         self._prober.start()
-        self._exchanges.start()
+        self.state_requests.start()
 
     # Inputs.
 
@@ -274,8 +277,7 @@ class Memberlist:
         due = self._context.timers.next_deadline()
         self.symptoms.check_delay(due)
         if due is not None and now - due >= TIME_LOST:
-            self.contact.woke_up()
-            self._exchanges.catch_up(now - due)
+            self.contact.woke_up(now - due)
         while (timer := self._context.timers.pop_due(now)) is not None:
             match timer:
                 case Due.PROBE:
@@ -306,7 +308,7 @@ class Memberlist:
                 case NamesakeOverdue(seq):
                     self._rumours.conflicts.namesake_overdue(seq)
                 case Due.PUSH_PULL:
-                    self._exchanges.push_pull_due()
+                    self.state_requests.due()
                 case StreamOverdue(stream):
                     self._exchanges.overdue(stream)
                 case StreamReadable(stream):
@@ -342,7 +344,7 @@ class Memberlist:
         before = copy(self._local)
         self._rumours.spread(self.table.move_self(addr))
         self._delegate.member_updated(self._local, before)
-        self.exchange_soon()
+        self.state_requests.ask_any_soon(with_another=True)
 
     def leave(self, handle: Hashable) -> None:
         """Declare this node as left; the handle is over when that was gossiped."""
@@ -352,19 +354,6 @@ class Memberlist:
         self._context.metrics.count("memberlist.msg.dead")
         self._delegate.member_left(self._local)
         self.outbox.await_broadcast(handle)
-
-    def exchange_now(self) -> None:
-        """Exchange state with a member now, because a message may have been missed."""
-        self._exchanges.exchange_now()
-
-    def exchange_soon(self) -> None:
-        """Exchange state within a second, with a member that has not just had it."""
-        self._exchanges.schedule_exchange(with_another=True)
-
-    @property
-    def will_exchange_soon(self) -> bool:
-        """Whether the exchange that `exchange_soon` has asked for is still to come."""
-        return self._exchanges.wants_new_partner
 
     def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
         """Send a request on a stream; the peer's delegate answers it in `answer_fetch`."""

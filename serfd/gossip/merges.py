@@ -16,6 +16,7 @@ from serfd.gossip.outbox import Outbox
 from serfd.gossip.peer import Peer, State, versions_misfit
 from serfd.gossip.prober import Prober
 from serfd.gossip.rumours import NAME_LOGGED_MAX, Rumours
+from serfd.gossip.state_requests import StateRequests
 from serfd.gossip.stream_limits import HeldBytes
 from serfd.limits import HostShares
 from serfd.wire.swim_messages import Alive, Dead, NodeState, Suspect
@@ -143,13 +144,10 @@ class MergeDelegate(Protocol):
 
 
 class Joins(Protocol):
-    """Continues joins, and exchanges state once more."""
+    """Continues joins."""
 
     def join_next(self, run: JoinRun) -> None:
         """Contact the next addresses of a join, or report it as over."""
-
-    def schedule_exchange(self) -> None:
-        """Exchange state once more within a second."""
 
 
 class Merges:
@@ -166,6 +164,7 @@ class Merges:
         contact: Contact,
         outbox: Outbox,
         joins: Joins,
+        requests: StateRequests,
         held: HeldBytes,
         delegate: MergeDelegate,
     ) -> None:
@@ -177,6 +176,7 @@ class Merges:
         self._contact = contact
         self._outbox = outbox
         self._joins = joins
+        self._requests = requests
         self._held = held
         self._delegate = delegate
         self._waiting: list[Merge] = []
@@ -247,7 +247,7 @@ class Merges:
         if merge.with_join:
             self._rumours.conflicts.spread_open()
         if self._growth.calls_for_another(merge, self._table.present):
-            self._joins.schedule_exchange()
+            self._requests.ask_any_soon()
         # The primary key stays in use as long as members answer what it encrypts: a single peer may
         # be the exception.
         understood_until = (
@@ -286,7 +286,7 @@ class Merges:
         listing = yield from self._delegate.merge_remote_state(
             merge.user_state, merge.peer, join=merge.with_join, asked=merge.asked
         )
-        table, was_away = self._table, self._contact.was_away
+        table, was_away = self._table, self._contact.standing.was_away
         gone = [name for name in listing.names if name not in merge.present_there]
         if was_away and merge.asked and listing.names:
             # After a day the peer has reaped them, and its state does not mention them at all.

@@ -31,13 +31,13 @@ from serfd.gossip.decisions import (
 )
 from serfd.gossip.disputes import Dispute, Disputes
 from serfd.gossip.dropped_input import DroppedInput
-from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.incarnations import LEAP_MAX
 from serfd.gossip.lifeguard import Suspicion, suspicion_timeout_min
 from serfd.gossip.member_table import MEMBERS_MAX, MemberTable
 from serfd.gossip.outbox import Outbox
 from serfd.gossip.peer import Peer, State, socket_address
 from serfd.gossip.prober import Prober
+from serfd.gossip.state_requests import StateRequests
 from serfd.gossip.symptoms import Symptoms
 from serfd.limits import Bucket
 from serfd.wire.swim_messages import Ack, Alive, Dead, Suspect, encode
@@ -89,7 +89,7 @@ class Rumours:
         allow_list: AllowList,
         outbox: Outbox,
         prober: Prober,
-        exchanges: Exchanges,
+        requests: StateRequests,
         contact: Contact,
         disputes: Disputes,
         listener: MemberListener,
@@ -103,7 +103,7 @@ class Rumours:
         self._allow_list = allow_list
         self._outbox = outbox
         self._prober = prober
-        self._exchanges = exchanges
+        self._requests = requests
         self._contact = contact
         self._disputes = disputes
         self._listener = listener
@@ -341,11 +341,11 @@ class Rumours:
             believer = self._table.at(source) if may_ask else None
             if believer is None:
                 # It must be answered in any case, and by now others may have heard the rumour too.
-                self._exchanges.schedule_exchange()
+                self._requests.ask_any_soon()
                 return
             peer = believer
         if may_ask:
-            self._exchanges.ask_member(peer.address)
+            self._requests.ask(peer.address)
 
     def _refute(self, incarnation: int, what: str, *, level: int = logging.WARNING) -> None:
         alive = self._table.refute(incarnation)
@@ -365,7 +365,7 @@ class Rumours:
         """The name moves to its claimant."""
         self._alive(rumour, socket_address(rumour.addr, rumour.port), moves=True)
         # Until now no gossip could reach the member there, nor other members that have moved too.
-        self._exchanges.schedule_exchange()
+        self._requests.ask_any_soon()
 
     def name_kept(self, held: Peer, rumour: Alive) -> None:
         """The name stays with its holder, which has answered."""
@@ -458,7 +458,7 @@ class Rumours:
         assert peer is not None
         suspicion.restart(self._context.time.now)
         self._set_suspicion_timer(name, suspicion)
-        self._exchanges.ask_member(peer.address)
+        self._requests.ask(peer.address)
 
     def _explain(self, rumour: Dead, watchers: Sequence[str]) -> None:
         suspicion = self._suspicions.get(rumour.node)

@@ -17,6 +17,8 @@ class Due(Enum):
     """Try to reach a failed member."""
     REJOIN = auto()
     """Look for the members that were known before the restart."""
+    PING_SOUGHT = auto()
+    """Ping a few of the members that are looked for."""
     FAREWELL = auto()
     """Every member had time to hear the leave intent: declare this node as left."""
     LEFT = auto()

@@ -64,7 +64,7 @@ class Joins:
     @property
     def is_before_first(self) -> bool:
         """Whether this node cannot tell past events from new ones until it has met another."""
-        return self.skips_history and not self._memberlist.contact.has_met
+        return self.skips_history and not self._memberlist.contact.standing.has_met
 
     @property
     def ignores_gossip(self) -> bool:

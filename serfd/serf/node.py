@@ -136,8 +136,9 @@ class Node:
                 case Due.REAP:
                     self._reap()
                 case Due.RECONNECT:
-                    if self.stage is Stage.ALIVE:
-                        self.layer.reconnector.due()
+                    self.layer.search.reconnect_due()
+                case Due.PING_SOUGHT:
+                    self.layer.search.pings_due()
                 case Due.FAREWELL:
                     self.layer.leaving.broadcast_dead()
                 case Due.LEFT:
@@ -198,7 +199,7 @@ class Node:
         self._time.now = now
         command: Command[None] = Command("leave")
         if self.stage is Stage.ALIVE:
-            self.layer.rejoin.stop()
+            self.layer.search.stop()
             if self.layer.snapshot is not None:
                 self.layer.snapshot.left()
             self.layer.leaving.start(command)
@@ -485,4 +486,4 @@ class Node:
         self._members.expire_leave_intents(self._time.now)
         for record in self.layer.membership.reap():
             if record.status is Status.FAILED:
-                self.layer.reconnector.forgotten(record)
+                self.layer.search.seek(record.peer.name, record.peer.address)

@@ -32,9 +32,8 @@ from serfd.serf.push_pull import PushPullMerger
 from serfd.serf.query_receiver import QueryReceiver
 from serfd.serf.query_sender import QuerySender
 from serfd.serf.query_values import PING, HeardQuery
-from serfd.serf.reconnect import Reconnector
-from serfd.serf.rejoin import Rejoin, Rejoining
 from serfd.serf.round_trips import RoundTrips
+from serfd.serf.search import Rejoining, Search
 from serfd.serf.services import Services
 from serfd.serf.snapshot_writer import SnapshotWriter
 from serfd.serf.trust import TrustRule
@@ -173,16 +172,14 @@ class SerfLayer:
             saves_keyring=bool(config.keyring_file or config.state_dir),
             is_file_only=config.keys_from_file_only,
             response_size_limit=config.query_response_size_limit,
-            exchange_now=self.memberlist.exchange_now,
+            exchange_now=self.memberlist.state_requests.ask_any,
         )
         self.other_keys = OtherKeys(context, name, self.members)
-        self.reconnector = Reconnector(
-            context, self.members, self.memberlist, interval=config.reconnect_interval
-        )
+        self.search = Search(context, config, self.members, self.memberlist)
         self.trust_rule = TrustRule(
             context,
             self.memberlist,
-            self.reconnector,
+            self.search,
             self.leaving,
             self._name_conflicts,
             is_meant_to_join=is_meant_to_join,
@@ -207,7 +204,6 @@ class SerfLayer:
             drop=self.memberlist.drop,
             settled=self.member_settled,
         )
-        self.rejoin = Rejoin(context, self.memberlist, self.reconnector.is_lost)
         self.figures = Figures(
             context,
             self.members,
@@ -236,7 +232,7 @@ class SerfLayer:
 
     def rejoin_next(self) -> None:
         """Join the next of the members that were known before the restart."""
-        if not self.rejoin.try_next():
+        if not self.search.rejoin_next():
             self.trust_rule.log_change()
 
     # What the gossip layer asks and reports (`serfd.gossip.memberlist.Delegate`).
@@ -272,8 +268,9 @@ class SerfLayer:
         self, state: bytes, source: Address, *, join: bool, asked: bool
     ) -> Generator[None, None, Listing]:
         """Merge Serf's part of a peer's state, step by step."""
-        if not asked and not self.memberlist.contact.has_met and self.memberlist.table.anyone_else:
-            self.reconnector.try_lost()  # The peer may be as new as this node.
+        is_first = not self.memberlist.contact.standing.has_met
+        if is_first and not asked and self.memberlist.table.anyone_else:
+            self.search.try_several()  # The peer may be as new as this node.
         return self.push_pull.merge(state, source, join=join, asked=asked)
 
     def member_joined(self, peer: Peer, *, is_news: bool = True) -> None:
@@ -335,7 +332,7 @@ class SerfLayer:
         asked = join.handle
         if isinstance(asked, Rejoining):
             if join.contacted:
-                self.rejoin.succeeded(asked)
+                self.search.rejoined(asked)
             else:
                 self.rejoin_next()
         elif isinstance(asked, JoinAsked):
@@ -360,7 +357,7 @@ class SerfLayer:
         self.services.follow(record)
         if self.snapshot is not None:
             self.snapshot.joined(record)
-        self.reconnector.settled(record.peer.name)
+        self.search.settled(record.peer.name)
         self.memberlist.contact.settled(record.peer.name)
 
     def member_is_gone(self, record: Record, kind: MemberEventKind) -> None:
@@ -373,13 +370,14 @@ class SerfLayer:
                 self.memberlist.watcher.member_failed(name)
             if self.snapshot is not None:
                 self.snapshot.failed(name)
+            self.search.member_failed()
         self.query_sender.member_gone(name)
         self.services.give_up(name)
         self.trust_rule.log_change()
 
     def member_settled(self, name: str) -> None:
         """It is certain that a member has left, so this node no longer looks for it."""
-        self.reconnector.settled(name)
+        self.search.settled(name)
         self.memberlist.contact.settled(name)
         if self.snapshot is not None:
             self.snapshot.settled(name)
@@ -404,12 +402,10 @@ class SerfLayer:
             self.event_receiver.start_at(past.event_clock + 1)
         self.memberlist.table.resume(past.incarnation)
         places = snapshot.places_to_rejoin(self.memberlist.local.address)
-        for name, address in places:
-            self.reconnector.seek(name, address)
         if places:
             self.memberlist.contact.expect_state()
             self.joins.skips_history = False
-        self.rejoin.start(places)
+        self.search.restarted(places)
 
     def _handle(self, message: SerfMessage, source: Address) -> Topic | None:
         """Handle a message. If it is new and must be passed on, return its topic."""

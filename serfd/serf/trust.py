@@ -2,10 +2,11 @@
 
 from serfd.events import Trust
 from serfd.gossip.memberlist import Memberlist
+from serfd.gossip.standing import Standing
 from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.leaving import Leaving, Stage
 from serfd.serf.name_conflict import NameConflicts
-from serfd.serf.reconnect import Reconnector
+from serfd.serf.search import Search
 
 LOG_INTERVAL = 600.0
 """Seconds until the log repeats that a node is isolated."""
@@ -18,7 +19,7 @@ class TrustRule:
         self,
         context: SerfContext,
         memberlist: Memberlist,
-        reconnector: Reconnector,
+        search: Search,
         leaving: Leaving,
         name_conflicts: NameConflicts,
         *,
@@ -30,7 +31,7 @@ class TrustRule:
         self._is_meant_to_join = is_meant_to_join
         if is_meant_to_join:
             self._contact.expect_state()
-        self._reconnector = reconnector
+        self._search = search
         self._leaving = leaving
         self._conflicts = memberlist.conflicts
         self._name_conflicts = name_conflicts
@@ -45,22 +46,22 @@ class TrustRule:
     @property
     def trust(self) -> Trust:
         """It is lost before a doubtful failure is listed, and returns when none is left."""
-        contact = self._contact
+        contact, standing = self._contact, self._contact.standing
         if self._leaving.stage is not Stage.ALIVE:
             return Trust.LEFT
         is_alone = not self._table.anyone_else
-        if is_alone and not self._reconnector.sought:
-            is_waiting = self._is_meant_to_join and not contact.has_met
+        if is_alone and not self._search.sought:
+            is_waiting = self._is_meant_to_join and not standing.has_met
             return Trust.JOINING if is_waiting else Trust.TRUSTED
         # A clone of n1 joins and finds n1 at another address. It must not act as n1 while the
         # members vote on which of the two keeps the name.
         is_name_in_doubt = self._conflicts.is_pinging_namesake or self._name_conflicts.is_voting
-        is_meeting = (contact.is_meeting or is_name_in_doubt) and self._reported is Trust.JOINING
-        if is_meeting or (contact.lacks_state and not contact.has_met):
+        is_meeting = standing is Standing.MEETING or is_name_in_doubt
+        if standing is Standing.JOINING or (is_meeting and self._reported is Trust.JOINING):
             return Trust.JOINING
         if is_alone:
             return Trust.ISOLATED
-        if contact.doubtful or contact.lacks_state:
+        if contact.doubtful or standing is Standing.CUT_OFF:
             return Trust.ISOLATED if contact.is_lost else Trust.RECOVERING
         return Trust.FETCHING if self._awaited else Trust.TRUSTED
 
@@ -102,7 +103,7 @@ class TrustRule:
         leaves.
         """
         is_alone = not self._table.anyone_else
-        return is_alone and self._reconnector.sought > 0 and self._leaving.stage is Stage.ALIVE
+        return is_alone and self._search.sought > 0 and self._leaving.stage is Stage.ALIVE
 
     @property
     def is_survivor(self) -> bool:
@@ -119,7 +120,7 @@ class TrustRule:
             if Due.ISOLATED not in self._context.timers:
                 self._context.log.warning(
                     "Isolated: no other member is alive; %d are looked for",
-                    self._reconnector.sought,
+                    self._search.sought,
                 )
                 self._context.timers.set(Due.ISOLATED, self._context.time.now + LOG_INTERVAL)
             return

@@ -191,10 +191,10 @@ class EventReceiver:
         if late:
             self._passes_left = PASSED_ON
         # Exchanges that end together would use up the passes for a single further one.
-        is_due = self._passes_left and not self._memberlist.will_exchange_soon
+        is_due = self._passes_left and not self._memberlist.state_requests.wants_new_partner
         if is_due and self._passes.take(self._context.time.now):
             self._passes_left -= 1
-            self._memberlist.exchange_soon()
+            self._memberlist.state_requests.ask_any_soon(with_another=True)
 
     def missing_overdue(self) -> None:
         """An event is missing for too long: ask a member for it, or give it up in the end."""
@@ -207,7 +207,7 @@ class EventReceiver:
         self._context.timers.set(Due.MISSING_EVENT, self._context.time.now + ASKED_WAIT)
         if self._asks.take(self._context.time.now):
             self._asked += 1
-            self._memberlist.exchange_now()
+            self._memberlist.state_requests.ask_any()
         else:
             self._asked = ASKED_MAX
 

@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from serfd.effects import Connect, Write
-from serfd.gossip import exchanges, memberlist
+from serfd.gossip import contact, memberlist
 from serfd.gossip.peer import State
 from serfd.gossip.stream_limits import ACCEPTED_SHARE
 from serfd.wire.stream import StreamReader
@@ -50,7 +50,7 @@ def test_after_a_suspension_a_node_asks_other_members_and_suspects_in_their_name
     one.node.wake(one.now)
     one.collect()
     asked = one.connects()
-    assert len(asked) == exchanges.CATCH_UP_MEMBERS
+    assert len(asked) == contact.CATCH_UP_MEMBERS
     assert "This process had no CPU time for" in caplog.text
     stream, name = asked[0]
     dead = next(other for other in ("n2", "n3", "n4") if other != name)

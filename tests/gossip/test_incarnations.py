@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 from serfd.effects import Connect
-from serfd.gossip.exchanges import EXCHANGE_DELAY
 from serfd.gossip.incarnations import (
     ANSWER_BURST,
     ANSWER_RATE,
@@ -19,7 +18,7 @@ from serfd.gossip.incarnations import (
     after,
 )
 from serfd.gossip.peer import State
-from serfd.gossip.rumours import DOUBTS_BURST
+from serfd.gossip.state_requests import EXCHANGE_DELAY
 from serfd.wire.swim_messages import (
     Alive,
     Dead,
@@ -238,7 +237,7 @@ def test_rumours_with_high_incarnations_lead_to_few_questions() -> None:
     one.take_effects(Connect)
     for _ in range(1000):
         one.hear(one.alive("n3", HIGHEST - 1), Suspect(HIGHEST - 1, "n1", "n2"))
-    assert len(asked(one)) == DOUBTS_BURST
+    assert sorted(asked(one)) == ["n2", "n3"]
 
 
 def test_constant_rumours_use_up_almost_nothing_of_the_range() -> None:

@@ -152,9 +152,11 @@ def test_a_node_that_pings_and_stays_missing_is_asked_once(rumours, target, sour
         one.hear(rumour)
     for seq in range(10):
         one.hear(Ping(seq, target, bytes((10, 0, 0, 9)), 7946, "n9"), source=source)
-    one.run_until(2.9, answering=["n2", "n9"])
+    # A failed member that answers pings would be joined for that reason.
+    answering = ["n2"] if len(rumours) > 1 else ["n2", "n9"]
+    one.run_until(2.9, answering=answering)
     assert one.connects() == []
-    one.run_until(6.0, answering=["n2", "n9"])
+    one.run_until(6.0, answering=answering)
     assert [name for _, name in one.connects()] == asked
 
 

@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from serfd.config.durations import Seconds
-from serfd.serf import reconnect
+from serfd.config.settings import Config
+from serfd.serf import search
 from serfd.serf.snapshot import LOST_MAX
 from serfd.wire.serf_messages import JoinIntent, LeaveIntent, encode
 from serfd.wire.swim_messages import Alive, Dead, User
@@ -76,7 +77,7 @@ def test_while_no_other_member_is_alive_a_lost_member_is_tried_at_every_interval
 def test_while_others_are_alive_a_lost_member_is_tried_now_and_then() -> None:
     one = having_lost("n2", present="n3")
     count = len(tried(one, 12_000.0, "n3"))
-    assert 12_000 / reconnect.LOST_INTERVAL == 40
+    assert 12_000 / search.LOST_INTERVAL == 40
     assert 20 <= count <= 60
 
 
@@ -125,22 +126,20 @@ def test_a_member_that_left_is_not_tried(*, prune: bool) -> None:
     assert tried(one, 300.0) == []
 
 
-def reconnector(lost_max: int) -> tuple[OneNode, reconnect.Reconnector]:
-    """A node, and a reconnector with few places in the place of its own."""
+def small_search(lost_max: int) -> tuple[OneNode, search.Search]:
+    """A node, and a search with few places in the place of its own."""
     one = OneNode(reconnect_interval=Seconds(10.0))
     layer = one.node.layer
-    few = reconnect.Reconnector(
-        new_context(), layer.members, layer.memberlist, interval=10.0, lost_max=lost_max
-    )
+    few = search.Search(new_context(), Config(), layer.members, layer.memberlist, lost_max=lost_max)
     return one, few
 
 
 def test_of_too_many_lost_members_the_one_sought_for_longest_is_given_up() -> None:
-    one, few = reconnector(lost_max=3)
+    one, few = small_search(lost_max=3)
     for name in ("n2", "n3", "n4", "n2", "n5"):
         few.seek(name, address(name))
     assert few.sought == 3
-    few.due()
+    few.reconnect_due()
     assert {to for _, to in one.connects()} == {"n2", "n4", "n5"}
     few.settled("n4")
     few.settled("never sought")
@@ -173,6 +172,17 @@ def test_a_lone_node_tries_a_few_members_at_a_time_and_each_once_in_a_round(
     counts = Counter(name for turn in turns for name in turn)
     assert set(counts) == set(lost)
     assert max(counts.values()) - min(counts.values()) <= 2
+
+
+def test_a_failed_member_that_answers_pings_but_no_join_is_tried_less_and_less_often() -> None:
+    one = OneNode("n2", "n3", reconnect_interval=Seconds(1000.0))
+    one.hear(Dead(1, "n2", "n3"))
+    tries = []
+    for until in (20.0, 200.0):
+        one.run_until(until, answering=["n2", "n3"])
+        tries.append([to for _, to in one.connects()].count("n2"))
+    assert 2 <= tries[0] <= 5
+    assert 2 <= tries[1] <= 4
 
 
 def test_a_node_that_leaves_tries_no_member() -> None:

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from serfd.config.durations import Seconds
 from serfd.events import Status
-from serfd.serf.reconnect import LOST_INTERVAL
+from serfd.serf.search import LOST_INTERVAL
 from serfd.sim.cluster import Cluster
 from tests.sim.clusters import agreed, make, plain, seeds
 
@@ -50,6 +50,16 @@ def test_two_nodes_that_lost_each_other_meet_after_the_next_reconnect_interval()
         assert isolated(cluster) == {"n0", "n1"}
     cluster.run_until(cluster.all_list_all, cluster.config.reconnect_interval + 1.0)
     assert isolated(cluster) == set()
+
+
+@pytest.mark.parametrize("seed", seeds(1, 2))
+@pytest.mark.parametrize(("island", "seconds"), [(2, 25), (4, 70), (3, 200)])
+def test_the_sides_of_a_split_meet_within_ten_seconds(island: int, seconds: int, seed: int) -> None:
+    rarely = replace(FORGETFUL, reconnect_interval=Seconds(3600.0))
+    cluster = Cluster(8, seed, config=rarely)
+    with cluster.partition({f"n{number}" for number in range(island)}):
+        cluster.run(seconds)
+    cluster.run_until(cluster.all_list_all, 10)
 
 
 def test_only_a_node_that_is_alone_is_isolated() -> None:

@@ -164,7 +164,7 @@ class Fleet(Cluster):
         for _ in range(round(seconds)):
             self.pass_time(1.0)
             for process in self.running:
-                if process.machine.contact.has_met:
+                if process.machine.contact.standing.has_met:
                     self.joined_at.setdefault(process, self.now)
             lists = {key: one.read() for key, one in self.machines.items() if one.takes_orders}
             self.listings.append((self.now, lists))

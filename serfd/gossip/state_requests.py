@@ -1,0 +1,99 @@
+"""When this node exchanges state, and with whom: regularly, and on request at a limited rate."""
+
+import math
+from collections import deque
+
+from serfd.bounded import BoundedMap
+from serfd.config.settings import GossipConfig
+from serfd.effects import Address
+from serfd.gossip.deadlines import Due, GossipContext
+from serfd.gossip.exchanges import Exchanges
+from serfd.gossip.member_table import MemberTable
+from serfd.limits import Bucket
+
+REQUESTS_RATE = 3.0
+"""State exchanges a second that a node starts on request, whatever the reasons are."""
+REQUESTS_BURST = 6.0
+ASKED_MAX = 16
+"""Addresses that were asked last; none of them is asked twice within a probe timeout."""
+EXCHANGE_DELAY = 1.0
+"""Seconds, at most, until a request that may wait is carried out."""
+PARTNERS_KEPT = 4
+"""The latest partners of an exchange, which are avoided by one that passes news on."""
+SMALL_CLUSTER_MAX = 32
+"""Members up to which the push/pull interval is not stretched (spec/gossip 8.5)."""
+
+
+class StateRequests:
+    """Starts every state exchange that is not part of a join.
+
+    A request for any member's state brings the next regular exchange forward, so several become
+    one. A request for a certain member's is dropped beyond the rate: its reason recurs if it lasts.
+    """
+
+    def __init__(
+        self, context: GossipContext, config: GossipConfig, table: MemberTable, exchanges: Exchanges
+    ) -> None:
+        self._context = context
+        self._config = config
+        self._table = table
+        self._exchanges = exchanges
+        self._allowed = Bucket(REQUESTS_RATE, REQUESTS_BURST)
+        self._asked_at: BoundedMap[Address, float] = context.sizes.mapping(
+            "members asked for their state", ASKED_MAX
+        )
+        self._partners: deque[str] = deque(maxlen=PARTNERS_KEPT)
+        self.wants_new_partner = False
+        """Whether an exchange `with_another` member is still to come."""
+
+    def start(self) -> None:
+        """Start exchanging state at the regular interval."""
+        interval = self._config.push_pull_interval
+        if interval > 0:
+            due = self._context.time.now + interval * (1 + self._context.rng.random())
+            self._context.timers.set(Due.PUSH_PULL, due)
+
+    def ask(self, address: Address, name: str | None = None) -> None:
+        """Exchange state now with the member at this address."""
+        now = self._context.time.now
+        is_repeated = now < self._asked_at.get(address, -math.inf) + self._config.probe_timeout
+        if not is_repeated and self._allowed.take(now):
+            self._asked_at.renew(address, now)
+            self._exchanges.push_pull(address, member=name)
+
+    def ask_any(self) -> None:
+        """Exchange state now with any member."""
+        self._bring_forward(0.0)
+
+    def ask_any_soon(self, *, with_another: bool = False) -> None:
+        """Exchange state within a second; `with_another` member than the latest partners."""
+        if self._config.push_pull_interval > 0:
+            self.wants_new_partner |= with_another
+            self._bring_forward(EXCHANGE_DELAY * (1 + self._context.rng.random()) / 2)
+
+    def due(self) -> None:
+        """Exchange state with a random member."""
+        now, interval = self._context.time.now, self._config.push_pull_interval
+        if interval > 0:
+            self._context.timers.set(Due.PUSH_PULL, now + interval * self._interval_scale)
+        spare = PARTNERS_KEPT if self.wants_new_partner else 0
+        self.wants_new_partner = False
+        if chosen := self._table.choose_alive(1 + spare, self._context.rng):
+            peer = min(chosen, key=lambda peer: peer.name in self._partners)
+            self._partners.append(peer.name)
+            self._allowed.charge(now, 1.0)
+            self._exchanges.push_pull(peer.address, member=peer.name)
+
+    def _bring_forward(self, delay: float) -> None:
+        now, timers = self._context.time.now, self._context.timers
+        due = now + max(delay, self._allowed.missing(now) / REQUESTS_RATE)
+        planned = timers.deadline(Due.PUSH_PULL)
+        if planned is None or due < planned:
+            timers.set(Due.PUSH_PULL, due)
+
+    @property
+    def _interval_scale(self) -> int:
+        members = len(self._table)
+        if members <= SMALL_CLUSTER_MAX:
+            return 1
+        return math.ceil(math.log2(members) - math.log2(SMALL_CLUSTER_MAX)) + 1

@@ -1,0 +1,222 @@
+"""The search for members that this node knows of but does not list as alive (spec/membership 2).
+
+It looks for failed members, and for *lost* ones, which are not listed: they failed so long ago that
+they were reaped, or were known before a restart. A real agent never tries a reaped member again,
+and tries those in its snapshot only once: after a partition longer than its reconnect_timeout, two
+clusters remain, and a node that starts before the others stays alone.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from serfd.bounded import BoundedMap
+from serfd.config.settings import Config
+from serfd.effects import Address
+from serfd.gossip.memberlist import Memberlist
+from serfd.limits import Backoff
+from serfd.serf.deadlines import Due, SerfContext
+from serfd.serf.members import Members
+from serfd.serf.snapshot import LOST_MAX
+
+LOST_INTERVAL = 300.0
+"""Seconds between two attempts to join lost members while others are alive, on average."""
+TRIED_MAX = 8
+"""Members that are tried or pinged at a time. After an outage of a whole cluster, few of the
+addresses may be in use again, and this node may be the only one that knows them."""
+PING_INTERVALS = 2
+"""Probe intervals between two rounds of pings."""
+ANSWERED_MAX = 256
+"""Members that have answered a ping and are still missing, for which the next join is put off."""
+
+
+class Rejoining(NamedTuple):
+    """The handle of a join after a restart."""
+
+    name: str
+    address: Address
+
+
+class Search:
+    """Keeps one queue of members to join, and decides when the next ones are tried."""
+
+    def __init__(
+        self,
+        context: SerfContext,
+        config: Config,
+        members: Members,
+        memberlist: Memberlist,
+        *,
+        lost_max: int = LOST_MAX,
+    ) -> None:
+        """`lost_max`: of more lost members, those looked for longest are given up."""
+        self._context = context
+        self._members = members
+        self._memberlist = memberlist
+        self._interval = config.reconnect_interval
+        self._ping_interval = PING_INTERVALS * config.gossip.probe_interval
+        self._pauses = Backoff(first=config.gossip.probe_interval, longest=self._interval)
+        self._lost: BoundedMap[str, Address] = context.sizes.mapping("lost members", lost_max)
+        self._queue: list[str] = []
+        """The members that have not been tried in this round; the last one is next."""
+        self._rejoins_left = 0
+        """After a restart: how many members are still tried one after the other."""
+        self._answered: BoundedMap[str, tuple[int, float]] = context.sizes.mapping(
+            "missing members that have answered", ANSWERED_MAX
+        )
+        """How often each was joined in vain, and when it may be joined again."""
+        self._is_stopped = False
+        context.timers.set(Due.RECONNECT, context.time.now + self._interval)
+
+    # Who is looked for.
+
+    @property
+    def sought(self) -> int:
+        """How many members are looked for."""
+        return len(self._members.failed) + len(self._lost)
+
+    def member_failed(self) -> None:
+        """A member is listed as failed now."""
+        self._plan_pings()
+
+    def seek(self, name: str, address: Address) -> None:
+        """Look for a member that is not listed, until it is seen or leaves."""
+        self._lost.renew(name, address)
+        self._plan_pings()
+
+    def settled(self, name: str) -> None:
+        """A member is alive, left or was forced to leave: it is no longer looked for."""
+        self._lost.pop(name, None)
+        self._answered.pop(name, None)
+
+    def stop(self) -> None:
+        """Look for nobody any more, because this node leaves."""
+        self._is_stopped = True
+        self._rejoins_left = 0
+        for timer in (Due.REJOIN, Due.RECONNECT, Due.PING_SOUGHT):
+            self._context.timers.cancel(timer)
+
+    # After a restart: one member after the other.
+
+    def restarted(self, places: Iterable[tuple[str, Address]]) -> None:
+        """Join the members that were known before the restart, the last one first."""
+        for name, address in places:
+            self.seek(name, address)
+        self._queue = list(self._lost)
+        self._rejoins_left = len(self._queue)
+        if self._queue:
+            self._context.timers.set(Due.REJOIN, self._context.time.now)
+
+    def rejoin_next(self) -> bool:
+        """Try the next member. Return whether there was one."""
+        places = self._take(min(1, self._rejoins_left))
+        if not places:
+            if not self._memberlist.contact.standing.has_met:
+                self._context.log.warning("Failed to re-join any previously known node")
+            return False
+        self._rejoins_left -= 1
+        attempt = Rejoining(*places[0])
+        self._context.log.info("Attempting re-join to previously known node: %s: %s", *attempt)
+        self._memberlist.join((attempt.address,), handle=attempt)
+        return True
+
+    def rejoined(self, attempt: Rejoining) -> None:
+        """A member has answered. It may have restarted too, so try a few that it does not know."""
+        self._context.log.info("Re-joined to previously known node: %s: %s", *attempt)
+        self._rejoins_left = min(self._rejoins_left, TRIED_MAX)
+        self.rejoin_next()
+
+    # At every reconnect interval, as Serf does. This also finds members that get no UDP.
+
+    def reconnect_due(self) -> None:
+        """Try one failed member, more often if many have failed; if alone, try several.
+
+        Now and then try a lost member instead.
+        """
+        self._context.timers.set(Due.RECONNECT, self._context.time.now + self._interval)
+        rng, failed = self._context.rng, self._members.failed
+        if not self._memberlist.table.anyone_else:
+            self.try_several()
+        elif self._lost and rng.random() < self._interval / LOST_INTERVAL:
+            self._join(self._vacant([rng.choice(list(self._lost))]))
+        elif failed and rng.random() <= self._share(len(failed)):
+            self._join(self._places([rng.choice(list(failed))]))
+        elif failed:
+            self._context.log.debug("forgoing reconnect for random throttling")
+
+    def try_several(self) -> None:
+        """Try a few members now, in rounds of random order: each is tried once in a round."""
+        places = self._take(TRIED_MAX)
+        if not places:
+            self._queue = [*self._lost, *self._members.failed]
+            self._context.rng.shuffle(self._queue)
+            places = self._take(TRIED_MAX)
+        self._join(places)
+
+    # Pings, which cost so little that they can be frequent: the sides of a split soon meet.
+
+    def pings_due(self) -> None:
+        """Ping a few members, so that each gets about one ping from all nodes together."""
+        rng, chosen = self._context.rng, []
+        # Hundreds of lost members are usual where machines are replaced, and they rarely return.
+        lost_max = 1 if self._memberlist.table.anyone_else else TRIED_MAX
+        for names, limit in ((self._members.failed, TRIED_MAX), (self._lost, lost_max)):
+            if count := min(limit, len(names), int(self._share(len(names)) + rng.random())):
+                chosen += rng.sample(list(names), count)
+        self._memberlist.contact.ping_absent(self._vacant(chosen), self._acked)
+        self._plan_pings()
+
+    def _plan_pings(self) -> None:
+        timers = self._context.timers
+        if self.sought and Due.PING_SOUGHT not in timers and not self._is_stopped:
+            timers.set(Due.PING_SOUGHT, self._context.time.now + self._ping_interval)
+
+    def _acked(self, name: str) -> bool:
+        """A member has answered its ping. Return whether it is joined."""
+        now, places = self._context.time.now, self._places([name])
+        joins, again_at = self._answered.get(name, (0, now))
+        if not places or now < again_at:
+            return False
+        # Behind a firewall, a member may answer every ping and still never be reached over TCP.
+        self._answered.renew(name, (joins + 1, now + self._pauses.pause(joins + 1)))
+        self._join(places)
+        return True
+
+    # Steps.
+
+    def _share(self, count: int) -> float:
+        """Return this node's share of `count` members, which all present ones divide."""
+        return count / max(1, self._memberlist.table.present)
+
+    def _places(self, names: Iterable[str]) -> list[tuple[str, Address]]:
+        """Return those of the members that are still looked for, each with its address."""
+        places = []
+        for name in names:
+            record = self._members.failed.get(name)
+            address = self._lost.get(name) if record is None else record.peer.address
+            if address is not None:
+                places.append((name, address))
+        return places
+
+    def _vacant(self, names: Iterable[str]) -> list[tuple[str, Address]]:
+        """Likewise, but not if a present member has the address; a lost one is then given up."""
+        places = self._places(names)
+        ports = {address.port for _, address in places}
+        table = self._memberlist.table if places else ()
+        taken = {peer.address for peer in table if peer.port in ports and peer.is_present}
+        for name, address in places:
+            if address in taken:
+                self._lost.pop(name, None)
+        return [(name, address) for name, address in places if address not in taken]
+
+    def _take(self, count: int) -> list[tuple[str, Address]]:
+        """Take up to `count` members from the queue."""
+        places: list[tuple[str, Address]] = []
+        while self._queue and len(places) < count:
+            places += self._places([self._queue.pop()])
+        return places
+
+    def _join(self, places: list[tuple[str, Address]]) -> None:
+        if places and not self._is_stopped:
+            more = f" and {len(places) - 1} others" if len(places) > 1 else ""
+            self._context.log.info("attempting reconnect to %s %s%s", *places[0], more)
+            self._memberlist.join([address for _, address in places], handle=None)
