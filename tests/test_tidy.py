@@ -138,7 +138,7 @@ def test_the_example_shows_the_script_plugin_with_all_its_settings() -> None:
     start = lines.index("#   [plugins.script]")
     shown = tomllib.loads("\n".join(line.removeprefix("#") for line in lines[start:]))
     table = shown["plugins"]["script"]
-    node: Any = SimpleNamespace(metrics=Metrics(), log_suffix="")
+    node: Any = SimpleNamespace(metrics=Metrics(), log_suffix="", _layer=None)
     made = loader.load(Config(plugins={"script": table}), agent=node)
     settings = type(made[0].plugin).Settings  # type: ignore[attr-defined]
     assert table.keys() == set(settings.__struct_fields__)

@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
@@ -17,18 +17,14 @@ from serfd.config.settings import Config
 from serfd.effects import Address
 from serfd.errors import CommandError, JoinFailed
 from serfd.events import (
-    Member,
     QueryAnswer,
     QueryDone,
-    Status,
-    Trust,
 )
 from serfd.gossip.questions import Question, Questioner
 from serfd.gossip.votes import Ballot, Vote, Votes
 from serfd.logs.ring import LogRing
 from serfd.net.resolve import resolve
 from serfd.problems import Diagnosis, NodeProblem
-from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.query_values import EVERYBODY, QueryParams
 from serfd.telemetry.process_figures import runtime_stats
@@ -86,9 +82,6 @@ class PluginStats(Struct, frozen=True):
 class Agent(RunningNode):
     """The node as RPC and plugins see it. All results are plain values or Deferreds."""
 
-    log_suffix = ""
-    """Added to the names of the plugins' loggers, to tell simulated nodes apart."""
-
     def __init__(
         self,
         config: Config,
@@ -134,52 +127,10 @@ class Agent(RunningNode):
         self._may_leave: Deferred[None] | None = None
         """Fires when the plugins are prepared; None before the first leave."""
 
-    def members(self) -> list[Member]:
-        """Return all known members: alive, leaving, left and failed, including this node."""
-        return self._node.members()
-
-    def member(self, name: str) -> Member | None:
-        """Return the member of that name, if there is one."""
-        return self._node.member(name)
-
     @property
     def table(self) -> "MemberTable":
         """The members as gossip knows them; for searches that `members` is too slow for."""
         return self._node.memberlist.table
-
-    def status_counts(self) -> Mapping[Status, int]:
-        """Return the number of members in each status, including 0."""
-        return self._node.status_counts()
-
-    @property
-    def members_version(self) -> int:
-        """A number that changes whenever the result of `members` does."""
-        return self._node.members_version
-
-    @property
-    def is_isolated(self) -> bool:
-        """Whether this node has known other members, but none of them is alive."""
-        return self._node.layer.trust_rule.is_isolated
-
-    @property
-    def is_survivor(self) -> bool:
-        """Whether this node is isolated by the loss of one member, not of several at once."""
-        return self._node.layer.trust_rule.is_survivor
-
-    @property
-    def awaits_others(self) -> bool:
-        """Whether there is a cluster to join or rejoin, and no member of it has been seen yet."""
-        return self.trust is Trust.JOINING
-
-    @property
-    def trust(self) -> Trust:
-        """Whether the list of members is fit to act on."""
-        return self._node.trust
-
-    @property
-    def fail_after(self) -> float | None:
-        """This node's setting `fail_after`; None while ordinary detection applies."""
-        return self._node.fail_after
 
     def bootstrap(self) -> "Deferred[None]":
         """Wait no longer for a cluster to join: this node is the first of a new one."""
@@ -315,10 +266,6 @@ class Agent(RunningNode):
         Fails with CommandError if the members cannot be asked.
         """
         return self._driver.run(self._node.change_keys, query, key)
-
-    def coordinate(self, name: str) -> Coordinate | None:
-        """Return a member's network coordinate, if it is known."""
-        return self._node.coordinate(name)
 
     def stats(self) -> dict[str, dict[str, str]]:
         """Return sections of strings (spec/rpc 5).

@@ -15,33 +15,25 @@ from serfd.agent.selection import Selection
 from serfd.agent.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.events import Instance, Member, Query, Status, Trust
-from serfd.serf.coordinates import Coordinate, distance
+from serfd.serf.coordinates import distance
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
+from serfd.serf.node_view import NodeView
 from serfd.serf.query_values import QueryParams
 
 _log = logging.getLogger("serfd.agent")
 
 
-class ClusterView:
+class ClusterView(NodeView):
     """The methods that need not wait. Plugins and applications on any loop have them in common."""
 
     def __init__(self, agent: Agent, wait: Wait = as_deferred) -> None:
         """`wait`: how coroutines that read answers wait."""
         self._agent = agent
+        self._layer = agent._layer
         self._wait = wait
         self.service_rules: tuple[ServiceRule, ...] = ()
         """What a plugin adds to every reader's catalog; it sets this in its `__init__`."""
         self._catalog: tuple[object, Catalog] | None = None
-
-    @property
-    def name(self) -> str:
-        """This node's name."""
-        return self._agent.name
-
-    @property
-    def tags(self) -> Mapping[str, str]:
-        """This node's current tags."""
-        return self._agent.tags
 
     @property
     def me(self) -> Member:
@@ -116,64 +108,9 @@ class ClusterView:
         """Return the instances of all services or of one, healthy or not, sorted by member."""
         return self.catalog.instances(filter(Catalog.LISTED, self.members()), name)
 
-    def member(self, name: str) -> Member | None:
-        """Return the member of this name, or None."""
-        return self._agent.member(name)
-
-    def status_counts(self) -> Mapping[Status, int]:
-        """Return the number of members in each status; cheaper than `members` in big clusters."""
-        return self._agent.status_counts()
-
-    @property
-    def members_version(self) -> int:
-        """A number that changes whenever `members` does."""
-        return self._agent.members_version
-
-    @property
-    def trust(self) -> Trust:
-        """Whether `members` is fit to act on: true or false, with a `reason`."""
-        return self._agent.trust
-
-    @property
-    def fail_after(self) -> float | None:
-        """This node's setting `fail_after`; None while ordinary detection applies."""
-        return self._agent.fail_after
-
     def on_trust_change(self, function: Callable[[Trust], object]) -> Callable[[], None]:
         """Call `function(trust)` at first and after each change; the result ends the calls."""
         return self.watch(lambda _: False, lambda _: function(self.trust)).close
-
-    @property
-    def is_isolated(self) -> bool:
-        """Whether there have been other members, and none of them is alive now."""
-        return self._agent.is_isolated
-
-    @property
-    def is_survivor(self) -> bool:
-        """Whether this node is isolated, but had only one other member to lose.
-
-        A node that loses several at once is probably cut off itself.
-        """
-        return self._agent.is_survivor
-
-    @property
-    def awaits_others(self) -> bool:
-        """Whether there are nodes to join or rejoin, and none has been met since the start.
-
-        Until then, `members` is incomplete.
-        """
-        return self._agent.awaits_others
-
-    def tags_room(self, tags: Mapping[str, str] = {}, *, delete: Sequence[str] = ()) -> int:
-        """Return how many bytes `update_tags` with these arguments would leave for more tags.
-
-        The number is negative if the tags would be too long.
-        """
-        return self._agent.tags_room(tags, delete=delete)
-
-    def coordinate(self, name: str = "") -> Coordinate | None:
-        """Return the network coordinate of a member or of this node, or None if it is unknown."""
-        return self._agent.coordinate(name or self.name)
 
     def rtt(self, name: str, other: str = "") -> Seconds | None:
         """Return the estimated round trip between two members, or None if it is unknown.

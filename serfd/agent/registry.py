@@ -181,7 +181,7 @@ class Registry:
         They log and count under the plugin's name, and keep their reports in its `state_dir`.
         """
         if plugin not in self._node_checks:
-            logger = logging.getLogger(f"serfd.plugins.{plugin}")
+            logger = logging.getLogger(f"serfd.plugins.{plugin}{self._node.log_suffix}")
             owner = NodeCheckOwner(
                 self._node, self._record, logger, lambda name: f"plugins.{plugin}.{name}"
             )

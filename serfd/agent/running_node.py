@@ -25,6 +25,7 @@ from serfd.limits import event_lines
 from serfd.metrics import Metrics
 from serfd.net.threads import FILES, ThreadPools, Threads
 from serfd.problems import NodeProblem
+from serfd.serf.node_view import NodeView
 from serfd.storage.state_file import StateFile
 from serfd.storage.tags_file import encode_tags_file
 from serfd.subprocesses.process import ProcessResult, run_process
@@ -60,14 +61,18 @@ class NodeDriver(Protocol):
         """Like `run`; `answered` is called with each answer that arrives before the result."""
 
 
-class RunningNode:
+class RunningNode(NodeView):
     """A node with its driver, clock and threads. It announces changes and passes on events."""
+
+    log_suffix = ""
+    """Added to the names of the plugins' loggers, to tell simulated nodes apart."""
 
     def __init__(
         self, config: Config, node: "Node", driver: NodeDriver, reactor: Any, *, port: int
     ) -> None:
         """See `Agent`."""
         self._node = node
+        self._layer = node.layer
         self._driver = driver
         self.reactor = reactor
         """Twisted's. It is `Any` because plugins pass it to functions of Twisted, each of which
@@ -88,16 +93,6 @@ class RunningNode:
             encode=encode_tags_file,
         )
         self._tags_file.problem.connect(self.report_problem)
-
-    @property
-    def name(self) -> str:
-        """This node's name."""
-        return self._node.name
-
-    @property
-    def tags(self) -> Mapping[str, str]:
-        """This node's current tags."""
-        return self._node.tags
 
     @property
     def metrics(self) -> Metrics:
@@ -122,13 +117,6 @@ class RunningNode:
     def check_tags(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> None:
         """Raise CommandError if `update_tags` with these arguments would make the tags too long."""
         self._node.tags_after(tags, delete=delete)
-
-    def tags_room(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> int:
-        """Return how many bytes `update_tags` with these arguments would leave for more tags.
-
-        A negative number says by how many bytes the tags would be too long.
-        """
-        return self._node.tags_room(tags, delete=delete)
 
     def publish_services(self, services: Sequence[Service]) -> None:
         """Replace this node's services, which `check_services` has accepted."""

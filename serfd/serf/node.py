@@ -5,7 +5,6 @@ wants done goes out as effects (see `serfd.effects`).
 """
 
 import logging
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any
@@ -14,19 +13,19 @@ from serfd.config.settings import Config
 from serfd.context import Context
 from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify, StreamId
 from serfd.errors import CommandError
-from serfd.events import Member, Query, QueryDone, Service, Status, Trust
+from serfd.events import Query, QueryDone, Service, Status
 from serfd.gossip.examiner import Listener, TestPing
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.peer import Peer
 from serfd.gossip.questions import Question, Questioner
 from serfd.gossip.votes import Ballot, Vote
 from serfd.metrics import Metrics
-from serfd.serf.coordinates import Coordinate
 from serfd.serf.deadlines import AskAgain, Due, HeardOver, PruneDue, QueryOver, SerfContext
 from serfd.serf.joins import Joined
 from serfd.serf.keys import KeyResult
 from serfd.serf.leaving import Stage
 from serfd.serf.membership import REAP_INTERVAL
+from serfd.serf.node_view import NodeView
 from serfd.serf.query_sender import UserAsker
 from serfd.serf.query_values import QueryParams, check_name
 from serfd.serf.serf_layer import SerfLayer
@@ -35,7 +34,7 @@ from serfd.wire.sealing import Keyring
 from serfd.wire.swim_messages import name_fault
 
 
-class Node:
+class Node(NodeView):
     """One Serf node: the Serf layer, `SerfLayer`, on the gossip layer, `Memberlist`."""
 
     def __init__(
@@ -63,7 +62,6 @@ class Node:
         """
         if (fault := name_fault(name)) is not None:
             raise CommandError(f"This node cannot be announced: {fault}")
-        self.name = name
         self.metrics = Metrics() if metrics is None else metrics
         context: SerfContext = Context(
             time=Time(now, epoch),
@@ -75,7 +73,7 @@ class Node:
         self._time = context.time
         self._effects = context.effects
         self._timers = context.timers
-        self.layer = layer = SerfLayer(
+        self.layer = self._layer = layer = SerfLayer(
             context,
             config,
             name=name,
@@ -386,12 +384,7 @@ class Node:
             return own if gossip is None else gossip
         return gossip if gossip < own else own
 
-    # State.
-
-    @property
-    def tags(self) -> Mapping[str, str]:
-        """This node's tags."""
-        return self.layer.tags.tags
+    # State, beside that of `NodeView`.
 
     @property
     def stage(self) -> Stage:
@@ -403,52 +396,15 @@ class Node:
         """Whether this node is leaving or has left."""
         return self.layer.is_leaving_or_left
 
-    @property
-    def trust(self) -> Trust:
-        """Whether the list of members is fit to act on; a `Notify` announces each change."""
-        return self.layer.trust_rule.trust
-
-    @property
-    def fail_after(self) -> float | None:
-        """The setting `fail_after` while it is in effect."""
-        heartbeats = self._memberlist.heartbeats
-        return None if heartbeats.fallback else heartbeats.fail_after
-
     def tags_after(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> dict[str, str]:
         """Return the tags after such an `update_tags`. Raises CommandError if they are too long."""
         return self.layer.tags.changed(tags, delete=delete)
-
-    def tags_room(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> int:
-        """Return how many bytes tags may still have after such an `update_tags`; see `OwnTags`."""
-        return self.layer.tags.room(tags, delete=delete)
-
-    def members(self) -> list[Member]:
-        """Return all members, in any status, including this node."""
-        return [record.snapshot() for record in self._members]
-
-    def status_counts(self) -> Counter[Status]:
-        """Return the number of members in each status."""
-        return self._members.status_counts()
-
-    @property
-    def members_version(self) -> int:
-        """A number that changes whenever the result of `members` does."""
-        return self._members.version
 
     def take_changed(self, notify: Callable[[], None]) -> Iterable[str]:
         """Return the members changed since the last call; a `Notify` announces the next change."""
         changed, self._members.changed = self._members.changed, {}
         self._notify = notify
         return changed or ()
-
-    def member(self, name: str) -> Member | None:
-        """Return the member of that name, in any status."""
-        record = self._members.get(name)
-        return record.snapshot() if record is not None else None
-
-    def coordinate(self, name: str) -> Coordinate | None:
-        """Return a member's network coordinate, or None if it is unknown (spec/serf 14)."""
-        return None if self.layer.round_trips is None else self.layer.round_trips.coordinate(name)
 
     @property
     def member_count(self) -> int:

@@ -5,7 +5,7 @@ import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, ClassVar, Protocol
+from typing import Any, Protocol
 
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
@@ -31,6 +31,7 @@ from serfd.host.host import PluginHost
 from serfd.host.loader import LoadedPlugin, load
 from serfd.metrics import Metrics
 from serfd.testing.virtual_child import VirtualChild
+from tests.one_node import OneNode
 
 HEADER = """
 from collections.abc import Sequence
@@ -45,12 +46,10 @@ RESPONSE_MAX = 100
 class StandInAgent(Agent):
     """An agent without a node. Plugins note what they see in `seen`, for the test."""
 
-    name = "n1"
-    tags: ClassVar[dict[str, str]] = {}
-
     metrics = Metrics()
 
     def __init__(self) -> None:
+        self._layer = OneNode().node.layer
         self.seen: list[Any] = []
         self.watches = Watches(self, lambda: True)
         self.built_in_queries = BuiltInQueries(self.respond)

@@ -1,6 +1,5 @@
 import logging
 import os
-from collections.abc import Mapping
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any
@@ -22,6 +21,7 @@ from serfd.host.host import PluginHost
 from serfd.host.loader import load
 from serfd.metrics import Metrics
 from serfd.subprocesses.process import ProcessResult
+from tests.one_node import OneNode
 from tests.plugins.values import bundled
 
 script = bundled("script")
@@ -51,20 +51,15 @@ class Started:
 
 
 class FakeAgent(Agent):
-    name = "n1"
     metrics = Metrics()
 
     def __init__(self) -> None:
         self.watches = Watches(self, lambda: True)
         self.built_in_queries = BuiltInQueries(self.respond)
-        self.own_tags: dict[str, str] = {}
+        self._layer = OneNode().node.layer
         self.started: list[Started] = []
         self.refuse: OSError | None = None
         self.responses: list[tuple[str, bytes]] = []
-
-    @property
-    def tags(self) -> Mapping[str, str]:
-        return self.own_tags
 
     def subscribe(self, listener):
         self.listener = listener
@@ -279,7 +274,8 @@ def test_a_script_runs_once_for_each_filter_that_matches():
 
 def test_the_event_and_the_tags_are_in_a_scripts_environment(monkeypatch):
     running = Running("x")
-    running.agent.own_tags = {"role": "web", "my-tag.x": "a b", "ünï": "1", "9x": "2", "ß": "3"}
+    tags = {"role": "web", "my-tag.x": "a b", "ünï": "1", "9x": "2", "ß": "3"}
+    running.agent._layer.tags.replace(tags)
     running.happen(MemberEventKind.UPDATE)
     env = running.agent.started[0].env
     assert {key: value for key, value in env.items() if key.startswith("SERF_")} == {

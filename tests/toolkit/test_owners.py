@@ -88,7 +88,7 @@ def test_a_change_of_other_tags_makes_nobody_look_at_all_members(serf_cluster, m
     cluster = serf_cluster(3)
     (keeper,) = keepers(cluster, on=["n1"]).values()
     before = keeper.owners._candidates.electable()
-    monkeypatch.delattr("serfd.serf.node.Node.members")
+    monkeypatch.delattr("serfd.serf.node_view.NodeView.members")
     cluster.update_tags("n2", load="high")
     cluster.run(1)
     assert keeper.owners._candidates.electable() is before

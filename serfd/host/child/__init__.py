@@ -6,7 +6,7 @@ through `caller`, and supervises the `process` with `supervisor`.
 
 A new member of the plugins' `Agent` needs no code here if it follows these rules:
 
-- It uses only public members of the daemon's `Agent`.
+- It uses only public members of the daemon's `Agent`, or it is a member of `NodeView`.
 - What is to be copied is built in, or a Struct, NamedTuple, dataclass, Enum or exception of serfd.
   Any other object arrives as a proxy, and each access to it waits for the daemon.
 - A function that it passes to the daemon is a listener: the daemon never waits for its result.

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, cast
 
@@ -25,6 +26,7 @@ from serfd.host.plugin_agent import PluginAgent, PluginMetrics
 from serfd.metrics import Metrics
 from serfd.net.threads import ThreadPools
 from serfd.package_files import bundled_plugins
+from serfd.serf.node_view import NodeView
 
 _AHEAD_TIME = 0.1
 """Seconds after which events that were sent ahead are left alone: a reload may take them back."""
@@ -32,6 +34,9 @@ _AHEAD_TIME = 0.1
 
 class RemoteAgent:
     """Stands for the daemon's `Agent`, which serves every member that is not defined here."""
+
+    _layer = None
+    """This process has no core: see `ChildAgent`."""
 
     def __init__(self, bridge: Bridge, local: Mapping[str, object]) -> None:
         """`local`: the members that belong to a process, such as `reactor`."""
@@ -73,6 +78,15 @@ class RemoteAgent:
 
         setattr(self, name, method)
         return method
+
+
+class ChildAgent(PluginAgent):
+    """A plugin's agent in a child. Each member of `NodeView` is that of its `RemoteAgent`."""
+
+
+for _name, _member in vars(NodeView).items():
+    if not _name.startswith("_") and getattr(PluginAgent, _name) is _member:
+        setattr(ChildAgent, _name, property(attrgetter(f"_agent.{_name}")))
 
 
 class PluginServer:
@@ -120,7 +134,7 @@ class PluginServer:
     ) -> tuple[dict[str, Any], list[str], tuple[ServiceRule, ...]]:
         """Make the instance; return the options of each hook, warnings, and service rules."""
         name = self._prepared.found.name
-        agent = PluginAgent(cast(Agent, self._node), name, state_root)
+        agent = ChildAgent(cast(Agent, self._node), name, state_root)
         agent.metrics = _ChildMetrics(self._node.metrics, name)
         self.plugin = plugin = build(self._prepared, agent)
         hooks = {name: hook.options for name, hook in plugin.hooks.items()}
