@@ -1,5 +1,6 @@
 """Timers on a given clock: the driver's `Alarm`, and `repeat`."""
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Protocol
@@ -38,6 +39,19 @@ def repeat(clock: Any, interval: float, function: Callable[[], object]) -> "Defe
     return Deferred.fromCoroutine(loop())
 
 
+class Deadline:
+    """A call that a reactor makes `at` a time, which may simply be assigned; inf: never.
+
+    Moving one of Twisted's calls reorders a heap, and every heartbeat moves the driver's alarm.
+    """
+
+    __slots__ = ("at", "function")
+
+    def __init__(self, function: Callable[[], None]) -> None:
+        self.at = math.inf
+        self.function = function
+
+
 class Alarm:
     """One timer, which is set again and again."""
 
@@ -47,6 +61,9 @@ class Alarm:
         self._ring = ring
         self._due = 0.0
         self._call: IDelayedCall | None = None
+        self._deadline: Deadline | None = None
+        if hasattr(clock, "lend_deadline"):
+            self._deadline = clock.lend_deadline(self._reached)
         self._is_late = False
         """Whether the process was stalled, and the alarm rings after one more turn."""
 
@@ -55,6 +72,9 @@ class Alarm:
         if self._is_late or (due == self._due and self._call is not None):
             return
         self._due = due
+        if self._deadline is not None:
+            self._deadline.at = due
+            return
         delay = max(0.0, due - self._clock.seconds())
         if self._call is not None:
             self._call.reset(delay)
@@ -63,6 +83,8 @@ class Alarm:
 
     def cancel(self) -> None:
         """Do not ring."""
+        if self._deadline is not None:
+            self._deadline.at = math.inf
         if self._call is not None:
             self._call.cancel()
             self._call = None

@@ -1,6 +1,8 @@
 """A reactor that uses monotonic time."""
 
+import math
 import time
+from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Protocol
@@ -10,6 +12,7 @@ from twisted.internet.main import installReactor
 from twisted.python import log, runtime
 from twisted.python.threadpool import ThreadPool
 
+from serfd.net.alarm import Deadline
 from serfd.net.system_resolver import SystemResolver
 from serfd.net.threads import CURRENT_POOL, POOL_SIZE
 from serfd.subprocesses.forks import separate_forks
@@ -19,7 +22,7 @@ seconds_since_boot = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 
 PRIVATE_NAMES = (
     "_insertNewDelayedCalls", "_pendingTimedCalls", "_cancellations", "_doReadOrWrite", "_POLL_OUT",
-    "_poller", "_selectables",
+    "_poller", "_selectables", "_newTimedCalls", "_justStopped",
 )  # fmt: skip
 """What the reactor's shortcuts need; without one of them, it acts as Twisted's does."""
 WAIT_MAX = 86_400.0
@@ -50,6 +53,7 @@ class MonotonicReactor(EPollReactor):
         """Transports that got something to write in this turn."""
         self._plugin_pools: dict[str, ThreadPool] = {}
         self._listener: IterationListener | None = None
+        self._deadline = Deadline(_nobody)
         super().__init__(*args)  # type: ignore[no-untyped-call]
         self.installNameResolver(SystemResolver(self))
         self._takes_shortcuts = all(hasattr(self, name) for name in PRIVATE_NAMES)
@@ -80,6 +84,13 @@ class MonotonicReactor(EPollReactor):
 
         self.callWhenRunning(begin)
 
+    def lend_deadline(self, function: Callable[[], None]) -> Deadline | None:
+        """Return the reactor's one `Deadline`, which now calls `function`; None if it is taken."""
+        if self._deadline.function is not _nobody or not self._takes_shortcuts:
+            return None
+        self._deadline.function = function
+        return self._deadline
+
     def addWriter(self, writer: Any) -> None:
         """Let a transport write at the end of this turn.
 
@@ -104,7 +115,8 @@ class MonotonicReactor(EPollReactor):
         """
         if not self._takes_shortcuts:
             return super().timeout()
-        self._insertNewDelayedCalls()
+        if self._newTimedCalls:
+            self._insertNewDelayedCalls()
         pending = self._pendingTimedCalls
         while pending and (pending[0].cancelled or pending[0].delayed_time > 0.0):
             call = heappop(pending)
@@ -113,7 +125,10 @@ class MonotonicReactor(EPollReactor):
             else:
                 call.activate_delay()
                 heappush(pending, call)
-        return min(max(pending[0].time - self.seconds(), 0.0), WAIT_MAX) if pending else None
+        due = self._deadline.at
+        if pending and pending[0].time < due:
+            due = pending[0].time
+        return min(max(due - self.seconds(), 0.0), WAIT_MAX) if due < math.inf else None
 
     def doIteration(self, delay: float | None) -> None:
         """Wait for sockets and serve them, without Twisted's log context, which nothing reads."""
@@ -134,13 +149,29 @@ class MonotonicReactor(EPollReactor):
 
     def runUntilCurrent(self) -> None:
         """Make the calls that are due, then write. What a socket has no room for waits for it."""
-        super().runUntilCurrent()
+        if not self._takes_shortcuts:
+            super().runUntilCurrent()
+            return
+        now, pending, deadline = self.seconds(), self._pendingTimedCalls, self._deadline
+        is_due = pending and pending[0].time <= now
+        if is_due or self._newTimedCalls or self.threadCallQueue or self._justStopped:
+            super().runUntilCurrent()
+        if deadline.at <= now:
+            deadline.at = math.inf
+            try:
+                deadline.function()
+            except BaseException:  # noqa: BLE001 - as in Twisted
+                log.err()
         for writer in tuple(self._to_write):
             if writer in self._to_write:
                 self._doReadOrWrite(writer, writer.fileno(), self._POLL_OUT)
             if writer in self._to_write:
                 del self._to_write[writer]
                 super().addWriter(writer)  # type: ignore[no-untyped-call]
+
+
+def _nobody() -> None:
+    """The function of a deadline that has not been lent."""
 
 
 def install() -> MonotonicReactor:
