@@ -1,0 +1,135 @@
+"""Many members with `fail_after = "1s"`, beside as many Serf agents: `python bench/racks.py`.
+
+Both clusters run at the same time and are encrypted; each serfd has three services. First they
+idle, then single members are killed, then a third at once. 150 of each need 8 GB of memory.
+"""
+
+import argparse
+import base64
+import math
+import os
+import random
+import statistics
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+
+from cluster import KINDS, TABLE_HEAD, Agent, Streams, agents, row, say, until
+
+OBSERVERS = 5
+SINGLE_KILLS = 3
+SERFD = """
+fail_after = "1s"
+services = {web = {port = 8080}, api = {port = 8081}, metrics = {port = 9100}}
+"""
+
+
+class Fleet:
+    """The agents of one kind. The first few observe, and are never killed."""
+
+    def __init__(self, made: list[Agent], streams: Streams) -> None:
+        self.running = list(made)
+        self._streams = streams
+        self._killed: set[str] = set()
+        self._since = 0.0
+
+    def observe(self) -> None:
+        """Count failures from now on."""
+        self._since = time.monotonic()
+
+    def kill(self, count: int) -> list[float]:
+        """Kill random members at once. Return for each the seconds until all observers know."""
+        victims = random.sample(self.running[OBSERVERS:], count)
+        self._killed |= {victim.name for victim in victims}
+        start = time.monotonic()
+        for victim in victims:
+            victim.process.kill()
+
+        def took() -> list[float]:
+            seen = self._failures()
+            return [max(one.get(each.name, math.inf) for one in seen) - start for each in victims]
+
+        with suppress(TimeoutError):  # the table then says "never"
+            until(lambda: max(took()) < math.inf, "all observers report the failures", every=0.2)
+        self.running = [agent for agent in self.running if agent not in victims]
+        return took()
+
+    @property
+    def false_failures(self) -> int:
+        """Members that an observer has listed as failed although they were not killed."""
+        return len({name for seen in self._failures() for name in seen} - self._killed)
+
+    def _failures(self) -> list[dict[str, float]]:
+        return [
+            {
+                member["Name"]: record.at
+                for record in list(told)
+                if record.at >= self._since
+                for member in record.body["Members"]
+            }
+            for told in self._streams.told
+        ]
+
+
+def measure(size: int, idle_seconds: float) -> None:
+    """Print the rows for two clusters of this size."""
+    key = f"-encrypt={base64.b64encode(os.urandom(32)).decode()}"
+    with ExitStack() as stack:
+        config = stack.enter_context(tempfile.NamedTemporaryFile("w", suffix=".toml"))
+        print(SERFD, file=config, flush=True)
+        fleets = []
+        for kind, options in zip(KINDS, ([key], [key, f"-config-file={config.name}"]), strict=True):
+            say(f"  starting {size} agents of {kind}")
+            made = stack.enter_context(agents(kind, size, *options))
+            streams = stack.enter_context(Streams(made[:OBSERVERS], "member-failed"))
+            fleets.append(Fleet(made, streams))
+        serf, serfd = fleets
+        until(lambda: all(map(_is_watched, serfd.running)), "all are watched", every=1)
+        time.sleep(15)  # no condition: wait until the joins are no longer retransmitted
+        for fleet in fleets:
+            fleet.observe()
+
+        what = f"{size} agents, `fail_after` 1 s"
+        idle = _idle_cpu(fleets, idle_seconds)
+        row(f"{what}: idle CPU per agent and minute", *idle, "s", "≤ 2")
+        single = [
+            statistics.median(fleet.kill(1)[0] for _ in range(SINGLE_KILLS)) for fleet in fleets
+        ]
+        row(f"{what}: one killed, until {OBSERVERS} observers know", *single, "s", "≤ 1 s")
+        third = [fleet.kill(size // 3) for fleet in fleets]
+        killed = f"{what}: {size // 3} killed at once"
+        row(f"{killed}, median", *map(statistics.median, third), "s", "≤ 1.6 s")
+        goal = min(3.0, 0.2 * max(third[0]))
+        row(f"{killed}, the last", *map(max, third), "s", f"≤ {goal:.2g} s")
+        time.sleep(10)  # no condition: false failures may still follow
+        row(f"{what}: false failures", serf.false_failures, serfd.false_failures, "", "≤ 0 members")
+
+
+def _is_watched(agent: Agent) -> bool:
+    return not agent.client.call("stats", None)["serf"]["fail_after_fallback"]
+
+
+def _idle_cpu(fleets: Sequence[Fleet], seconds: float) -> list[float]:
+    def used() -> list[float]:
+        return [statistics.mean(agent.cpu() for agent in fleet.running) for fleet in fleets]
+
+    before = used()
+    time.sleep(seconds)
+    return [(now - then) * 60 / seconds for now, then in zip(used(), before, strict=True)]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--size", type=int, default=150, help="agents of each kind (default: 150)")
+    parser.add_argument("--idle", type=float, default=60, help="seconds of idling (default: 60)")
+    given = parser.parse_args()
+    if given.size - given.size // 3 - SINGLE_KILLS < OBSERVERS:
+        parser.error(f"--size {given.size} leaves fewer than {OBSERVERS} observers")
+    os.chdir(tempfile.gettempdir())
+    print(TABLE_HEAD, flush=True)
+    measure(given.size, given.idle)
+
+
+if __name__ == "__main__":
+    main()
