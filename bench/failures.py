@@ -93,30 +93,41 @@ def fail_after_simulated(quick: bool) -> None:
 
 
 def _idle_packets(*, is_watched: bool) -> float:
-    cluster = Cluster(10, 1)
+    cluster = Cluster(20, 1)
     if is_watched:
         cluster.processes["n0"].machine.heartbeats.start(1.0)
-    cluster.run(10)
+    cluster.run(30)
     before = cluster.packets
     cluster.run(100)
     return (cluster.packets - before) / 100
 
 
 def _false_failures(seed: int) -> int:
-    """Ten pauses of up to 0.5 s of the member, and of a watcher; 10 % loss; one slow watcher."""
+    """Ten pauses of up to 0.5 s of the member, and of a watcher; 10 % loss; one slow watcher.
+
+    With every other seed, two more members crash meanwhile, so that the reserves check too.
+    """
     rng = random.Random(seed)
-    cluster = Cluster(rng.randint(3, 8), seed, config=Config(disable_coordinates=True))
+    size, crashed = rng.randint(3, 8), ["x1", "x2"] if seed % 2 else []
+    cluster = Cluster(size, seed, config=Config(disable_coordinates=True))
     heartbeats = cluster.processes["n0"].machine.heartbeats
     heartbeats.start(1.0)
     cluster.run(2)
-    watchers = [peer.name for peer in heartbeats.watchers]
+    for name in crashed:
+        cluster.start(name).machine.heartbeats.start(1.0)
+        cluster.join(name, "n0")
+    cluster.run(2)
+    watchers = [peer.name for peer in heartbeats.watchers if peer.name not in crashed]
+    crash_at = rng.uniform(0, 8)
+    for name in crashed:
+        cluster.after(crash_at, cluster.kill, name)
     with cluster.lossy(0.1), cluster.slow(watchers[0], rng.uniform(0.02, 0.5)):
         for _ in range(10):
             cluster.pause("n0", min(0.5, rng.uniform(0.2, 0.8)))
             cluster.pass_time(rng.uniform(0, 0.5))
             cluster.pause(rng.choice(watchers), rng.uniform(0, 0.5))
             cluster.pass_time(rng.uniform(0.6, 1))
-    return len({one.about for one in cluster.happened("member-failed")})
+    return len({one.about for one in cluster.happened("member-failed")} - set(crashed))
 
 
 def _crashes(size: int, seed: int, count: int) -> Iterator[float]:

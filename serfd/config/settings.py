@@ -251,6 +251,10 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """If this node is silent for this long, 0.5s to 60s, all members shall know that it has failed.
     0: ordinary detection."""
 
+    zone: Annotated[str, Meta(max_length=128)] = ""
+    """The rack, room or site that this node may fail with. Members with fail_after choose watchers
+    in different zones. Empty: the tag zone; without that, addresses and round trips decide."""
+
     protocol: Annotated[int, Meta(ge=2, le=5)] = 5
     """Serf protocol version to announce, 2 to 5."""
 

@@ -27,6 +27,8 @@ class Due(Enum):
     """Ping again the members of which it is disputed whether they are alive."""
     HEARTBEAT = auto()
     """Tell this node's watchers that it is alive."""
+    RECAP = auto()
+    """Repeat the verdicts of a wave of failures."""
 
     __hash__ = object.__hash__  # Enum's own is written in Python
 

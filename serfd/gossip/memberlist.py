@@ -36,12 +36,14 @@ from serfd.gossip.exchange import Exchange, Fetch
 from serfd.gossip.exchanges import ExchangeDelegate, Exchanges
 from serfd.gossip.heartbeats import Heartbeats
 from serfd.gossip.join import JoinRun
+from serfd.gossip.losses import Losses
 from serfd.gossip.member_table import TOMBSTONES_MAX, MemberTable
 from serfd.gossip.merges import MergeDelegate, Merges
 from serfd.gossip.outbox import Outbox, OutboxOwner
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import ProbeDelegate, Prober
 from serfd.gossip.questions import Questions
+from serfd.gossip.recap import Recap
 from serfd.gossip.rumours import MemberListener, Rumours
 from serfd.gossip.sender import Sender
 from serfd.gossip.state_requests import StateRequests
@@ -102,8 +104,9 @@ class Memberlist:
         broadcast_timeout: float,
         serf_members: Sized,
         delegate: Delegate,
+        zone: str = "",
     ) -> None:
-        """`addr`, `port`: the advertised address."""
+        """`addr`, `port`: the advertised address. `zone`: this node's failure domain, if stated."""
         self._context = context
         self._config = config
         self._delegate = delegate
@@ -211,10 +214,21 @@ class Memberlist:
         self.questions = Questions(
             context, table, acks=acks, prober=self._prober, sender=self._sender
         )
+        losses = Losses(context, table, config.probe_interval)
+        self._recap = Recap(context, table, outbox=self.outbox, sender=self._sender)
         self.watcher = Watcher(
-            context, table, acks=acks, prober=self._prober, rumours=self._rumours
+            context,
+            table,
+            acks=acks,
+            prober=self._prober,
+            rumours=self._rumours,
+            losses=losses,
+            recap=self._recap,
+            zone=zone,
         )
-        self.heartbeats = Heartbeats(context, table, self._prober)
+        self.heartbeats = Heartbeats(
+            context, table, prober=self._prober, sender=self._sender, losses=losses, zone=zone
+        )
         self.examiner = Examiner(
             context,
             config,
@@ -290,6 +304,7 @@ class Memberlist:
                 case ProbeOverdue(seq):
                     if (accusation := self._prober.probe_over(seq)) is not None:
                         self._rumours.suspect(accusation, self._local.address)
+                        self.watcher.member_suspected(accusation.node)
                 case RelayOverdue(seq):
                     self._prober.relay_overdue(seq)
                 case SuspicionExpired(name):
@@ -301,6 +316,8 @@ class Memberlist:
                         self._sender.send(parts, to)
                 case Due.HEARTBEAT:
                     self.heartbeats.due()
+                case Due.RECAP:
+                    self._recap.due()
                 case MonitorDue(name):
                     self.watcher.due(name)
                 case ConflictDue(name):
@@ -465,6 +482,7 @@ class Memberlist:
                 self._rumours.alive(message, source)
             case Suspect():
                 self._rumours.suspect(message, source)
+                self.watcher.member_suspected(message.node)
             case Dead():
                 self._rumours.dead(message, source)
             case IndirectPing():
@@ -523,8 +541,8 @@ class Memberlist:
                 self.watcher.heartbeat(peer, message)
             case watch_messages.Offer():
                 self.heartbeats.offered(peer, message)
-            case watch_messages.Inquiry(name):
-                self.watcher.inquired(peer, ping.seq, name)
+            case watch_messages.Inquiry():
+                self.watcher.inquired(peer, ping.seq, message)
             case watch_messages.Silence():
                 self.watcher.answered(peer, ping.seq, message)
 

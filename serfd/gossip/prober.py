@@ -362,9 +362,12 @@ class Prober:
 
     def send_watch(self, message: watch_messages.WatchMessage, to: Peer, seq: int = 0) -> None:
         """Send a message of `fail_after`."""
+        self._sender.send((self.watch_message(message, to, seq),), to.address)
+
+    def watch_message(self, message: watch_messages.WatchMessage, to: Peer, seq: int = 0) -> bytes:
+        """Return the encoded ping that carries a message of `fail_after`."""
         watch = watch_messages.encode(message)
-        ping = Ping(seq, to.name, source_node=self._local.name, watch=watch)
-        self._sender.send((encode(ping),), to.address)
+        return encode(Ping(seq, to.name, source_node=self._local.name, watch=watch))
 
     def ping_message(self, seq: int, name: str) -> Ping:
         """Return a ping from this node to the member called `name`."""

@@ -54,4 +54,5 @@ def build_memberlist(
         broadcast_timeout=broadcast_timeout,
         serf_members=serf_members,
         delegate=delegate,
+        zone=config.zone or config.tags.get("zone", ""),
     )

@@ -310,6 +310,7 @@ _PING = Form(
     Field("Fetch", raw, IfEmpty.OMITTED),
     Field("Exam", raw, IfEmpty.OMITTED),
     Field("Question", raw, IfEmpty.OMITTED),
+    repeats=True,  # heartbeats do
 )
 _INDIRECT_PING = Form(
     INDIRECT_PING,

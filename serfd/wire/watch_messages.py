@@ -1,37 +1,45 @@
 """The messages of `fail_after`. Each travels in the field `Watch` of a ping.
 
-Other agents skip that field and merely ack the ping. serfd does not ack it.
+Other agents skip that field and merely ack the ping. serfd does not ack it. 0.3.0 skips the fields
+that are left out when empty, and never sends them (spec/heartbeats 2).
 """
 
 from typing import Any, NamedTuple, TypeAlias
 
 from serfd.errors import WireError
 from serfd.wire.gomsgpack import boolean, string, u32
-from serfd.wire.message_form import Field, Form
+from serfd.wire.message_form import Field, Form, IfEmpty
 
 
 class Heartbeat(NamedTuple):
-    """From a member to a watcher, or to a node that it would like as one."""
+    """From a member to a watcher or a reserve, or to a node that it would like as one."""
 
     fail_after_ms: int
-    """0: do not watch me, or no longer."""
+    """0: expect no heartbeats, or no more."""
     wants_offer: bool
     second: str = ""
     third: str = ""
     """The other watchers."""
+    reserve_ms: int = 0
+    """The sender's `fail_after`, if the receiver shall be its reserve."""
 
 
 class Offer(NamedTuple):
     """The sender is able to watch the receiver."""
 
     flapping_ms: int
-    """If not 0, the receiver fails too often, and should do without watchers for this long."""
+    """If not 0, the receiver fails too often, and the sender refuses it for this long."""
+    can_reserve: bool = False
+    """Whether the sender can also be a reserve and a witness."""
+    zone: str = ""
 
 
 class Inquiry(NamedTuple):
-    """From one watcher to another: is this member silent for you, too?"""
+    """Is this member silent for you, too?"""
 
     node: str
+    fail_after_ms: int = 0
+    """If not 0, a receiver that does not watch the member shall ping it now, as a witness."""
 
 
 class Silence(NamedTuple):
@@ -40,6 +48,8 @@ class Silence(NamedTuple):
     node: str
     silent_ms: int
     """For how long the sender has been pinging the member in vain."""
+    abstains: bool = False
+    """The sender has not heard the member lately, so a short time is no objection."""
 
 
 WatchMessage: TypeAlias = Heartbeat | Offer | Inquiry | Silence
@@ -53,11 +63,27 @@ _FORMS: tuple[Form[Any], ...] = (
         Field("WantsOffer", boolean),
         Field("Second", string),
         Field("Third", string),
+        Field("Reserve", u32, IfEmpty.OMITTED),
         repeats=True,
     ),
-    Form(1, "offer", Offer, Field("Flapping", u32)),
-    Form(2, "inquiry", Inquiry, Field("Node", string)),
-    Form(3, "silence", Silence, Field("Node", string), Field("Silent", u32)),
+    Form(
+        1,
+        "offer",
+        Offer,
+        Field("Flapping", u32),
+        Field("CanReserve", boolean, IfEmpty.OMITTED),
+        Field("Zone", string, IfEmpty.OMITTED),
+        repeats=True,
+    ),
+    Form(2, "inquiry", Inquiry, Field("Node", string), Field("FailAfter", u32, IfEmpty.OMITTED)),
+    Form(
+        3,
+        "silence",
+        Silence,
+        Field("Node", string),
+        Field("Silent", u32),
+        Field("Abstains", boolean, IfEmpty.OMITTED),
+    ),
 )
 _ENCODERS = {form.kind: form.encode for form in _FORMS}
 

@@ -11,7 +11,7 @@ from tests.system.processes import SERFCTL, all_see, all_see_exactly, run, until
 
 pytestmark = [pytest.mark.interop, pytest.mark.long]
 
-RELEASES = {"0.1.0": "25cac00", "0.2.0": "1514534"}
+RELEASES = {"0.1.0": "25cac00", "0.2.0": "1514534", "0.3.0": "b4647b7"}
 KEY = "-encrypt=" + "A" * 32
 
 
@@ -44,7 +44,7 @@ def serfctl(agent, command):
 
 def test_old_nodes_carry_services_and_events_and_accept_a_fast_verdict(agents, start_release):
     others = agents.cluster({"go": "serf", "a": "serfd", "b": "serfd"}, KEY)
-    for version in RELEASES:
+    for version in "0.1.0", "0.2.0":
         others[version] = start_release(version, version, KEY)
         others[version].join(others["go"])
     config = {"fail_after": "2s", "services": {"web": {"port": 8080}}}
@@ -63,6 +63,28 @@ def test_old_nodes_carry_services_and_events_and_accept_a_fast_verdict(agents, s
     member.signal(signal.SIGKILL)
     all_see(others.values(), w="failed")
     assert "fail_after reached" in others["a"].log() + others["b"].log()
+    assert not any("Traceback" in agent.log() for agent in agents.all)
+
+
+def test_old_and_new_nodes_watch_old_and_new_members_together(agents, start_release):
+    # With this profile, ordinary detection takes over half a minute.
+    options, config = (KEY, "-profile=wan"), {"fail_after": "2s"}
+    others = agents.cluster({"go": "serf", "new": "serfd"}, *options)
+    others["old"] = start_release("0.3.0", "old", *options)
+    others["old"].join(others["go"])
+    all_see_exactly(others.values(), dict.fromkeys(others, "alive"))
+
+    def watch_and_kill(member):
+        member.join(others["go"])
+        until("it is watched", lambda: "watched by new, old\n" in serfctl(member, "status").stdout)
+        all_see(others.values(), **{member.name: "alive"})
+        member.signal(signal.SIGKILL)
+        all_see(others.values(), **{member.name: "failed"})
+        verdict = f"Marking {member.name} as failed, fail_after reached"
+        assert verdict in others["old"].log() + others["new"].log()
+
+    watch_and_kill(agents.start("serfd", "w-new", *options, config=config | {"zone": "a"}))
+    watch_and_kill(start_release("0.3.0", "w-old", *options, config=config))
     assert not any("Traceback" in agent.log() for agent in agents.all)
 
 

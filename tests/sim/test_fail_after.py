@@ -8,9 +8,10 @@ from msgspec.structs import replace
 from serfd.config.load import load
 from serfd.errors import ConfigError
 from serfd.events import Status
-from serfd.gossip.watcher import FLAP_TIME, WATCHED_MAX
+from serfd.gossip.losses import FLAP_TIME
+from serfd.gossip.watcher import RESERVED_MAX, WATCHED_MAX, WITNESSED_MAX
 from serfd.wire.swim_messages import Dead, Ping
-from serfd.wire.watch_messages import Heartbeat, encode
+from serfd.wire.watch_messages import Heartbeat, Inquiry, encode
 from tests.one_node import OneNode
 from tests.sim.clusters import make, seeds
 
@@ -29,6 +30,13 @@ def until_failed(cluster):
     return cluster.run_until(
         lambda: cluster.statuses("w", seen_by="others") == {Status.FAILED}, 40, every=0.01
     )
+
+
+def just_after_a_heartbeat(cluster):
+    """The worst moment to die."""
+    watcher = cluster.processes["w"].machine.heartbeats.watchers[0].name
+    monitors = cluster.processes[watcher].machine.watcher._monitors
+    cluster.run_until(lambda: cluster.now - monitors["w"].heard_at < 0.01, 1, every=0.005)
 
 
 def fallback(cluster):
@@ -81,9 +89,9 @@ def test_watchers_with_a_fault_of_their_own_accuse_nobody(fault, size, count):
 
 
 def test_nobody_is_accused_when_the_whole_network_returns_a_little_later_for_the_member():
-    cluster, watchers = watched()
+    cluster, _ = watched()
     with cluster.partition(["w"]):
-        with cluster.cut(watchers, watchers):
+        with cluster.cut(cluster.processes, cluster.processes):
             cluster.run(1.5)
         cluster.run(0.04)
     cluster.run(3)
@@ -109,11 +117,24 @@ def test_watchers_that_die_are_replaced():
     assert until_failed(cluster) <= 1
 
 
-def test_ordinary_detection_applies_if_the_watchers_die_too():
+@pytest.mark.parametrize(
+    ("dead", "limit"), [([0], 1), ([1], 1), ([2], 1), ([0, 2], 1.4), ([0, 1], 3), ([0, 1, 2], 3)]
+)
+def test_a_member_that_dies_with_some_of_its_watchers_is_still_found(dead, limit):
     cluster, watchers = watched(8)
-    for key in ["w", *watchers]:
+    just_after_a_heartbeat(cluster)
+    for key in ["w", *(watchers[at] for at in dead)]:
         cluster.kill(key)
-    assert until_failed(cluster) > 4
+    assert until_failed(cluster) <= limit
+
+
+def test_a_third_watcher_that_begins_late_delays_nothing():
+    cluster, watchers = watched()
+    just_after_a_heartbeat(cluster)
+    cluster.kill("w")
+    with cluster.partition(watchers[2:]):
+        cluster.run(0.5)
+    assert until_failed(cluster) <= 0.5
 
 
 def test_ordinary_detection_applies_to_two_members():
@@ -159,6 +180,22 @@ def test_the_work_of_a_watcher_is_limited(ms, watches):
         one.hear(Ping(0, "n1", source_node=name, watch=encode(beat)))
     assert one.node.sizes()["watched members"][0] == watches
     one.run_until(3.5)
+    assert one.node.sizes()["watched members"][0] == 0
+
+
+def test_the_work_of_a_reserve_and_of_a_witness_is_limited():
+    names = [f"n{number}" for number in range(2, 120)]
+    one = OneNode(*names)
+    for name in names:
+        beat = Heartbeat(0, wants_offer=False, reserve_ms=500)
+        one.hear(Ping(0, "n1", source_node=name, watch=encode(beat)))
+    assert one.node.sizes()["watched members"][0] == RESERVED_MAX
+    for name in names:
+        one.hear(Ping(0, "n1", source_node="n2", watch=encode(Inquiry(name, 500))))
+    assert one.node.sizes()["watched members"][0] == RESERVED_MAX + WITNESSED_MAX
+    one.run_until(2)
+    assert one.node.sizes()["watched members"][0] == RESERVED_MAX
+    one.run_until(76)
     assert one.node.sizes()["watched members"][0] == 0
 
 

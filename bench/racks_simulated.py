@@ -1,0 +1,63 @@
+"""Simulated members with `fail_after = "1s"` die in numbers: `python bench/racks_simulated.py`.
+
+First a random third dies, then one of two sites that are 20 ms apart. No member states a zone.
+Every survivor keeps an entry for every victim, so 3,000 members need several GB of memory.
+"""
+
+import argparse
+import gc
+import logging
+import random
+
+from cluster import TABLE_HEAD, row
+
+from scripts.large_cluster import LargeCluster
+from serfd.config.durations import Seconds
+from serfd.config.settings import Config
+
+LIMIT = 5.0
+"""Simulated seconds to wait."""
+STEP = 0.05
+
+
+def all_know(size: int, seed: int, *, has_sites: bool) -> float:
+    """Return the seconds until every survivor lists every victim as failed."""
+    rng = random.Random(seed)
+    count = size // 2 if has_sites else size // 3
+    victims = [f"n{number}" for number in rng.sample(range(size), count)]
+    config = Config(disable_coordinates=True, fail_after=Seconds(1.0))
+    cluster = LargeCluster(size, seed, config, changing=set(victims))
+    if has_sites:
+        cluster.network.second_site(victims, latency=0.01)
+    cluster.pass_time(2 + rng.random())
+    for name in victims:
+        cluster.kill(name)
+    start, survivors = cluster.now, cluster.running
+    while any(each.machine.table.present > len(survivors) for each in survivors):
+        if cluster.now - start > LIMIT:
+            return float("inf")
+        cluster.pass_time(STEP)  # raises if a survivor is accused
+        for each in survivors:
+            each.events.clear()  # There would be millions.
+    return cluster.now - start
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--size", type=int, default=3000, help="members (default: 3000)")
+    parser.add_argument("--seeds", type=int, default=1, help="runs of each kind (default: 1)")
+    given = parser.parse_args()
+    logging.disable(logging.WARNING)
+    gc.disable()  # It would walk through millions of entries again and again.
+    print(TABLE_HEAD, flush=True)
+    for who, has_sites in ("a third", False), ("one of two sites", True):
+        took = []
+        for seed in range(given.seeds):
+            took.append(all_know(given.size, seed, has_sites=has_sites))
+            gc.collect()
+        what = f"{given.size:,} simulated, {who} killed: all know of all, worst of {given.seeds}"
+        row(what, None, max(took), "s", "≤ 3 s")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,55 @@
+"""A headcount: whether others have died, or this node is cut off together with a few neighbours.
+
+Without it, two nodes behind a flapping uplink would be each other's witness against the whole
+cluster, and their verdicts would fail healthy members when the link is back.
+"""
+
+import math
+
+from serfd.gossip.acks import AwaitedAcks
+from serfd.gossip.deadlines import GossipContext
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer
+from serfd.gossip.prober import Prober
+from serfd.wire.swim_messages import Ack
+
+COUNTED_MAX = 24
+"""Random members that are pinged in one headcount."""
+SHARE = 0.25
+"""More than this share must answer. It is well below a half, so that the smaller of two sites
+notices the death of the larger one, also if packets are lost."""
+
+
+class Headcount:
+    """The latest headcount, which serves all members that are silent at that time."""
+
+    def __init__(
+        self, context: GossipContext, table: MemberTable, *, acks: AwaitedAcks, prober: Prober
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._prober = prober
+        self._pings = acks.open_pings("counted members", COUNTED_MAX, self._acked)
+        self._began_at = -math.inf
+        self._asked = 0
+        self.answered: list[Peer] = []
+        """The members that have answered, the fastest first."""
+
+    def is_enough(self, *, since: float) -> bool:
+        """Whether a headcount has begun since then, and enough members have answered it."""
+        return self._began_at >= since and len(self.answered) + 1 > SHARE * (self._asked + 1)
+
+    def take(self, *, since: float, again_after: float) -> None:
+        """Begin a headcount, unless one has begun since then and is at most `again_after` old."""
+        now = self._context.time.now
+        if self._began_at >= max(since, now - again_after):
+            return
+        self._pings.close_all()
+        asked = self._table.choose_alive(COUNTED_MAX, self._context.rng)
+        self._began_at, self._asked, self.answered = now, len(asked), []
+        for peer in asked:
+            self._prober.ping(self._pings.open(peer), peer.name, peer.address)
+
+    def _acked(self, peer: Peer, ack: Ack) -> None:
+        self._pings.close(ack.seq)
+        self.answered.append(peer)

@@ -1,0 +1,117 @@
+"""What one node knows about the silence of a member with `fail_after`, and when that is enough.
+
+Times are shares of the member's `fail_after`, counted from its last heartbeat:
+
+    0.28   the next heartbeat is due
+    0.32   pings begin, one every 0.04
+    0.36   the third watcher, which gets no heartbeats, is asked to ping too
+    0.60   each ping comes with an inquiry to the other watchers
+    0.68   if one of them has not answered: a headcount, and inquiries to those who answer it
+    0.88   the verdict
+
+So a member survives a pause of 0.5. Prompt answers to the inquiries show that two nodes were
+running, heard and hearing while their pings went unanswered (spec/heartbeats 1).
+"""
+
+import math
+from collections import deque
+from enum import Enum, auto
+
+from serfd.gossip.deadlines import MonitorDue
+from serfd.gossip.peer import Peer, State
+from serfd.wire.watch_messages import Heartbeat, Silence
+
+OVERDUE = 0.32
+PING_INTERVAL = 0.04
+INQUIRY_AFTER = 0.27
+HEADCOUNT_AFTER = 0.35
+VERDICT_AFTER = 0.55
+"""These three count from the first ping."""
+STALL = 0.2
+"""A node whose timer is this late starts again."""
+GIVE_UP = 3.0
+"""Pings end after this long; the member is then left to ordinary detection."""
+INQUIRIES_OPEN = 4
+"""Answers count only for this many of the latest inquiries."""
+ANSWERS_MIN = 3
+"""Inquiries that must be answered. After only one, the network may have come back this moment."""
+
+
+class Role(Enum):
+    """Why a node monitors a member."""
+
+    WATCHER = auto()
+    """It gets the member's heartbeats, and pings when they stop."""
+    RESERVE = auto()
+    """It knows the member's `fail_after`, and pings when many members die or it is asked to."""
+    WITNESS = auto()
+    """It pings because another node has asked. It never accuses."""
+
+
+class Evidence:
+    """What has happened since the first of the pings that a member has not answered."""
+
+    def __init__(self, now: float) -> None:
+        self.since = now
+        self.pings = 0
+        self.inquiries: deque[int] = deque(maxlen=INQUIRIES_OPEN)
+        self.witnesses: dict[Peer, None] = {}
+        """Those who have answered an inquiry, watchers included."""
+        self._answered: set[int] = set()
+        self._others_since = now
+        """Since when all that answer, and do not abstain, have been pinging in vain."""
+
+    def add(self, witness: Peer, seq: int, silence: Silence, now: float) -> float:
+        """Take an answer. Return the seconds of silence on which both nodes provably agree."""
+        self.witnesses[witness] = None
+        self._answered.add(seq)
+        since = now - silence.silent_ms / 1000
+        if not silence.abstains:
+            self._others_since = max(self._others_since, since)
+        return now - max(since, self._others_since) if len(self._answered) >= ANSWERS_MIN else 0.0
+
+
+class Monitor:
+    """One member, as one of its watchers, reserves or witnesses sees it."""
+
+    def __init__(self, peer: Peer, role: Role, fail_after: float) -> None:
+        self.peer = peer
+        self.role = role
+        self.fail_after = fail_after
+        self.timer = MonitorDue(peer.name)
+        self.due = math.inf
+        self.beat: Heartbeat | None = None
+        """The heartbeat that has made this node a watcher."""
+        self.colleagues: list[Peer] = []
+        """The other watchers; only a watcher knows them."""
+        self.heard_at = -math.inf
+        """When the last heartbeat or ack came."""
+        self.pings_until = -math.inf
+        self.kept_until = -math.inf
+        """Until when a reserve remembers the member."""
+        self.may_accuse = role is Role.WATCHER
+        self.seq: int | None = None
+        """The number of all pings since the last heartbeat."""
+        self.evidence: Evidence | None = None
+
+    def is_repeated(self, peer: Peer, beat: Heartbeat) -> bool:
+        """Whether a heartbeat is like the last one and in time, as nearly all are."""
+        is_same = beat == self.beat and peer is self.peer
+        return is_same and self.seq is None and peer.state is State.ALIVE
+
+    def current_evidence(self, now: float) -> Evidence | None:
+        """Return the evidence. A stall of this node voids it, since an ack may wait unread."""
+        if now > self.due + STALL * self.fail_after:
+            self.evidence = None
+        return self.evidence
+
+    def silence(self, now: float) -> Silence:
+        """Return the answer to an inquiry."""
+        evidence = self.current_evidence(now)
+        silent = 0.0 if evidence is None else now - evidence.since
+        abstains = self.role is not Role.WATCHER and now - self.heard_at > self.fail_after
+        return Silence(self.peer.name, int(1000 * silent), abstains)
+
+    def has_all_colleagues(self, evidence: Evidence) -> bool:
+        """Whether this node is a watcher, and all others that the member has named answer it."""
+        return bool(self.colleagues) and all(each in evidence.witnesses for each in self.colleagues)

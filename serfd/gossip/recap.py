@@ -1,0 +1,66 @@
+"""After a wave of failures, each node repeats the verdicts to two neighbours.
+
+While half of a cluster is dead, half of all gossip is lost, and among many verdicts and survivors
+some miss each other. Such a survivor would wait for its next state exchange and then for a whole
+suspicion. The neighbours are those that follow by name, so that nobody is left out by chance.
+"""
+
+from heapq import nsmallest
+from itertools import islice
+
+from serfd.bounded import BoundedMap
+from serfd.gossip.deadlines import Due, GossipContext
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.outbox import PART_OVERHEAD, Outbox
+from serfd.gossip.peer import Peer, State
+from serfd.gossip.sender import Sender
+from serfd.wire.packet import PARTS_MAX
+from serfd.wire.swim_messages import Dead, encode
+
+NEIGHBOURS = 2
+QUIET = 0.25
+"""Seconds without a further failure after which gossip has done what it can."""
+AGE_MAX = 3.0
+"""Seconds after which a verdict is not repeated any more: the member may be back."""
+RECAPPED_MAX = 4096
+"""Verdicts that are repeated; of more, the latest."""
+
+
+class Recap:
+    """The failures since the last recap."""
+
+    def __init__(
+        self, context: GossipContext, table: MemberTable, *, outbox: Outbox, sender: Sender
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._outbox = outbox
+        self._sender = sender
+        self._failed: BoundedMap[Peer, None] = context.sizes.mapping(
+            "verdicts to repeat", RECAPPED_MAX
+        )
+
+    def add(self, peer: Peer, *, is_wave: bool) -> None:
+        """A member has failed. If it is the first of a wave, that only shows later."""
+        self._failed.renew(peer, None)
+        if is_wave:
+            self._context.timers.set(Due.RECAP, self._context.time.now + QUIET)
+
+    def due(self) -> None:
+        """Repeat the verdicts that still stand."""
+        own, since = self._table.local.name, self._context.time.now - AGE_MAX
+        verdicts = [
+            encode(Dead(peer.incarnation, peer.name, own))
+            for peer in self._failed
+            if peer.state is State.DEAD and peer.changed_at >= since
+        ]
+        self._failed.clear()
+        if not verdicts:
+            return
+        others = (peer for peer in self._table if peer.state is State.ALIVE and peer.name != own)
+        size = max(map(len, verdicts)) + PART_OVERHEAD
+        in_packet = max(1, min(PARTS_MAX, self._outbox.round_budget // size))
+        for peer in nsmallest(NEIGHBOURS, others, key=lambda peer: (peer.name < own, peer.name)):
+            rest = iter(verdicts)
+            while parts := tuple(islice(rest, in_packet)):
+                self._sender.send(parts, peer.address)

@@ -1,0 +1,60 @@
+"""Which members should watch a node: those that are least likely to die with it, or together."""
+
+import math
+from collections.abc import Collection, Sequence
+
+from serfd.address import unmap_ipv4
+from serfd.gossip.peer import IPV4_SIZE, Peer
+
+SAME_MACHINE, SAME_ZONE, SAME_DISTANCE, SAME_NETWORK = 6, 3, 2, 1
+"""How much each sign counts that two nodes share their fate. Zones replace the last two signs."""
+NETWORK_SIZE_V4, NETWORK_SIZE_V6 = 3, 8
+"""Bytes that the addresses of one network have in common."""
+ROUND_TRIP_NOISE = 0.002
+"""Seconds by which round trips within one site differ."""
+AMONG_WATCHERS = 2
+"""Closeness to another watcher counts this many times as much as closeness to the member. So of
+two sites each gets a watcher, and the member is watched on both sides of a split."""
+
+
+class Place:
+    """Where a node is, as far as this node can tell."""
+
+    def __init__(self, peer: Peer, zone: str = "", round_trip: float = math.inf) -> None:
+        self.peer = peer
+        self.zone = zone
+        """The failure domain that the node states, if any."""
+        self.round_trip = round_trip
+        """The fewest seconds in which it has answered this node."""
+
+    def closeness(self, other: "Place") -> int:
+        """How likely the two are to die together; 0 if nothing suggests it."""
+        here, there = unmap_ipv4(self.peer.addr), unmap_ipv4(other.peer.addr)
+        signs = SAME_MACHINE if here == there else 0
+        if self.zone and other.zone:
+            return signs + SAME_ZONE if self.zone == other.zone else signs
+        size = NETWORK_SIZE_V4 if len(here) == IPV4_SIZE else NETWORK_SIZE_V6
+        if here[:size] == there[:size]:
+            signs += SAME_NETWORK
+        near, far = sorted((self.round_trip, other.round_trip))
+        if far <= 2 * near + ROUND_TRIP_NOISE:
+            signs += SAME_DISTANCE
+        return signs
+
+
+def spread(
+    member: Place, places: Sequence[Place], count: int, *, last_resort: Collection[Peer] = ()
+) -> list[Peer]:
+    """Choose `count` nodes, each as far as possible from the member and those chosen before it.
+
+    Of equal ones, the first in `places` wins.
+    """
+    risks = {place: member.closeness(place) for place in places}
+    chosen: list[Peer] = []
+    while risks and len(chosen) < count:
+        best = min(risks, key=lambda place: (place.peer in last_resort, risks[place]))
+        chosen.append(best.peer)
+        del risks[best]
+        for place in risks:
+            risks[place] += AMONG_WATCHERS * best.closeness(place)
+    return chosen

@@ -1,0 +1,208 @@
+"""`fail_after` when members die or are cut off in groups (spec/heartbeats)."""
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from serfd.config.load import load
+from serfd.errors import ConfigError
+from serfd.events import Status
+from serfd.gossip.peer import Peer
+from serfd.gossip.spread import Place, spread
+from serfd.sim.cluster import Cluster
+from serfd.wire.swim_messages import Dead, Ping
+from serfd.wire.watch_messages import Heartbeat, Offer, decode, encode
+from tests.one_node import OneNode
+from tests.sim.clusters import plain, seeds
+
+FAST = replace(plain(), fail_after=1.0, disable_coordinates=True)
+
+
+def keys(start, end):
+    return [f"n{number}" for number in range(start, end)]
+
+
+def fast_cluster(size, seed=1, *, remote=(), latency=0.01):
+    cluster = Cluster(size, seed, config=FAST, joined=False)
+    cluster.network.second_site(remote, latency)
+    cluster.join_all()
+    cluster.run(2)
+    return cluster
+
+
+def watchers(cluster, key):
+    return [peer.name for peer in cluster.processes[key].machine.heartbeats.watchers]
+
+
+def until_all_know(cluster, victims, limit):
+    for key in victims:
+        cluster.kill(key)
+    cluster.run_until(
+        lambda: all(cluster.statuses(key) == {Status.FAILED} for key in victims), limit
+    )
+
+
+def failures(cluster):
+    return {(one.who, one.about) for one in cluster.happened("member-failed")}
+
+
+# Where watchers are.
+
+
+def place(name, address, zone="", round_trip=0.0005):
+    return Place(Peer(name, bytes(address), 7946, b"", b""), zone, round_trip)
+
+
+@pytest.mark.parametrize(
+    ("zone", "other"),
+    [
+        ("a", place("other", [10, 0, 0, 9], zone="b")),
+        ("", place("other", [10, 0, 0, 9], round_trip=0.02)),
+        ("", place("other", [10, 0, 1, 9])),
+    ],
+)
+def test_of_two_domains_each_gets_a_watcher(zone, other):
+    own = [place(f"own{host}", [10, 0, 0, host], zone) for host in (2, 3, 4)]
+    twin = Place(Peer("twin", other.peer.addr[:3] + b"\x08", 7946, b"", b""), other.zone)
+    twin.round_trip = other.round_trip
+    chosen = spread(place("member", [10, 0, 0, 1], zone, 0), [other, twin, *own], 2)
+    assert [peer.name for peer in chosen] == ["other", "own2"]
+
+
+def test_a_node_on_the_same_machine_is_chosen_last():
+    places = [place("same", [10, 0, 0, 1]), place("next", [10, 0, 0, 2])]
+    assert spread(place("member", [10, 0, 0, 1], "", 0), places, 1)[0].name == "next"
+
+
+@pytest.mark.parametrize("stated", [lambda z: {"zone": z}, lambda z: {"tags": {"zone": z}}])
+def test_watchers_move_to_zones_that_join_later(stated):
+    cluster = Cluster(0, 1, config=FAST)
+    for zone, members in {"a": keys(0, 6), "b": ["b0"], "c": ["c0"]}.items():
+        cluster.config = replace(FAST, **stated(zone))
+        for key in members:
+            cluster.start(key)
+        cluster.join_all()
+        cluster.run(1.5)
+    for key in keys(0, 6):
+        assert set(watchers(cluster, key)[:2]) == {"b0", "c0"}
+
+
+def test_the_name_of_a_zone_has_a_limit():
+    with pytest.raises(ConfigError, match="zone"):
+        load([], flags={"zone": "z" * 129})
+
+
+def test_a_site_too_far_for_the_value_has_no_watchers_but_still_notices():
+    near, far = keys(0, 5), keys(5, 10)
+    cluster = fast_cluster(10, remote=far, latency=0.06)
+    assert all(set(watchers(cluster, key)) <= set(near) for key in near)
+    until_all_know(cluster, near, 4)
+
+
+def test_with_a_watcher_of_an_older_release_all_three_get_heartbeats():
+    def beaten(offers):
+        one = OneNode("n2", "n3", "n4")
+        one.node.layer.memberlist.heartbeats.start(1.0)
+        one.run_until(0.1)
+        for name, offer in zip(("n2", "n3", "n4"), offers, strict=True):
+            one.hear(Ping(0, "n1", source_node=name, watch=encode(offer)))
+        one.take(Ping)
+        one.run_until(0.4)
+        pings = [ping for _, ping in one.take(Ping) if ping.watch]
+        return {ping.node for ping in pings if decode(ping.watch).fail_after_ms}
+
+    new = Offer(0, can_reserve=True)
+    assert len(beaten([new, new, new])) == 2
+    assert len(beaten([new, new, Offer(0)])) == 3
+
+
+# Many die.
+
+
+@pytest.mark.parametrize("seed", seeds(1, 2))
+def test_a_third_is_known_dead_within_three_seconds_also_with_all_watchers(seed):
+    cluster = fast_cluster(18, seed)
+    victims = {"n0", *watchers(cluster, "n0")}
+    victims |= set(Random(seed).sample(sorted(set(keys(0, 18)) - victims), 2))
+    until_all_know(cluster, victims, 3)
+    assert {about for _, about in failures(cluster)} == victims
+
+
+@pytest.mark.parametrize(("size", "dying"), [(4, 2), (12, 6), (12, 8)])
+def test_a_site_is_known_dead_about_as_fast_as_one_member(size, dying):
+    cluster = fast_cluster(size, remote=keys(0, dying))
+    until_all_know(cluster, keys(0, dying), 1.5)
+
+
+def test_a_wave_hastens_nothing_for_a_member_without_the_setting_or_one_that_restarts():
+    cluster = fast_cluster(8)
+    cluster.config = plain()
+    cluster.start("slow")
+    cluster.join("slow", "n0")
+    cluster.run(1)
+    cluster.pause("slow", 3)
+    cluster.stop("n2")
+    until_all_know(cluster, ["n0", "n1"], 3)
+    cluster.run(2)
+    assert {about for _, about in failures(cluster)} == {"n0", "n1"}
+
+
+@pytest.mark.parametrize(("dead", "told"), [(["n2"], set()), (["n2", "n3"], {"n4", "n5"})])
+def test_the_verdicts_of_a_wave_are_repeated_to_the_next_two_members(dead, told):
+    one = OneNode("n0", *keys(2, 8))
+    beat = Heartbeat(0, wants_offer=False, reserve_ms=1000)
+    one.hear(Ping(0, "n1", source_node="n7", watch=encode(beat)))
+    for name in dead:
+        one.hear(Dead(1, name, "n6"))
+    one.run_until(0.4)
+    repeated = {(to, each.node) for to, each in one.take(Dead) if each.accuser == "n1"}
+    assert repeated == {(to, name) for to in told for name in dead}
+
+
+# Links fail.
+
+
+@pytest.mark.parametrize("island", [1, 2, 3])
+def test_a_few_nodes_that_are_cut_off_accuse_nobody(island):
+    cut_off = keys(0, island)
+    cluster = fast_cluster(16, remote=cut_off)
+    with cluster.partition(cut_off):
+        cluster.run(3.5)
+    cluster.run(3)
+    assert {about for _, about in failures(cluster)} == set(cut_off)
+    assert not {who for who, _ in failures(cluster)} & set(cut_off)
+
+
+def test_two_sites_that_have_failed_each_other_meet_as_soon_as_the_link_is_back():
+    cluster = fast_cluster(8, remote=keys(0, 4))
+    with cluster.partition(keys(0, 4)):
+        cluster.run(5)
+    assert len(failures(cluster)) == 2 * 4 * 4
+    cluster.run_until(cluster.all_list_all, 2)
+
+
+def test_a_flapping_uplink_costs_the_watchers_behind_it_their_place():
+    rack, rest = keys(0, 2), keys(2, 5)
+    cluster = fast_cluster(5, remote=rack)
+    for _ in range(3):
+        with cluster.partition(rack):
+            cluster.run_until(lambda: cluster.statuses("n2", seen_by=rack) == {Status.FAILED}, 30)
+            cluster.run(3)
+        cluster.run_until(cluster.all_list_all, 40)
+        cluster.run(5)
+    assert not [(who, about) for who, about in failures(cluster) if {who, about} <= set(rest)]
+    assert sorted(watchers(cluster, "n2")) == ["n3", "n4"]
+    assert all(cluster.processes[key].node.fail_after for key in rest)
+    until_all_know(cluster, ["n2"], 1)
+
+
+def test_a_watcher_that_keeps_crashing_is_not_chosen_again():
+    cluster = fast_cluster(6, remote=["n5"])
+    for _ in range(3):
+        assert "n5" in watchers(cluster, "n0")
+        until_all_know(cluster, ["n5"], 1.1)
+        cluster.run(0.5)
+        cluster.restart("n5")
+        cluster.run(2)
+    assert "n5" not in watchers(cluster, "n0")
