@@ -41,7 +41,7 @@ from cluster import (
     say,
     until,
 )
-from crowds import merge, storm
+from crowds import intake, merge, storm
 from events import event, events, query
 from failures import fail_after, fail_after_simulated, failover
 from floor import floor
@@ -235,8 +235,8 @@ def simulator(quick: bool) -> None:
 BENCHMARKS = {
     function.__name__.replace("_", "-"): function
     for function in (
-        idle, ctl, start, stats, connections, join, storm, merge, kill, leave, exchange, simulator,
-        fail_after, fail_after_simulated, failover,
+        idle, ctl, start, stats, connections, join, storm, intake, merge, kill, leave, exchange,
+        simulator, fail_after, fail_after_simulated, failover,
         events, event, query, members_rpc, subscribers, slow_handler,
         script, plugins, unruly, floor,
     )

@@ -97,6 +97,34 @@ class Gossip(NamedTuple):
     """CPU seconds."""
 
 
+class Intake(NamedTuple):
+    """What it costs an agent to list many new members."""
+
+    cpu: float
+    """CPU milliseconds."""
+    memory: float
+    """Bytes per member."""
+
+
+def intake(quick: bool) -> None:
+    """An agent learns of many members in one state exchange: CPU time and memory until listed."""
+    what = f"taking in {MERGED:,} members"
+    runs = in_turn(_take_in, 3 if quick else 9, what)
+    for measured, index, unit, goal in (
+        ("CPU", 0, "ms", "≤ 1.5"),
+        ("memory per member", 1, "B", "≤ 0.5"),
+    ):
+        serf, serfd = (statistics.median(run[index] for run in runs[kind]) for kind in KINDS)
+        row(f"{what}: {measured}", serf, serfd, unit, goal)
+
+
+def _take_in(kind: str) -> Intake:
+    with Crowd() as crowd, Agent(kind, "n1") as agent:
+        cpu, memory = agent.cpu(), agent.rss()
+        announce(agent, MERGED, port=crowd.port)
+        return Intake(1000 * (agent.cpu() - cpu), 2**20 * (agent.rss() - memory) / MERGED)
+
+
 def merge(quick: bool) -> None:
     """An agent learns of many members in one state exchange: packets and CPU time until quiet."""
     size = MERGED // 10 if quick else MERGED

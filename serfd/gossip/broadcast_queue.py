@@ -13,8 +13,12 @@ from typing import NamedTuple, TypeAlias
 
 from serfd.effects import Address
 
-_Place: TypeAlias = tuple[int, int]
-"""The negative length of a message and its negative number: longer ones first, then newer ones."""
+_Place: TypeAlias = int
+"""A message's length above the bits of its number. The highest goes first: longer ones, then newer
+ones. So a queue of thousands compares only integers, and changes mostly at the end of its lists."""
+_NUMBER_BITS = 48
+_NOBODY: frozenset[Address] = frozenset()
+"""Shared by all new messages, because an empty set takes more memory than a rumour."""
 
 MULTIPLIER_MIN = 4
 """The lowest retransmit multiplier. Serf's local profile has 2; with that, a tenth of all messages
@@ -49,19 +53,19 @@ class Broadcast:
         self.name = name
         self.handle = handle
         self.transmits = 0
-        self.came_from: set[Address] = set()
+        self.came_from = _NOBODY
         """Members that have sent it, at most `TRACKED_MAX`: they need not get it."""
-        self.sent_to: set[Address] = set()
+        self.sent_to = _NOBODY
         """The members that have got it since the last time that all had it."""
 
     def age(self) -> int:
         """Sorts messages by the time they were added, the oldest first."""
-        return -self.place[1]
+        return self.place & ((1 << _NUMBER_BITS) - 1)
 
     def is_for(self, target: Target) -> bool:
         """Whether the target may get it: no member gets it again while others have not got it."""
         if len(self.sent_to) >= target.others:
-            self.sent_to.clear()
+            self.sent_to = _NOBODY
         return target.address not in self.sent_to
 
 
@@ -124,7 +128,8 @@ class BroadcastQueue:
         if name is not None and (old := self._named.get(name)) is not None:
             self._remove(old, was_sent=True)
         self._count += 1
-        broadcast = Broadcast(message, (-len(message), -self._count), name, handle)
+        place = len(message) << _NUMBER_BITS | self._count
+        broadcast = Broadcast(message, place, name, handle)
         self._broadcasts[broadcast.place] = broadcast
         self._by_message[message] = broadcast
         if name is not None:
@@ -141,7 +146,7 @@ class BroadcastQueue:
         if broadcast is None:
             return False
         if len(broadcast.came_from) < TRACKED_MAX:
-            broadcast.came_from.add(source)
+            broadcast.came_from |= {source}
         return True
 
     def take(
@@ -166,25 +171,27 @@ class BroadcastQueue:
         known: list[Broadcast] = []
         passed = 0
         for bucket in filter(None, self._buckets):
-            at = 0
-            while at < len(bucket) and len(taken) < count and passed < PASSED_MAX:
+            at = len(bucket) - 1
+            while at >= 0 and len(taken) < count and passed < PASSED_MAX:
                 broadcast = self._broadcasts[bucket[at]]
                 if overhead + len(broadcast.message) > limit:
                     # Skip to the first message that is not longer than the space that is left.
-                    at = bisect_left(bucket, (overhead - limit,), at)
+                    at = bisect_left(bucket, (limit - overhead + 1) << _NUMBER_BITS, hi=at) - 1
                     continue
                 if target is not None:
                     if not broadcast.is_for(target):
-                        at += 1
+                        at -= 1
                         passed += 1
                         continue
-                    broadcast.sent_to.add(target.address)
+                    broadcast.sent_to |= {target.address}
                     if target.address in broadcast.came_from:
                         del bucket[at]
+                        at -= 1
                         known.append(broadcast)
                         passed += 1
                         continue
                 del bucket[at]
+                at -= 1
                 limit -= overhead + len(broadcast.message)
                 taken.append(broadcast)
         for broadcast in (*taken, *known):
@@ -220,6 +227,6 @@ class BroadcastQueue:
     def _last(self) -> Broadcast:
         for bucket in reversed(self._buckets):
             if bucket:
-                # The shortest messages have the greatest places; of those, the oldest.
-                return self._broadcasts[bucket[-1]]
+                # The shortest messages have the lowest places; of those, the oldest.
+                return self._broadcasts[bucket[0]]
         raise AssertionError("an empty queue has no last message")

@@ -200,7 +200,8 @@ class MemberTable:
             if (fault := self._reach.alive(rumour.node, rumour.incarnation, held, now)) is not None:
                 return Refused(fault) if peer is None or is_elsewhere else Doubted(peer, fault)
             self.has_leapt = True
-        if is_new and not (is_first_hand or is_elsewhere) and self._is_hearsay(rumour, peer):
+        may_be_old = is_new and self.tombstones and not (is_first_hand or is_elsewhere)
+        if may_be_old and self._is_hearsay(rumour, peer):
             return Hearsay()
         if peer is None:
             size = self.size + _size(rumour.node, rumour.addr, rumour.meta)
@@ -210,6 +211,7 @@ class MemberTable:
                 return Refused(why) if silent is None else Crowded(silent, why)
             peer = Peer(rumour.node, rumour.addr, rumour.port, rumour.meta, rumour.vsn)
             self._insert(peer, rng)
+            self.size = size
         elif is_elsewhere:
             if is_self or not moves:
                 return Conflict(peer, rumour)
@@ -423,17 +425,15 @@ class MemberTable:
         return Alive(p.incarnation, p.name, p.addr, p.port, p.meta, p.versions)
 
     def _enter(self, peer: Peer, state: State, now: float) -> None:
-        was_present = peer.is_present
+        self._present += (state <= State.SUSPECT) - (peer.state <= State.SUSPECT)
         peer.state = state
         self.version += 1
-        self._present += peer.is_present - was_present
         peer.changed_at = now
 
     def _insert(self, peer: Peer, rng: Random) -> None:
         """Insert a member at a random place, so that not all nodes probe it at the same time."""
         self._peers[peer.name] = peer
         self.version += 1
-        self.size += _size(peer.name, peer.addr, peer.meta)
         order = self._order
         order.append(peer)
         place = int(rng.random() * len(order))

@@ -243,10 +243,12 @@ class Rumours:
         """
         if rumour.port == 0:
             rumour = rumour._replace(port=self._local.port)
-        match self._decide(rumour, moves=moves, is_first_hand=is_first_hand or moves):
-            case Revived(peer, joined, before):
+        match decision := self._decide(rumour, moves=moves, is_first_hand=is_first_hand or moves):
+            case Revived():  # Unpacking is several times faster than a pattern with fields.
+                peer, joined, before = decision
                 peer.told_by = source
-                self._forget_suspicion(peer.name)
+                if peer.name in self._suspicions:
+                    self._forget_suspicion(peer.name)
                 self.spread(rumour)
                 self._context.metrics.count("memberlist.msg.alive")
                 if joined:

@@ -5,12 +5,13 @@ import os
 from typing import Final, TextIO
 
 from serfd.logs.formats import STAMP_SIZE, json_of, line_of
+from serfd.logs.lean import LeanHandler
 
 # sd-daemon(3): a prefix that gives the journal the priority of a line on stderr.
 _PRIORITIES: Final = ((logging.ERROR, "<3>"), (logging.WARNING, "<4>"), (logging.INFO, "<6>"))
 
 
-class Console(logging.StreamHandler[TextIO]):
+class Console(LeanHandler, logging.StreamHandler[TextIO]):
     """Writes lines for a person or, if systemd has connected the stream to it, for the journal."""
 
     def __init__(self, stream: TextIO, *, as_json: bool = False, held: bool = False) -> None:
@@ -22,10 +23,15 @@ class Console(logging.StreamHandler[TextIO]):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write the record's line, or hold it until `show_held`."""
-        if self._held is None:
-            super().emit(record)
-        else:
+        if self._held is not None:
             self._held.append(record)
+            return
+        # Not the base class's `emit`, which takes the lock once more in order to flush.
+        try:
+            self.stream.write(self.format(record) + "\n")
+            self.stream.flush()
+        except Exception:  # noqa: BLE001 - logging must never interrupt the caller
+            self.handleError(record)
 
     def show_held(self) -> None:
         """Write the lines that were held, and hold no more."""

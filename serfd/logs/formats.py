@@ -59,7 +59,7 @@ def line_of(record: logging.LogRecord) -> str:
         text = f"{component}: {message_of(record)}"
         shown = _cut(escape_line(text[:LINE_SIZE_MAX]), text)
         line = f"{_stamp(record.created)} [{level}] {shown}"
-        if details := details_of(record):
+        if (record.exc_info or "details" in record.__dict__) and (details := details_of(record)):
             indented = f"\n{escape_lines(details)}".replace("\n", "\n    ")
             line += _without_middle(indented)
         record.__dict__["serfd_line"] = line

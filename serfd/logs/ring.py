@@ -8,6 +8,7 @@ from threading import get_ident
 from typing import Final
 
 from serfd.logs.formats import line_of
+from serfd.logs.lean import LeanHandler
 
 LINES_KEPT: Final = 512
 """Lines that a new monitor receives from before it started."""
@@ -15,7 +16,7 @@ LINES_KEPT: Final = 512
 Listener = Callable[[str], None]
 
 
-class LogRing(logging.Handler):
+class LogRing(LeanHandler):
     """Keeps the last 512 lines of every level, and passes each new line to the listeners."""
 
     def __init__(self) -> None:

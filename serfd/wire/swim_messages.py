@@ -402,10 +402,27 @@ def _encode_user(message: User) -> bytes:
     return USER_HEAD + message.payload
 
 
+def _encode_alive(message: Alive) -> bytes:
+    """A literal, as in `encode_node_state`: a merge of clusters makes thousands of these."""
+    incarnation, name, addr, port, meta, vsn = message
+    return _ALIVE_HEAD + pack(
+        {
+            "Addr": addr,
+            "Incarnation": incarnation,
+            "Meta": meta or None,
+            "Node": name,
+            "Port": port,
+            "Vsn": vsn,
+        }
+    )
+
+
+_ALIVE_HEAD = bytes((ALIVE,))
 _ENCODERS: dict[type, Callable[[Any], bytes]] = {
     User: _encode_user,
     StreamError: _STREAM_ERROR.encode,
     **{form.kind: form.encode for form in _IN_PACKETS},
+    Alive: _encode_alive,
 }
 _DECODERS: dict[int | None, Callable[[bytes], Message]] = {
     USER: User,

@@ -1,0 +1,15 @@
+"""A shortcut through `logging`: when clusters merge, a node logs thousands of lines at once."""
+
+import logging
+
+
+class LeanHandler(logging.Handler):
+    """A handler that does without the calls for filters and locking, unless it has filters."""
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        """Emit the record."""
+        if self.filters or self.lock is None:
+            return bool(super().handle(record))
+        with self.lock:
+            self.emit(record)
+        return True
