@@ -224,8 +224,7 @@ class Candidates:
 
     def _settled_at(self) -> float:
         started = self._agent.reactor.seconds() - self._agent.uptime
-        # A little earlier, so that rounding cannot leave this node unsettled at that time.
-        return float(max(started, self._met_at)) + self._settle - 1e-6
+        return float(max(started, self._met_at)) + self._settle
 
     # Changes.
 

@@ -188,6 +188,14 @@ class Holder:
             # Not in a hook: a step may take longer than a hook may, and must not be cut off.
             _ = self._agent.as_task(self._work()).addBoth(self._done)
 
+    def _retry(self) -> None:
+        # A reload replaces the resource while `lost` fails, and the new `Holder` takes it again. If
+        # this one went on, its `lost` would stop what the new one has started.
+        if self._lease is not None and self._lease.is_replaced:
+            self._problem.set(None)
+        else:
+            self._start()
+
     async def _work(self) -> None:
         while self._is_wanted is not self.is_held:
             goal = self._is_wanted
@@ -206,7 +214,7 @@ class Holder:
                 pause = self._backoff.pause(self._failures)
                 self._failed(error, pause, goal=goal)
                 if goal is self._is_wanted:
-                    self._cancel_retry = self._agent.later(pause, self._start)
+                    self._cancel_retry = self._agent.later(pause, self._retry)
                     return
                 self._failures = 0
             else:

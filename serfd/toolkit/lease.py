@@ -70,6 +70,8 @@ class Lease:
         self.unleased: Unleased | None = None
         """The last time in which the resource was left to a member that knows no leases."""
         self._is_unleased = False
+        self.is_replaced = False
+        """Whether another lease on this node takes over the resource, because of a reload."""
 
     @property
     def is_held(self) -> bool:

@@ -180,6 +180,8 @@ class Owners:
             for lease in held:
                 lease.use(user, is_running=is_running)
 
+        for lease in self._leases.values():
+            lease.is_replaced = True
         use(is_running=True)
         return partial(self._agent.reactor.callLater, RESERVED, use, is_running=False)
 
@@ -280,7 +282,8 @@ class Owners:
     async def _owners_changed(self) -> None:
         self._due = math.inf
         if (settled_at := self._candidates.next_settled()) < math.inf:
-            self._plan(max(0.0, settled_at - self._agent.reactor.seconds()))
+            # A little later, so that rounding cannot make the timer early.
+            self._plan(max(0.0, settled_at - self._agent.reactor.seconds()) + 1e-6)
         if (size := self._candidates.count) > self._candidates_max:
             self._candidates_max = math.inf
             self._agent.logger.warning(

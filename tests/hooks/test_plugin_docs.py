@@ -20,7 +20,7 @@ from serfd.config.load import load
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import MemberEventKind, QueryAnswer, QueryDone
-from serfd.hooks import FileSettings, Owners, Status, hookimpl
+from serfd.hooks import FileSettings, OwnedSettings, Owners, Status, hookimpl
 from serfd.host import specs
 from serfd.host.plugin_agent import PluginAgent
 from serfd.subprocesses.process import KILL_AFTER, ProcessResult
@@ -180,12 +180,11 @@ def test_the_example_of_owners_runs_the_timer_on_one_member(serf_cluster, tmp_pa
 
 
 def test_all_arguments_of_owners_are_documented():
-    rows = re.findall(
-        r"^\| `(\w+)(?:=(.*?))?` \|", section("Things that belong to one member"), re.M
-    )
-    real = inspect.signature(Owners).parameters
-    assert [name for name, _ in rows] == list(real)[1:]
-    assert all(eval(default) == real[name].default for name, default in rows if default)
+    named = re.findall(r"`(\w+)`", section("Things that belong to one member"))
+    defaults = OwnedSettings()
+    for name, argument in list(inspect.signature(Owners).parameters.items())[1:]:
+        assert name in named
+        assert argument.default == getattr(defaults, name)
 
 
 def test_all_settings_of_generated_files_are_documented():

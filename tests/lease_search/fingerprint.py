@@ -33,6 +33,7 @@ def fingerprint(world):
             frozenset(world.disturbed.items()),
             world.waiting,
             world.may_be_starting,
+            world.has_forgotten,
             world.is_orderly,
             min(world.faults, 2),
         )
@@ -69,7 +70,7 @@ def _node(world, node, order):
     machine = (
         node.work, node.work_left, node.is_drained, node.is_ending, node.was_holding,
         node.was_frozen, node.stalled, node.down, node.session, min(node.answered, OLD / TICK),
-        min(node.drained_for, OLD / TICK),
+        min(node.drained_for, OLD / TICK), min(node.since_start, 3),
     )  # fmt: skip
     if node.lease is None:
         return machine, repr(node.memory)

@@ -50,16 +50,15 @@ def failing_stop(code):
 def broken_link(code):
     """n1 holds, but cannot reach n2."""
     world = steady(code)
-    world.cut("n1", "n2")
-    world.is_orderly = False
+    world.inflict("cut", "n1", "n2")
     return run(world, 10)
 
 
 def takeover(code):
     """n1 has just died, and n2 will take as long as it may to start the resource."""
     world = steady(code)
-    world.start_ticks, world.is_orderly = SLOW_START, False
-    world.die("n1")
+    world.start_ticks = SLOW_START
+    world.inflict("die", "n1")
     return run(world, 5)
 
 

@@ -59,6 +59,8 @@ class Node:
         self.down = 0
         """Ticks until the daemon starts again."""
         self.drained_for = 0
+        self.since_start = inf
+        """Ticks since it last bid, or was starting the resource."""
         self.answered = inf
         """Ticks since another voter's vote has reached it."""
 
@@ -92,7 +94,9 @@ class World:
         """For each link, the ticks for which it may still cost a holder its lease."""
         self.waiting = 0
         """Ticks without a holder since the last fault."""
-        self.may_be_starting = memory < inf
+        self.has_forgotten = memory < inf
+        """Whether a voter has crashed; it cannot know what a member that it misses is doing."""
+        self.may_be_starting = False
         """Whether a fault has hidden from the voters that nobody is starting the resource."""
         self.is_orderly = False
         """Whether Handover is promised: somebody has held, and there was one operator at most."""
@@ -150,8 +154,9 @@ class World:
         is_operator = fault in ("restart", "maintenance")
         self.is_orderly &= fault == "overtake" or (is_operator and self.faults == 1)
         if fault != "overtake":
-            is_starting = any(map(self._asks_for_start, self.nodes.values()))
-            self.may_be_starting |= is_starting or fault == "crash"
+            is_starting = any(node.since_start <= 1 for node in self.nodes.values())
+            self.may_be_starting |= is_starting
+            self.has_forgotten |= fault == "crash"
         getattr(self, fault)(*arguments)
 
     def overtake(self, place):
@@ -278,6 +283,8 @@ class World:
                 node.work, node.work_left = "stuck", round(START_MAX / TICK)
                 lease.stuck_until = self.now(node) + START_MAX
                 self.may_be_starting, self.is_orderly = True, False
+        if lease.phase is code.Phase.BIDDING or node.work == "starting":
+            node.since_start = 0
         is_starting = node.work == "starting" or (is_holding and node.work != "running")
         is_running = node.work in ("running", "stopping")
         lease.work = code.Work.STARTING if is_starting else code.Work(is_running)
@@ -294,6 +301,7 @@ class World:
         changed = []
         for node in self.nodes.values():
             node.answered += 1
+            node.since_start = 0 if node.work == "starting" else node.since_start + 1
             node.drained_for = node.drained_for + 1 if node.is_drained else 0
             if node.work_left:
                 node.work_left -= 1
@@ -335,21 +343,6 @@ class World:
     def _disturb(self, one, other):
         self.disturbed[min(one, other), max(one, other)] = round(TERM / TICK) + 1
 
-    def _asks_for_start(self, node):
-        """Whether a voter has a request of this node that allows for a start."""
-        voters = [each for each in self.nodes.values() if each.voter is not None]
-        return any(
-            member == node.name and request.until > self.now(voter) + 2 * TERM
-            for voter in voters
-            for entry in voter.voter._entries.values()
-            for (member, _), request in entry.requests.items()
-        )
-
-    def _knows_holder(self, node):
-        """Whether a voter is up, has heard from a holder, and has no request to start."""
-        entry = node.voter and node.voter._entries[b"key"]
-        return entry and entry.knows_holder and not self._asks_for_start(node)
-
     def _check_exclusion(self):
         running = [name for name, node in self.nodes.items() if node.work and not node.was_frozen]
         if len(running) > 1:
@@ -375,11 +368,15 @@ class World:
             if other != node.name and not (node.is_drained or node.is_ending)
         )
         is_held = any(node.is_awake and node.was_holding for node in nodes)
-        if any(node.was_holding and node.work == "running" for node in nodes):
-            self.may_be_starting &= not all(map(self._knows_holder, nodes))
         is_faulty = any(packet.late for packet in self.flight)
+        if any(node.work == "starting" for node in nodes):
+            self.may_be_starting = True
+        elif is_held and not (self.disturbed or is_faulty):
+            self.may_be_starting &= any(node.since_start <= 2 for node in nodes)
+            self.has_forgotten = False
         self.waiting = self.waiting + 1 if is_possible and not (is_held or is_faulty) else 0
-        bound = PROGRESS + START_MAX if self.may_be_starting else PROGRESS
+        is_unknown = self.has_forgotten and not all(self._works(*link) for link in LINKS)
+        bound = PROGRESS + START_MAX if self.may_be_starting or is_unknown else PROGRESS
         if self.waiting * TICK > bound:
             raise Violation(f"Progress: nobody holds after {self.waiting * TICK} s")
 

@@ -4,7 +4,9 @@ from itertools import product
 
 import pytest
 
-from serfd.hooks import ConfigError, Holder, HolderError, OwnedSettings, Status, hookimpl
+from serfd.config.settings import Config
+from serfd.hooks import ConfigError, Holder, HolderError, OwnedSettings, Status, Trust, hookimpl
+from serfd.sim.cluster import Cluster
 from tests.plugins.http_clients import TOKENS, get
 
 pytestmark = pytest.mark.slow  # together they take several seconds
@@ -544,3 +546,16 @@ def test_with_a_quorum_only_the_larger_part_has_an_owner(serf_cluster, held, see
         for thing in THINGS:
             assert holders(held, thing, few) == []
             assert len(holders(held, thing, many)) == 1
+
+
+def test_a_clone_that_will_lose_its_name_never_trusts_its_view():
+    cluster = Cluster(4, 1)
+    cluster.config = Config(retry_join=["n1"])
+    clone = cluster.start("clone", name="n3")
+    cluster.join("clone", "n1")
+    seen = set()
+    while clone.is_running:
+        seen.add(clone.node.trust)
+        cluster.run(0.01)
+        assert cluster.now < 60
+    assert seen == {Trust.JOINING}

@@ -10,6 +10,7 @@ from random import Random
 from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
+from twisted.internet.defer import succeed
 
 from plugins.runner import Plugin
 from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, History, Record
@@ -22,6 +23,9 @@ from tests.plugins.http_clients import TOKENS, ask, get
 
 SECRET = "correct horse battery"
 JOB_TIME = 10.0
+ENDED = ProcessResult(0, b"", b"", False, Seconds(0.0))
+OLD_OWNERS_JOB = "backup"
+"""A job for which n2 ranks first."""
 _ids = count(1)
 
 
@@ -497,6 +501,50 @@ def test_a_member_that_never_ran_the_job_reports_what_was_missed(serf_cluster, m
     cluster.restart(standby)
     cluster.run(3)
     assert "occurrence of 1970-01-01T00:01:00Z" in cluster.log
+
+
+def as_release_0_2_0(cluster, name):
+    """Let a member answer ballots with a plain ack, as one that knows no leases does."""
+    memberlist = cluster.simulation.processes[name].node.memberlist
+    memberlist.votes.answer = memberlist._prober.answer_ping
+
+
+@pytest.mark.parametrize("standbys", [["n1"], ["n1", "n3"]])
+def test_the_successor_of_an_owner_without_leases_repeats_and_conceals_nothing(
+    serf_cluster, monkeypatch, standbys
+):
+    cluster = serf_cluster(len(standbys) + 1)
+    as_release_0_2_0(cluster, "n2")
+    monkeypatch.setattr(Ledger, "turns", [], raising=False)
+    monkeypatch.setattr(Runner, "_pretend", lambda *_, **__: succeed(ENDED))
+    jobs = {OLD_OWNERS_JOB: {"command": ["true"], "every": "1s", "once": True}}
+    cluster.load(Ledger, jobs=jobs, on=standbys)
+    cluster.run(60.5 - cluster.now)
+    assert Ledger.turns == []
+    cluster.fail("n2")
+    cluster.run(90.5 - cluster.now)
+    first = round(Ledger.turns[0][0])
+    assert 61 <= first <= 63
+    assert [at for at, _ in Ledger.turns] == list(range(first, 91))
+    assert f"00:01:{first - 61:02}Z: n2 may have run it" in cluster.log
+
+
+@pytest.mark.parametrize("how", ["stop", "leave"])
+def test_a_rolling_restart_loses_and_repeats_no_occurrence(serf_cluster, monkeypatch, how):
+    cluster = serf_cluster(3)
+    monkeypatch.setattr(Ledger, "turns", [], raising=False)
+    monkeypatch.setattr(Runner, "_pretend", lambda *_, **__: succeed(ENDED))
+    job = {"command": ["true"], "every": "1s", "once": True, "quorum": "majority of 3"}
+    cluster.load(Ledger, jobs={"work": job}, on=cluster.names)
+    cluster.run(15)
+    for name in cluster.names * 2:
+        getattr(cluster, how)(name)
+        cluster.run(1.3)
+        cluster.restart(name)
+        cluster.run(2.4)
+    cluster.run(15)
+    times = [round(at) for at, _ in Ledger.turns]
+    assert times == list(range(times[0], int(cluster.now) + 1))
 
 
 def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatch):
