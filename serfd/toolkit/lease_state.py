@@ -163,6 +163,8 @@ class LeaseState:
         """When the requests of its rivals expire."""
         self._questions: dict[str, float] = {}
         """When other members last asked that voter without making a request."""
+        self._older_questions: dict[str, float] = {}
+        """The same for the members that have afterwards voted as an older release does."""
         self._last_holder = ""
         self._given_back_at = -math.inf
         """When `_last_holder` gave the lease back."""
@@ -187,6 +189,11 @@ class LeaseState:
         if vote.voter == self.name:
             self._own, self._own_until = vote, now + vote.remaining
             self._questions = {name: now - age for name, age in vote.questions}
+        elif vote.role is None and vote.voter in self._questions:
+            # The question alone is not enough: n1 may have been upgraded since its last vote.
+            self._older_questions[vote.voter] = self._questions[vote.voter]
+        else:
+            self._older_questions.pop(vote.voter, None)
         if vote.given_back_by and not self._is_requesting():
             self._last_holder, self._given_back_at = vote.given_back_by, now
             self._begin_round()  # the votes so far name the holder
@@ -285,9 +292,8 @@ class LeaseState:
         """
         view, elected = self.view, self.view.elected
         if elected != self.name and (heard := self.heard.get(elected)) is not None:
-            asked_at = self._questions.get(elected, -math.inf)
-            is_asking = heard.vote.role is None and asked_at >= self._now - self.terms.term / 2
-            if is_asking or heard.vote.uptime is None:
+            asked_at = self._older_questions.get(elected, -math.inf)
+            if asked_at >= self._now - self.terms.term / 2 or heard.vote.uptime is None:
                 return elected
         if self.name not in view.settled:
             for name in view.ranking:
@@ -599,6 +605,9 @@ class LeaseState:
             if until > now
         } | {self._number: Sent(now, now + term)}
         self.heard = {name: it for name, it in self.heard.items() if name in self.view.voters}
+        self._older_questions = {
+            name: at for name, at in self._older_questions.items() if name in self.heard
+        }
         ballot = Ballot(
             self._key, self._session, self._number, duration, self.mark,
             self.mark_max if duration else ANY_MARK, self.phase is Phase.HOLDING, self.mark_since,

@@ -174,16 +174,29 @@ class Owners:
 
         Call it before `release`, and the result when new `Owners` for the same keys exist.
         """
-        held, user = [lease for lease in self._leases.values() if lease.is_held], object()
+        agent, user = self._agent, object()
+        held = [lease for lease in self._leases.values() if lease.is_held]
 
         def use(*, is_running: bool) -> None:
             for lease in held:
                 lease.use(user, is_running=is_running)
 
+        def trust_changed(trust: Trust) -> None:
+            if trust is Trust.LEFT:
+                end()
+
         for lease in self._leases.values():
             lease.is_replaced = True
         use(is_running=True)
-        return partial(self._agent.reactor.callLater, RESERVED, use, is_running=False)
+        # A node that stops or leaves during the reload takes nothing again.
+        unfollow = agent.on_trust_change(trust_changed)
+        end = agent.at_stop(partial(use, is_running=False))
+
+        def end_soon() -> None:
+            agent.later(RESERVED, end)
+            agent.later(RESERVED, unfollow)
+
+        return end_soon
 
     @property
     def is_closed(self) -> bool:

@@ -14,7 +14,7 @@ LEASE_FIELDS = {
     "mark_max", "phase", "due", "heard", "_now", "_since", "_first", "_number", "_sent", "_sent_at",
     "_surveyed_at", "_content", "_asked", "_requested", "_own", "_own_until", "_last_holder",
     "_given_back_at", "_free_since", "_able_since", "_collisions", "_collided_with", "_has_held",
-    "_woke_at", "_questions",
+    "_woke_at", "_questions", "_older_questions",
 }  # fmt: skip
 """Those that have been considered here; a test compares them with the class. Some never change in
 the search, or only matter beside older releases or before a member has settled."""

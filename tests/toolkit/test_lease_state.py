@@ -214,6 +214,16 @@ def test_the_resource_is_left_to_a_member_of_an_older_release_that_is_elected(re
     assert world.run(10) == []
 
 
+def test_a_member_that_has_been_upgraded_is_not_taken_for_one_of_an_older_release():
+    world = World()
+    world.older = {"a"}
+    world.want("b", elected="a")
+    world.run(9.1)
+    world.older, world.starts = set(), []
+    world.asked("a", "b", Ballot(b"k", 9, 1, 0.0))
+    assert (world.run(10), world.starts) == (["b"], [])
+
+
 def test_without_a_quorum_a_broken_link_to_the_holder_makes_no_second_one():
     world = World(quorum=0)
     world.want("a")
