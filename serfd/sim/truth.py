@@ -132,7 +132,7 @@ class Shares:
     def __str__(self) -> str:
         return "\n".join(
             f"judged {self.judged[name] / cases:6.1%} of {cases:9,}: {name}"
-            + " (TOO FEW)" * (name in self.too_low)
+            + (" (TOO FEW)" if name in self.too_low else "")
             for name, cases in sorted(self.cases.items())
             if cases
         )
