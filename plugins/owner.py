@@ -30,7 +30,7 @@ from serfd.hooks import (
 )
 
 THINGS_MAX = 64
-"""Things of one table."""
+"""Resources of one table."""
 ANSWER_MAX = 900
 """Bytes of the answer to a query; a node may send 1024, including its own name."""
 
@@ -54,7 +54,7 @@ class ThingSettings(OwnedSettings, frozen=True, kw_only=True):
 
 
 class Plugin:
-    """Takes and releases the things of this node."""
+    """Takes and releases the resources of this node."""
 
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The table [plugins.owner]."""
@@ -63,7 +63,7 @@ class Plugin:
         """What belongs to one member, by name, each a table."""
 
         def __post_init__(self) -> None:
-            """Check the names and the number of things."""
+            """Check the names and the number of resources."""
             for name in self.things:
                 if not _NAME.fullmatch(name):
                     allowed = "up to 64 letters, digits, '_', '.' and '-'"
@@ -89,12 +89,12 @@ class Plugin:
 
     @hookimpl
     async def reload(self, settings: Settings) -> None:
-        """Release the things whose settings have changed, and take them again."""
+        """Release the resources whose settings have changed, and take them again."""
         await self._things.reload(settings.things)
 
     @hookimpl
     def query(self, query: Query) -> str | None:
-        """Answer `_owner` with the state of all things that this node has."""
+        """Answer `_owner` with the state of all resources that this node has."""
         if query.name != f"_{self._agent.plugin}":
             return None
         states = [f"{name}={thing.holder.state}" for name, thing in self._things.items()]
@@ -128,7 +128,7 @@ class Thing:
         )  # fmt: skip
 
     async def settled(self) -> None:
-        """Wait until no program is running for the thing."""
+        """Wait until no program is running for the resource."""
         await self.holder.settled()
 
     def shown(self) -> Mapping[str, str | None]:
