@@ -35,7 +35,6 @@ def main():
     add("--log", action="store_true", help="with --seed: show what the daemons log")
     add("--about", default="", metavar="WORD", help="only complaints that contain this word")
     add("--nodes", type=int, help="by default 3 to 50, by the seed")
-    add("--harsh", action="store_true", help="add the faults of mishaps.py")
     add("--jobs", type=int, default=os.cpu_count())
     add("--until-failure", action="store_true")
     options = parser.parse_args()
@@ -101,7 +100,7 @@ def tell(options):
 def _plan(options, seed):
     if options.plan:
         return replace(plan_files.read(options.plan), seed=seed)
-    return Plan.drawn(seed, options.nodes, harsh=options.harsh)
+    return Plan.drawn(seed, options.nodes)
 
 
 def _with_only(plan, numbers):

@@ -19,8 +19,8 @@ HANDOVER = 0.3
 """Seconds that count as one round trip."""
 UNRELIABLE = frozenset({Kind.LOSS, Kind.SLOW, Kind.JUMBLE})
 """While these last, nobody can say which machines exchange packets in time."""
-HARMLESS = DOWN | {MAINTENANCE, DISK, CLOCK}
-"""These stand between no two running daemons."""
+HARMLESS = DOWN | {MAINTENANCE, Kind.NO_STREAMS}
+"""These stop no packet between two running daemons."""
 
 
 class Ownership:
@@ -144,7 +144,9 @@ class Ownership:
                 continue
             if not is_ordered and not self._has_better_rival(key, at):
                 yield Complaint(at, f"disturbed holder: {key} lets go, though it has a quorum")
-            elif judges("orderly moves are handovers", self._can_hand_over(held, at)):
+            elif self._has_successor(held) and judges(
+                "orderly moves are handovers", self._is_undisturbed(held, at)
+            ):
                 later = [one.since for one in self._fleet.holdings if one.since >= held.until]
                 if (gap := min(later, default=self._end) - held.until) > HANDOVER:
                     yield Complaint(held.until, f"slow handover: {gap:.2f} s after {key}")
@@ -164,11 +166,18 @@ class Ownership:
             self._is_able(other, time) for other in better for time in times
         )
 
-    def _can_hand_over(self, held, at):
-        """Whether the network is whole, a quorum stays, and only the holder's stop is news."""
-        since, until = at - LEASE, held.until + HANDOVER
+    def _has_successor(self, held):
+        until = held.until + HANDOVER
         others = [key for key in self._voters if key != held.who]
-        for fault in (*self._truth.spells, *self._mishaps):
+        return until < self._end and any(self._is_able(key, until) for key in others)
+
+    def _is_undisturbed(self, held, at):
+        """Whether the voters' network is whole, and only the holder's own stop is news."""
+        since, until = at, held.until + HANDOVER
+        others = [key for key in self._voters if key != held.who]
+        voters = set(self._voters)
+        spells = [one for one in self._truth.spells if not one.who or voters & set(one.who)]
+        for fault in (*spells, *(one for one in self._mishaps if one.kind not in (DISK, CLOCK))):
             if fault.since > until or fault.until < since:
                 continue
             is_own_stop = fault.kind in (Kind.LEAVE, Kind.BOUNCE, MAINTENANCE) and (
@@ -177,11 +186,8 @@ class Ownership:
             is_old = fault.since < since and until < fault.until
             if not (is_own_stop or (is_old and fault.kind in HARMLESS)):
                 return False
-        return (
-            until < self._end
-            and self._free_at(until) < at
-            and any(self._is_able(key, until) for key in others)
-            and not any(one.who in others and since <= one.time <= until for one in self._reloads)
+        return self._free_at(until) < at and not any(
+            one.who in others and since <= one.time <= until for one in self._reloads
         )
 
     # What was true at a moment.

@@ -74,7 +74,6 @@ class Plan:
     declares: bool = False
     """Whether backends declare their service, which others then fetch, or have a role."""
     settle: str = "10s"
-    is_harsh: bool = False
     minds_health: bool = False
     """Whether a candidate that is critical or in maintenance must not hold."""
     rates: dict[str, float] = field(default_factory=dict)
@@ -82,7 +81,7 @@ class Plan:
     steps: list[Fault | Action] = field(default_factory=list)
 
     @classmethod
-    def drawn(cls, seed, size=None, *, harsh=False):
+    def drawn(cls, seed, size=None):
         """Return the plan that a seed stands for. Any change here gives seeds another meaning."""
         rng = Random(f"{seed} plan")
         drawn = rng.randint(*rng.choices(list(SIZES), list(SIZES.values()))[0])
@@ -120,20 +119,16 @@ class Plan:
             plan.half = names[:2]
         else:
             plan.steps = sorted(plan._draw_steps(rng), key=lambda step: step.at)
-        if rng.random() < 0.06:
-            plan.fast = rng.choice((candidates, names[:1]))
         plan.declares = rng.random() < 0.4
         if plan.steps and not is_gentle and rng.random() < 0.1:
             worst = rng.choice(("cut_off_during_start", "cut_off_and_restart_voters"))
             plan.steps.append(Action(rng.uniform(0, 15), worst, ()))
             # Neither `settle` nor the end of `gained` may be what keeps two holders apart.
             plan.settle, plan.takes["gained"] = "1s", 7.0
-        if harsh:
-            plan._add_mishaps(Random(f"{seed} mishaps"))
+        plan._add_mishaps(Random(f"{seed} mishaps"))
         return plan
 
     def _add_mishaps(self, rng):
-        self.is_harsh, self.fast = True, []
         if rng.random() < 1 / 3:
             self.fast = rng.choice((self.candidates, self.candidates, self.names, self.names[:1]))
         self.minds_health = rng.random() < 0.5

@@ -105,13 +105,12 @@ class Run:
     def _audit(self):
         fleet, plan, audit = self.fleet, self.plan, self._new_audit(self.shares)
         yield from self._unsettled(audit)
-        programs = plan.takes["gained"] + plan.takes["lost"]
-        if plan.has_quorum and plan.is_harsh:
+        if plan.has_quorum:
             order = rank("db", plan.prefer, {key: hash_of(key) for key in plan.candidates})
             yield from Ownership(fleet, self._truth(), self.shares, order).complaints()
         else:
-            quorum = plan.has_quorum
-            yield from audit.two_holders(fleet.holdings, has_quorum=quorum, programs=programs)
+            programs = plan.takes["gained"] + plan.takes["lost"]
+            yield from audit.two_holders(fleet.holdings, has_quorum=False, programs=programs)
             yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum)
         yield from self._backends()
         yield from audit.overlaps(one for one in fleet.programs if one.what in ("once", "long"))
