@@ -138,6 +138,8 @@ class Ownership:
             if not stops:
                 continue
             at, key = stops[0].since, held.who
+            if key in self._truth.ailing(held.since, at, {Kind.CRASH}):
+                continue  # a new daemon stops what its predecessor has left running
             is_renewed = self._loses_quorum_at(key, at - LEASE - REACTION, at) == inf
             is_ordered = self._is_ordered_to_stop(key, at)
             if not judges("holders that let go had a reason", is_renewed or is_ordered):
@@ -147,7 +149,7 @@ class Ownership:
             elif self._has_successor(held) and judges(
                 "orderly moves are handovers", self._is_undisturbed(held, at)
             ):
-                later = [one.since for one in self._fleet.holdings if one.since >= held.until]
+                later = [one.since for one in self._fleet.holdings if one.until > held.until]
                 if (gap := min(later, default=self._end) - held.until) > HANDOVER:
                     yield Complaint(held.until, f"slow handover: {gap:.2f} s after {key}")
 
