@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.reference_pages import kept_pages
+from scripts.generated_pages import pages
 from serfd.ctl.command_table import COMMANDS
 from serfd.daemon.main import HELP
 from tests.programs import require
@@ -61,9 +61,9 @@ def options(usage: str) -> set[str]:
     return found
 
 
-def test_the_command_references_are_current() -> None:
-    for page, content in kept_pages().items():
-        assert page.read_text(encoding="utf-8") == content, "run python -m scripts.reference_pages"
+def test_the_generated_pages_are_current() -> None:
+    for page, content in pages().items():
+        assert page.read_text(encoding="utf-8") == content, f"{page.name}: run `make reference`"
 
 
 def test_the_start_page_leads_to_every_page() -> None:
@@ -71,8 +71,8 @@ def test_the_start_page_leads_to_every_page() -> None:
         (START.parent / target).resolve()
         for target in re.findall(r"^- \[.*?\]\((.*?)\)", START.read_text(), re.MULTILINE)
     }
-    pages = {*ROOT.glob("*.md"), *ROOT.glob("[a-z]*/README.md"), *ROOT.glob("docs/**/*.md")}
-    assert pages - linked == {START}, "add a line for each of these pages to docs/README.md"
+    written = {*ROOT.glob("*.md"), *ROOT.glob("[a-z]*/README.md"), *ROOT.glob("docs/**/*.md")}
+    assert written - linked == {START}, "add a line for each of these pages to docs/README.md"
 
 
 @pytest.mark.slow

@@ -6,10 +6,11 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from msgspec import Struct, structs
 from pluggy import PluginManager, PluginValidationError
+from twisted.internet.defer import Deferred
 
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
@@ -24,7 +25,6 @@ from serfd.host.checking import (
     takes_arguments,
     typed_settings,
 )
-from serfd.host.child.supervisor import Child
 from serfd.host.finding import Found, PluginFile, run_plugin_code
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_modules import forget_module
@@ -59,6 +59,15 @@ class ModulePlugin:
                 setattr(self, name, value)
 
 
+class OwnProcess(Protocol):
+    """What the host needs of the process in which a plugin runs; `host/child/` provides it."""
+
+    host_keys: HostKeys
+
+    def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
+        """Call a method in the process. If `blocking`, the result has fired on return."""
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class LoadedPlugin:
     """A plugin that was built and not started yet; the same object for as long as it is kept."""
@@ -90,7 +99,7 @@ class LoadedPlugin:
     """Notes for its author about what works but is probably a mistake."""
     is_bundled: bool = False
     """Whether it comes with serfd."""
-    child: Child | None = None
+    child: OwnProcess | None = None
     """Its own process, which then has the real settings, definition, instance and hooks."""
 
     @property

@@ -18,6 +18,7 @@ from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, UserEvent
 from serfd.host.building import LoadedPlugin
 from serfd.host.child.caller import ChildCaller
+from serfd.host.child.supervisor import Child
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
     LEAVING,
@@ -213,7 +214,8 @@ class PluginRunner:
     def stats(self) -> PluginStats:
         """Return the plugin's numbers."""
         is_failing = max(self._events.length, self._queries.length) >= FAILURES_MAX
-        child, since_stall = self.plugin.child, self.clock.seconds() - self._tally.stalled_at
+        child = self.plugin.child if isinstance(self.plugin.child, Child) else None
+        since_stall = self.clock.seconds() - self._tally.stalled_at
         return PluginStats(
             name=self.plugin.name,
             state="failing" if is_failing else SHOWN[self._state],

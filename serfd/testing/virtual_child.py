@@ -12,12 +12,13 @@ from serfd.host.building import LoadedPlugin
 from serfd.host.child.bridge import Bridge
 from serfd.host.child.process import Ended
 from serfd.host.child.server import PluginServer
+from serfd.host.child.supervisor import Child
 from serfd.host.hook_caller import Runtime
 
 
 def as_built(plugin: LoadedPlugin) -> LoadedPlugin:
     """Return the plugin with its real instance, which may be in a simulated child."""
-    process = plugin.child and plugin.child.process
+    process = plugin.child.process if isinstance(plugin.child, Child) else None
     return process.server.plugin if isinstance(process, VirtualChild) else plugin
 
 

@@ -12,6 +12,7 @@ from serfd.agent.mailbox import Pending
 from serfd.host.building import LoadedPlugin
 from serfd.host.child.bridge import ChildGone, Remote
 from serfd.host.child.process import ChildProcess
+from serfd.host.child.supervisor import Child
 from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import START, HookCall, HookResult, Outcome, Tally
 from serfd.http.messages import HttpStream
@@ -38,7 +39,7 @@ class ChildCaller:
         crashed: Callable[[], None],
     ) -> None:
         """`crashed` is called when the process has ended by surprise, before its calls end."""
-        assert plugin.child is not None
+        assert isinstance(plugin.child, Child)
         self._plugin = plugin
         self._child = plugin.child
         self._runtime = runtime
