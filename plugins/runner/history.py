@@ -10,7 +10,9 @@ import msgspec
 from serfd.hooks import Struct, write_atomically
 
 RUNS_MAX: Final = 100
+"""Runs whose records are kept."""
 DAYS_MAX: Final = 7
+"""Days for which the record of a run is kept."""
 AHEAD_MAX: Final = 2.0
 """Seconds by which the time of a new file may be ahead of the clock."""
 OUTPUT_MAX: Final = 262_144

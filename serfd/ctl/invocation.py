@@ -28,6 +28,7 @@ RPC_TIMEOUT = 30.0
 """Seconds that the agent may be silent before it answers, without -rpc-timeout."""
 
 CONNECT_TIME_MAX = 10.0
+"""Seconds that serfctl waits for a connection."""
 
 _OPTIONS = {
     "address": "-rpc-addr or SERF_RPC_ADDR",

@@ -36,6 +36,7 @@ FOUND_MAX = 32
 PACKETS_PER_SECOND_MAX = 100
 """Packets that are decoded, among those that may concern this node."""
 ANSWERS_PER_SECOND_MAX = 50
+"""Responses to questions over mDNS."""
 
 _log = logging.getLogger("serfd.agent.mdns")
 

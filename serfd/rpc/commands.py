@@ -53,6 +53,7 @@ from serfd.user_files import trimmed
 log = logging.getLogger("serfd.agent.ipc")
 
 TAG_FILTERS_MAX: Final = 32
+"""Tags in one `members-filtered`."""
 VALUES_KEPT: Final = 256
 """Values of a tag whose match is cached during one request."""
 MEMBERS_PER_ITERATION: Final = 1024

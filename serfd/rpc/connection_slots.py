@@ -10,6 +10,7 @@ from serfd.address import unmap_host
 from serfd.limits import network_of
 
 CLIENTS_MAX: Final = 256
+"""RPC clients at a time."""
 LOCAL_SLOTS: Final = 16
 """Slots reserved for clients on this machine."""
 SOURCE_SHARE: Final = 64

@@ -13,6 +13,7 @@ from serfd.storage.open_files import DatabaseFiles
 
 VERSION = 1
 ROWS_MAX = 100_000
+"""Entries in the history's file; the oldest give way."""
 
 _SET_UP = f"""
 PRAGMA journal_mode = WAL;
