@@ -160,7 +160,7 @@ def test_the_third_example_writes_its_file_and_logs_a_member_without_a_port(serf
 
 
 def test_the_example_of_owners_runs_the_timer_on_one_member(serf_cluster, tmp_path, monkeypatch):
-    text = section("Things that belong to one member")
+    text = section("Resources that belong to one member")
     log = tmp_path / "systemctl.log"
     (tmp_path / "systemctl").write_text(f'#!/bin/sh\necho "$@" >> {log}\n')
     (tmp_path / "systemctl").chmod(0o755)
@@ -180,7 +180,7 @@ def test_the_example_of_owners_runs_the_timer_on_one_member(serf_cluster, tmp_pa
 
 
 def test_all_arguments_of_owners_are_documented():
-    named = re.findall(r"`(\w+)`", section("Things that belong to one member"))
+    named = re.findall(r"`(\w+)`", section("Resources that belong to one member"))
     defaults = OwnedSettings()
     for name, argument in list(inspect.signature(Owners).parameters.items())[1:]:
         assert name in named
