@@ -128,7 +128,7 @@ class LocalNode:
             self._check_every(LOOK_INTERVAL, self._check_snapshot, "the snapshot")
 
     def stop(self, reason: str = "the agent is shutting down") -> None:
-        """Stop without leaving the cluster; all sockets are closed in the next turn of the reactor.
+        """Stop without leaving the cluster; the next iteration of the reactor closes all sockets.
 
         Commands fail with `reason` from now on.
         """

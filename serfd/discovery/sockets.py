@@ -18,7 +18,7 @@ GROUPS = {socket.AF_INET: "224.0.0.251", socket.AF_INET6: "ff02::fb"}
 READ_SIZE = PACKET_MAX + 1
 """Bytes; enough to see that a packet is too long."""
 READS_MAX = 32
-"""Packets read from one socket in one turn of the reactor."""
+"""Packets read from one socket in one iteration of the reactor."""
 
 _IP_MULTICAST_ALL = 49
 """ip(7); Python has no name for it."""
