@@ -1,24 +1,19 @@
-"""A stand-in agent, and plugins that are written to files and loaded as in the daemon."""
+"""An agent on a simulated node, and plugins that are loaded from files as in the daemon."""
 
 import sys
 import textwrap
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, Protocol
 
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
-from serfd.agent.agent import Agent
-from serfd.agent.built_in_queries import BuiltInQueries
-from serfd.agent.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.errors import CommandError, ConfigError
 from serfd.events import (
-    Event,
     Member,
     MemberEvent,
     MemberEventKind,
@@ -29,9 +24,9 @@ from serfd.events import (
 from serfd.host import loader
 from serfd.host.host import PluginHost
 from serfd.host.loader import LoadedPlugin, load
-from serfd.metrics import Metrics
+from serfd.sim.cluster import Cluster
 from serfd.testing.virtual_child import VirtualChild
-from tests.one_node import OneNode
+from serfd.testing.virtual_machine import VirtualAgent, VirtualMachine
 
 HEADER = """
 from collections.abc import Sequence
@@ -43,27 +38,21 @@ from serfd.hooks import Agent, Member, Meta, Seconds, Struct, hookimpl
 RESPONSE_MAX = 100
 
 
-class StandInAgent(Agent):
-    """An agent without a node. Plugins note what they see in `seen`, for the test."""
+class ObservedAgent(VirtualAgent):
+    """The daemon's agent on n1 of a simulated cluster, n0 to n3, in which no time passes.
 
-    metrics = Metrics()
+    The test publishes the events, and plugins note what they see in `seen`.
+    """
 
     def __init__(self) -> None:
-        self._layer = OneNode().node.layer
+        cluster = Cluster(4, seed=1)
+        self.machine = VirtualMachine(cluster, cluster.processes["n1"])
+        super().__init__(self.machine, cluster.config, shut_down=lambda: None)
         self.seen: list[Any] = []
-        self.watches = Watches(self, lambda: True)
-        self.built_in_queries = BuiltInQueries(self.respond)
         self.gates: dict[str, Deferred[Any]] = {}
         self.time = 0.0
         self.queries: list[Query] = []
         self.responses: list[tuple[Query, bytes]] = []
-        self._listeners: list[Callable[[Event], None]] = []
-        self._handed_over = {}
-        self.registry = SimpleNamespace(keep_providers=lambda plugins: None)
-
-    def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]:
-        self._listeners.append(listener)
-        return lambda: self._listeners.remove(listener)
 
     def gate(self, name: str) -> "Deferred[Any]":
         """Return a Deferred that a plugin waits for and the test fires."""
@@ -77,28 +66,21 @@ class StandInAgent(Agent):
         members = tuple(
             Member(name, b"\x0a\0\0\x01", 7946, {}, Status.ALIVE, bytes(6)) for name in names
         )
-        for listener in list(self._listeners):
-            listener(MemberEvent(kind, members))
+        self.publish(MemberEvent(kind, members))
 
     def user_event_happens(self, name: str = "deploy", payload: bytes = b"") -> None:
-        for listener in list(self._listeners):
-            listener(UserEvent(1, name, payload, coalesce=False))
-
-    def member(self, name: str) -> Member | None:
-        """Every node whose name starts with n is a member."""
-        member = Member(name, b"\x0a\0\0\x01", 7946, {}, Status.ALIVE, bytes(6))
-        return member if name.startswith("n") else None
+        self.publish(UserEvent(1, name, payload, coalesce=False))
 
     def query_happens(
         self, name: str = "load", *, deadline: float = 10.0, source: str = "n2"
     ) -> Query:
         query = Query(1, len(self.queries), name, b"", source, deadline)
         self.queries.append(query)
-        for listener in list(self._listeners):
-            listener(query)
+        self.publish(query)
         return query
 
     def respond(self, query: Query, payload: bytes) -> "Deferred[None]":
+        """Note the response: the node could not send it, as the query did not come by gossip."""
         if len(payload) > RESPONSE_MAX:
             return fail(CommandError("response exceeds limit"))
         self.responses.append((query, payload))
@@ -112,7 +94,7 @@ class StandInAgent(Agent):
 class Plugins:
     """Directories of plugins, and the configuration that enables them."""
 
-    def __init__(self, folder: Path, agent: StandInAgent, spawn=None) -> None:
+    def __init__(self, folder: Path, agent: ObservedAgent, spawn=None) -> None:
         self._spawn = spawn
         self.folder = folder
         self._agent = agent
@@ -204,8 +186,10 @@ def forget_plugins() -> Iterator[None]:
 
 
 @pytest.fixture
-def agent() -> StandInAgent:
-    return StandInAgent()
+def agent() -> Iterator[ObservedAgent]:
+    agent = ObservedAgent()
+    yield agent
+    agent.machine.end()
 
 
 @pytest.fixture
@@ -214,7 +198,7 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def plugins(tmp_path: Path, agent: StandInAgent, request) -> Plugins:
+def plugins(tmp_path: Path, agent: ObservedAgent, request) -> Plugins:
     def spawn(name, root, ended):
         local = {each: getattr(agent, each) for each in ("seen", "gate", "gates", "block")}
         return VirtualChild(request.getfixturevalue("host").runtime, local, root, ended)
@@ -236,5 +220,5 @@ def both_modes(request, monkeypatch):
 
 
 @pytest.fixture
-def host(agent: StandInAgent, clock: Clock) -> PluginHost:
+def host(agent: ObservedAgent, clock: Clock) -> PluginHost:
     return PluginHost(agent, clock, hook_timeout=Seconds(30), seconds=lambda: agent.time)

@@ -11,7 +11,7 @@ from serfd.events import MemberEventKind
 from serfd.hooks import Agent, Query, Struct, hookimpl
 from serfd.host.host import PluginHost
 from serfd.testing import SerfCluster
-from tests.host.conftest import Install, Plugins, StandInAgent
+from tests.host.conftest import Install, ObservedAgent, Plugins
 from tests.host.hosting import outcome, start, stats, turns
 
 pytestmark = pytest.mark.usefixtures("both_modes")
@@ -47,7 +47,7 @@ Clusters = Callable[..., SerfCluster]
 
 
 def test_a_few_lines_are_a_plugin(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins, caplog
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins, caplog
 ) -> None:
     caplog.set_level("INFO")
     plugins.write_module(
@@ -78,7 +78,7 @@ def test_a_few_lines_are_a_plugin(
     ],
 )
 def test_a_hook_takes_its_arguments_in_any_order_and_may_be_a_coroutine(
-    hook: str, agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
+    hook: str, agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
     plugins.write_module("a", f"class Settings(Struct):\n    x: int\n@hookimpl\n{hook}")
     start(host, plugins, a={"x": 5})
@@ -88,7 +88,7 @@ def test_a_hook_takes_its_arguments_in_any_order_and_may_be_a_coroutine(
 
 
 def test_the_hooks_of_a_class_get_the_agent_and_the_settings_too(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
     plugins.write(
         "a",
@@ -107,7 +107,7 @@ def test_the_hooks_of_a_class_get_the_agent_and_the_settings_too(
 
 
 def test_two_tables_of_one_module_have_their_own_settings_agent_and_numbers(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
     plugins.write_module("notes", NOTES)
     start(
@@ -129,7 +129,7 @@ def test_two_tables_of_one_module_have_their_own_settings_agent_and_numbers(
 
 @pytest.mark.parametrize("both_modes", [False], indirect=True)
 def test_a_reload_of_one_table_leaves_the_others_of_its_module_alone(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
     plugins.write_module("notes", NOTES)
     one = {"plugin": "notes", "level": 1}
@@ -147,7 +147,7 @@ def test_a_reload_of_one_table_leaves_the_others_of_its_module_alone(
 
 
 def test_a_module_with_the_hook_reload_takes_new_settings(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
     plugins.write_module("notes", TAKES_SETTINGS)
     start(host, plugins, one={"plugin": "notes", "level": 1}, two={"plugin": "notes", "level": 1})
@@ -176,7 +176,7 @@ def test_a_module_with_the_hook_reload_takes_new_settings(
 
 
 def test_a_hook_gets_the_old_settings_until_the_event_under_way_has_ended(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
     plugins.write_module(
         "a",
@@ -211,7 +211,7 @@ def test_a_hook_gets_the_old_settings_until_the_event_under_way_has_ended(
 
 @pytest.mark.parametrize("both_modes", [False], indirect=True)
 def test_new_code_replaces_the_module(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
     plugins.write_module("notes", NOTES)
     (old,), _ = start(host, plugins, "notes")
@@ -226,7 +226,7 @@ def test_new_code_replaces_the_module(
 
 
 def test_timers_of_a_module_get_arguments_and_end_with_the_plugin(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins, caplog
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins, caplog
 ) -> None:
     plugins.write_module(
         "beat",
@@ -331,7 +331,7 @@ def test_names_that_a_module_imports_cause_no_warning(plugins: Plugins) -> None:
 
 
 def test_an_entry_point_may_name_a_module_with_hooks(
-    agent: StandInAgent, host: PluginHost, plugins: Plugins, install: Install
+    agent: ObservedAgent, host: PluginHost, plugins: Plugins, install: Install
 ) -> None:
     install("a", "ep_notes", "from serfd.hooks import Struct, hookimpl\n" + NOTES)
     start(host, plugins, a={"level": 3}, two={"plugin": "a", "level": 4})
@@ -341,7 +341,7 @@ def test_an_entry_point_may_name_a_module_with_hooks(
     assert agent.seen[2:] == [("a", "stop", 3), ("a", "start", 5)]
 
 
-def test_tryfirst_moves_a_module(agent: StandInAgent, host: PluginHost, plugins: Plugins) -> None:
+def test_tryfirst_moves_a_module(agent: ObservedAgent, host: PluginHost, plugins: Plugins) -> None:
     plugins.write_module("late", NOTES)
     plugins.write_module("early", NOTES.replace("@hookimpl", "@hookimpl(tryfirst=True)"))
     start(host, plugins, "late", "early")
@@ -349,7 +349,7 @@ def test_tryfirst_moves_a_module(agent: StandInAgent, host: PluginHost, plugins:
 
 
 def test_modules_and_classes_run_beside_each_other(
-    agent: StandInAgent, clock: Clock, host: PluginHost, plugins: Plugins
+    agent: ObservedAgent, clock: Clock, host: PluginHost, plugins: Plugins
 ) -> None:
     plugins.write_module("module", NOTES)
     plugins.write("object", "@hookimpl\ndef member_failed(self): self.agent.seen.append('failed')")

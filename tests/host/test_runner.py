@@ -263,7 +263,7 @@ def test_a_plugin_that_did_not_take_its_settings_is_failing_until_it_is_replaced
         return loaded[0].plugin
 
     assert reload(2) is old[0].plugin
-    assert caplog.messages[-1] == "plugin set: has taken its new settings"
+    assert "plugin set: has taken its new settings" in caplog.messages
     assert reload(-1) is old[0].plugin
     assert "plugin set: reload failed, it may still use its old settings; " in caplog.text
     # Its events go well meanwhile.
