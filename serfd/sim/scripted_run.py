@@ -81,6 +81,7 @@ class ScriptedRun:
         self.partition()
         self.deaf_node()
         self.sleeper()
+        self.return_without_packets()
         self.reaping(failed)
         for process in self._cluster.running:
             self._cluster.record.fail_on(checks.reports(process))
@@ -292,6 +293,7 @@ class ScriptedRun:
             )
             # Death notices that are still being gossiped would be believed on the other side.
             cluster.pass_time(3.0)
+        self._soon(BACK, "the halves meet", cluster.all_list_all)
         self._soon(
             60.0,
             "the halves agree again, and all events have arrived",
@@ -344,6 +346,30 @@ class ScriptedRun:
         self._soon(BACK, f"{sleeper} is back", lambda: self._is_back(sleeper))
         for process in cluster.running:
             cluster.record.fail_on(checks.revivals(process, cluster.started, grace=0.0))
+
+    def return_without_packets(self) -> None:
+        """A node that was cut off is found again even if only streams get through."""
+        cluster = self._cluster
+        (apart,) = self._pick(1)
+        others = [process.key for process in cluster.running if process.key != apart]
+        with (
+            cluster.cut([apart], others, packets_only=True),
+            cluster.cut(others, [apart], packets_only=True),
+        ):
+            with cluster.partition([apart]):
+                self._soon(
+                    10 * self._detection_limit,
+                    f"{apart} is alone",
+                    lambda: not cluster.processes[apart].machine.table.anyone_else,
+                )
+                # Streams that were opened before would still get through.
+                cluster.pass_time(cluster.config.gossip.tcp_timeout)
+            self._soon(
+                3 * cluster.config.reconnect_interval,
+                f"{apart} meets another node",
+                lambda: cluster.processes[apart].machine.table.anyone_else,
+            )
+        self._soon(30.0, f"{apart} is back", lambda: self._is_back(apart))
 
     def reaping(self, failed: str) -> None:
         """A member that failed long ago is forgotten."""
