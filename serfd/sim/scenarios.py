@@ -10,6 +10,7 @@ from functools import partial
 from random import Random
 from typing import NamedTuple
 
+from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.events import MemberEventKind, Status
 from serfd.sim.cluster import Cluster
@@ -161,6 +162,8 @@ def scripted_run(seed: int) -> Figures:
     )
     ScriptedRun(cluster, seed).run()
     few_witnesses(seed)
+    healed_split(seed)
+    restart_without_a_past(seed)
     return Figures(cluster.now, 0, cluster.packets)
 
 
@@ -180,6 +183,22 @@ def few_witnesses(seed: int) -> None:
         failed = cluster.happened(MemberEventKind.FAILED.value, about=crashed)
         if not failed or failed[0].time - suspected < 0.99 * due:
             raise cluster.record.failure(f"{crashed} had less than {due:.1f} s to refute")
+
+
+def healed_split(seed: int) -> None:
+    """The sides of a split meet within ten seconds, without the help of a reconnect."""
+    cluster = Cluster(4, seed, config=Config(reconnect_interval=Seconds(3600.0)))
+    with cluster.partition(["n0", "n1"]):
+        cluster.pass_time(90.0)
+    cluster.run_until(cluster.all_list_all, 10.0)
+
+
+def restart_without_a_past(seed: int) -> None:
+    """A node that restarts and knows nobody asks a member that pings it for its state."""
+    cluster = Cluster(4, seed)
+    cluster.pass_time(5.0)
+    cluster.restart("n0", rejoin=False)
+    cluster.run_until(cluster.all_list_all, 15.0)
 
 
 SCENARIOS: Mapping[str, Scenario] = {

@@ -293,7 +293,6 @@ class ScriptedRun:
             )
             # Death notices that are still being gossiped would be believed on the other side.
             cluster.pass_time(3.0)
-        self._soon(BACK, "the halves meet", cluster.all_list_all)
         self._soon(
             60.0,
             "the halves agree again, and all events have arrived",

@@ -190,8 +190,11 @@ def test_two_halves_without_a_common_key_count_undecryptable_streams_and_meet_wi
     counted = undecryptable(cluster)
     assert any(counted[key] for key in here)
     assert any(counted[key] for key in counted.keys() - here)
-    change(cluster, "member-0", INSTALL, key=OLD)
-    agreed(cluster, limit=5 * cluster.config.reconnect_interval)
+    change(cluster, "member-0", INSTALL, USE, key=OLD)
+    agreed(cluster, limit=10)
+    met_at = cluster.now
+    cluster.run(seconds=60)
+    assert not [one for one in cluster.happened("member-failed") if one.time > met_at]
 
 
 def undecryptable(cluster: Cluster) -> dict[str, int]:
