@@ -36,3 +36,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def serf_binary() -> str:
     """The path of a real Serf agent."""
     return require("serf")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    """Escape names of arbitrary bytes in the captured log: xdist can only send valid UTF-8."""
+    report = yield
+    report.sections = [
+        (title, text.encode(errors="backslashreplace").decode()) for title, text in report.sections
+    ]
+    return report
