@@ -271,7 +271,7 @@ class World:
             self._check_stability(node)
         node.was_holding = is_holding
         node.was_frozen &= not is_holding
-        if is_holding and not node.work:
+        if is_holding and node.work in ("", "stuck"):
             node.work, node.work_left = "starting", self.start_ticks
             lease.stuck_until = -inf
             self.is_orderly |= not self.faults and all(self._works(*link) for link in LINKS)
