@@ -85,7 +85,7 @@ sim: .venv/dev  ## run SEEDS=200 simulated clusters and 10 scripted runs, or rep
 sim-nightly:  ## run 10,000 simulated clusters; takes over an hour of CPU
 	@$(MAKE) sim SEEDS=10000
 
-sweep: .venv/dev  ## the bundled plugins in SEEDS=100 (or 1-5000) simulated clusters; SEED=4711 tells one story
+sweep: .venv/dev  ## the bundled plugins in SEEDS=100 (or 1-5000) simulated clusters; SEED=4711 shows one run
 	$(BIN)/python -m tests.sweep $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),100))
 
 lease-search: .venv/dev  ## every placement of two faults on three voters of a lease
