@@ -65,13 +65,17 @@ class Run:
             else:
                 actor = fleet.mishaps if hasattr(fleet.mishaps, step.method) else fleet
                 fleet.after(step.at, getattr(actor, step.method), *step.arguments)
-        fleet.watch(plan.seconds)
+        self._watch(plan.seconds)
         deadline, calm = fleet.now + SETTLING_MAX, 0
         while calm < 2 and fleet.now < deadline:
-            fleet.watch(4)
-            if self._met_at == inf and fleet.all_list_all():
-                self._met_at = fleet.now
+            self._watch(4)
             calm = 0 if any(self._unsettled(self._new_audit())) else calm + 1
+
+    def _watch(self, seconds):
+        for _ in range(seconds):
+            self.fleet.watch(1)
+            if self._met_at == inf and self.fleet.all_list_all():
+                self._met_at = self.fleet.now
 
     def _inflict(self, fault):
         fleet = self.fleet
