@@ -21,8 +21,8 @@ WARM_UP = 15.0
 """Seconds before the first fault."""
 TURN = 10
 """Seconds between two turns of a job."""
-DRIFT = 0.02
-"""By how much a clock may be fast or slow: two of them differ by almost the lease's margin."""
+DRIFT = 0.0025
+"""By how much a clock may be fast or slow: two differ by as much as the leases tolerate."""
 NAME = "cluster.test"
 """The name that has the addresses of all machines."""
 
