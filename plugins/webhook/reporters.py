@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec import field
 
-from serfd.hooks import Agent, Backlog, Member, Status, Struct
+from serfd.hooks import Agent, Backlog, Member, Status, Struct, Trust
 
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
 from .older_releases import OlderReleases
@@ -31,6 +31,9 @@ QUESTIONS_RATE = 100
 """Members that ask a reporter within one second: those that come later in the order wait longer."""
 CLAIM_TIME = 0.5
 """Seconds for which a member that is about to post waits for answers."""
+CLAIM_QUESTIONS = 3
+"""How often it asks a silent member in that time. A question may be lost, or ignored by a member
+that does not yet list the asker as alive again."""
 NEXT_MAX = 3
 """Members after this one that it asks before it posts."""
 UNAWARE_MAX = 8
@@ -58,6 +61,8 @@ class _Inquiry(Struct, eq=False):
     due: float = math.inf
     silences: int = 0
     """Questions since the first of `asked` has last answered."""
+    repeats: int = 0
+    """How often a member that is about to post will still repeat its question."""
     is_shared: bool = False
     """Whether another member has said that it knows the event."""
 
@@ -176,6 +181,10 @@ class Reporters:
     def _step(self, inquiry: _Inquiry) -> list[str]:
         """Take the next step for an event; return the members to ask about it."""
         if inquiry.entry.stage is Stage.CLAIMING:
+            if inquiry.repeats:
+                inquiry.repeats -= 1
+                self._plan(inquiry, CLAIM_TIME / CLAIM_QUESTIONS)
+                return list(inquiry.asked)
             self._decide(inquiry, Stage.OWN)
             return []
         if inquiry.silences >= SILENCES_MAX:
@@ -210,12 +219,24 @@ class Reporters:
             return
         askers = {*inquiry.askers, self._questions.take_asker(inquiry.digest)} - inquiry.unaware
         others = [*ranked[place + 1 : place + 1 + NEXT_MAX], *sorted(askers - {me})]
-        inquiry.asked = dict.fromkeys(filter(self._may_answer, others), False)
+        others = [*filter(self._may_answer, others), *self._doubted(besides=entry.about)]
+        inquiry.asked = dict.fromkeys(others, False)
         if inquiry.asked:
-            entry.stage = Stage.CLAIMING
-            self._plan(inquiry, CLAIM_TIME)
+            entry.stage, inquiry.repeats = Stage.CLAIMING, CLAIM_QUESTIONS - 1
+            self._plan(inquiry, CLAIM_TIME / CLAIM_QUESTIONS)
         else:
             self._decide(inquiry, Stage.OWN)
+
+    def _doubted(self, *, besides: str) -> list[str]:
+        """Return some members that may only seem to have failed.
+
+        n4 returns from a partition. The state that brings it the events which n1 has posted
+        meanwhile does not yet bring n1 back to life, so n4 is the only reporter that it knows.
+        """
+        if self._agent.trust not in (Trust.ISOLATED, Trust.RECOVERING):
+            return []
+        failed = (member.name for member in self._agent.members(status=Status.FAILED))
+        return list(islice((name for name in failed if name != besides), NEXT_MAX))
 
     def _may_answer(self, name: str) -> bool:
         member = self._agent.member(name)

@@ -21,8 +21,8 @@ NUMBERS = list(range(12))
 def start(serf_cluster, receiver):
     """Return a function that starts a cluster with the plugin on every node."""
 
-    def start(size, events=("*",), on=None, **settings):
-        cluster = serf_cluster(size)
+    def start(size, events=("*",), on=None, seed=1, **settings):
+        cluster = serf_cluster(size, seed=seed)
         settings = {"url": f"http://{receiver.address}", "hook_timeout": "10m", **settings}
         cluster.load("webhook", on=on or cluster.names, once=True, events=list(events), **settings)
         cluster.run(1)
@@ -215,8 +215,11 @@ def test_what_a_reporter_has_posted_is_not_posted_again_when_it_fails(start, rec
     assert numbers(receiver.posts()) == NUMBERS
 
 
-def test_a_reporter_that_gets_an_event_late_leaves_it_to_the_member_that_took_over(start, receiver):
-    cluster = start(4, ["user"])
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_a_reporter_that_gets_an_event_late_leaves_it_to_the_member_that_took_over(
+    start, receiver, seed
+):
+    cluster = start(4, ["user"], seed=seed)
     with cluster.partition("n4"):
         send(cluster)
         cluster.run(5)
