@@ -34,7 +34,7 @@ def test_a_node_with_a_one_way_network_suspects_no_other_when_it_is_back(*, deaf
 
 def test_a_lone_survivor_sees_all_others_fail() -> None:
     # Its health score, the timeouts and the random order of its probes determine this time.
-    assert median(survivor(seed).took for seed in range(1, 6)) <= 178.0
+    assert median(survivor(seed).took for seed in range(1, 16)) <= 178.0
 
 
 @pytest.mark.parametrize("seed", range(1, 6))

@@ -77,7 +77,7 @@ def test_an_error_in_the_file_is_reported_with_the_file_and_what_was_expected(
         ({"k": b"{}"}, ["-keyring-file=k"], "keyring_file k: expected a JSON list of base64 keys"),
         ({"k": b"[]"}, ["-keyring-file=k"], "keyring_file k: expected a JSON list of base64 keys"),
         ({"k": b"["}, ["-keyring-file=k"], "keyring_file k: "),
-        ({"k": b'["AAAA"]'}, ["-keyring-file=k"], "keyring_file k: one of its keys holds 3 bytes"),
+        ({"k": b'["AAAA"]'}, ["-keyring-file=k"], "keyring_file k: key 1 holds 3 bytes"),
         ({}, ["-encrypt=AAAA"], "encrypt_key holds 3 bytes, expected 16, 24 or 32"),
         ({}, [f"-encrypt={'A' * 22}==", "-keyring-file=k"], "exclude each other: give one"),
         ({}, ["-tag=web"], "Invalid tag: 'web', expected KEY=VALUE"),

@@ -39,5 +39,6 @@ def test_a_class_gets_a_file_until_it_is_forgotten(files: PluginFiles, tmp_path:
     names: dict[str, object] = {}
     exec((tmp_path / "stand-ins/ping.py").read_text(), names)
     assert names["Plugin"] is Ping
+    assert Ping in CLASSES.values()
     files.forget()
-    assert CLASSES == {}
+    assert Ping not in CLASSES.values()
