@@ -229,7 +229,13 @@ def simulator(quick: bool) -> None:
         start = time.process_time()
         cluster.run(seconds)
         speed = 50 * seconds / (time.process_time() - start)
-        row(f"simulator, 50 idle nodes, {form}, node-seconds per CPU second", None, speed, "", goal)
+        row(
+            f"simulator, 50 idle nodes, {form}, node-seconds per CPU second",
+            None,
+            speed,
+            "1/s",
+            goal,
+        )
 
 
 BENCHMARKS = {
