@@ -19,8 +19,13 @@ from serfd.hooks import hookimpl
 
 @hookimpl
 def user_event(event):
-    time.sleep(1000)
+    while True:
+        try:
+            time.sleep(1000)
+        except BaseException:
+            pass
 """
+"""It survives its interruption at `hook_timeout`, after which serfd stops feeding the watchdog."""
 CAUSES = {
     "crash": "systemctl kill --kill-whom=main --signal=SEGV serfd",
     "suspension": "systemctl kill --kill-whom=main --signal=STOP serfd",
@@ -100,14 +105,17 @@ def test_an_invalid_configuration_is_not_tried_again(one: Machine) -> None:
 @pytest.mark.parametrize("cause", CAUSES)
 def test_systemd_starts_serfd_again_after_a(one: Machine, cause: str) -> None:
     one.write("/etc/serfd/plugins.d/hanging.py", HANGING_PLUGIN)
-    one.configure('plugin_dirs = ["/etc/serfd/plugins.d"]\n[plugins.hanging]', unit=QUICKLY)
+    one.configure(
+        'plugin_dirs = ["/etc/serfd/plugins.d"]\nhook_timeout = "1s"\n[plugins.hanging]',
+        unit=QUICKLY,
+    )
     one.run("systemctl start serfd")
     one.run(CAUSES[cause])
     one.until("test $(systemctl show -P NRestarts serfd) = 1 && systemctl is-active serfd")
     assert "1 members" in shown(one, "StatusText")
     if cause == "hanging plugin":
         log = one.run("journalctl --sync; journalctl --unit serfd --lines 100")
-        assert 'hanging.py", line 6 in user_event' in log
+        assert 'hanging.py", line 8 in user_event' in log
 
 
 @pytest.mark.parametrize("change", CHANGES)
