@@ -280,7 +280,8 @@ class LeaseState:
     def is_wanted(self) -> bool:
         """Whether this member would hold if it could."""
         is_candidate = self.name in self.view.ranking and not self.view.is_closed
-        return is_candidate and not self._is_asked() and not self.left_to
+        gives_way = self._is_asked() or self._has_fit_rival() or bool(self.left_to)
+        return is_candidate and not gives_way
 
     @property
     def left_to(self) -> str:
@@ -466,6 +467,19 @@ class LeaseState:
             and self._is_fresh(name)
             and self._may_replace(name, self.name)
             for name, heard in self.heard.items()
+        )
+
+    def _has_fit_rival(self) -> bool:
+        """Whether this member is unfit, and another candidate is not.
+
+        It does not wait to be asked. n1 holds without a quorum and loses its link: n2 takes the
+        address, and n1 would never hear of it.
+        """
+        view = self.view
+        return self.name in view.unfit and any(
+            name not in self.heard or self.heard[name].vote.role not in (Role.VOTER, Role.STRANGER)
+            for name in view.ranking
+            if name not in view.unfit
         )
 
     def _place(self) -> int:

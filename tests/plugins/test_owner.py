@@ -497,6 +497,15 @@ def test_a_sticky_resource_stays_unless_its_holder_is_unfit(serf_cluster):
     assert steps(story) == "-n1 +n2 -n2 +n1"
 
 
+def test_an_unfit_holder_lets_go_even_if_nobody_can_ask_it(serf_cluster):
+    cluster = serf_cluster(3)
+    story = quick(cluster, quorum=0)
+    with cluster.simulation.partition(["n1"]):
+        cluster.plugin(on="n1").owners.set_fit("x", is_fit=False)
+        cluster.run(0.5)
+        assert steps(story) == "-n1"
+
+
 def test_a_reload_that_changes_a_resource_leaves_it_on_its_member(serf_cluster, held):
     cluster = serf_cluster(3)
 
