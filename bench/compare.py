@@ -48,6 +48,9 @@ from floor import floor
 from footprint import connections, ctl, start, stats
 from handlers import plugins, script, unruly
 
+MERGE_STEPS = 300
+"""Milliseconds, each with one slice of work, in which a node has merged 10,000 members."""
+
 
 def idle(quick: bool) -> None:
     """CPU time of an idle agent in clusters of 5 and 20, and memory of an agent alone."""
@@ -168,11 +171,10 @@ def _join_inputs(node, size: int, answer: BinaryIO) -> Iterator[Callable[[], Non
     stream = next(e.stream for e in node.take_effects() if isinstance(e, Connect))
     while piece := answer.read(65536):
         yield lambda piece=piece: node.stream_received(0.0, stream, piece)
-    now = 0.0
-    while node.member_count < size + 1:
-        now += 0.001
-        assert now < 1
-        yield lambda now=now: node.wake(now)
+    # The merge goes on in slices after the last member is listed, and holds memory until then.
+    for milliseconds in range(1, MERGE_STEPS):
+        yield lambda now=milliseconds / 1000: node.wake(now)
+    assert node.member_count == size + 1
 
 
 def _take_in(size: int, *, packed: bool) -> tuple[float, float]:
