@@ -188,9 +188,10 @@ class Ownership:
             is_old = fault.since < since and until < fault.until
             if not (is_own_stop or (is_old and fault.kind in HARMLESS)):
                 return False
-        return self._free_at(until) < at and not any(
-            one.who in others and since <= one.time <= until for one in self._reloads
-        )
+        if any(one.who in others and since <= one.time <= until for one in self._reloads):
+            return False
+        # If all voters answer, it does not matter what one of them may have forgotten.
+        return self._truth.ailing(at, at, DOWN).isdisjoint(others) or self._free_at(until) < at
 
     # What was true at a moment.
 
