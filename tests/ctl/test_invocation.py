@@ -1,6 +1,5 @@
 """Options and environment: which agent is asked, and how long serfctl waits for it."""
 
-import os
 import ssl
 
 import pytest
@@ -100,7 +99,7 @@ def test_the_agent_can_be_reached_over_a_unix_socket(run, tmp_path, monkeypatch)
             code, out, err = run(*argv)
         assert (code, err) == (0, "")
         assert out.startswith("agent:\n\tname = n1\n")
-        os.unlink(path)
+        (tmp_path / "rpc.sock").unlink(missing_ok=True)  # asyncio removes it from Python 3.13 on
 
 
 def test_options_override_the_environment(run, monkeypatch):

@@ -1,6 +1,7 @@
 """How the plugin follows an engine, also one that fails."""
 
 import errno
+import os
 import select
 import subprocess
 
@@ -82,6 +83,7 @@ def test_the_list_is_read_even_if_the_stream_of_events_has_not_begun(host, engin
     assert (host.health(), host.problems("engine")) == ({"web-1": "passing"}, [])
 
 
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this build of Python lacks pidfd_open")
 @pytest.mark.parametrize("is_its_own", [True, False])
 def test_the_exit_of_its_process_makes_the_plugin_ask_before_the_event(host, engine, is_its_own):
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
