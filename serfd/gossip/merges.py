@@ -103,8 +103,8 @@ class Merge:
         self.rest: Iterator[None] | None = None
         """Merges the state of the layer above, step by step; set once every member is merged."""
         self.is_news = is_news
-        self.present_there: set[str] = set()
-        """The members that the peer lists as alive or suspect."""
+        self.present_there: list[str] = []
+        """The members that the peer lists as alive or suspect. A set would take 50 bytes each."""
         self.disputes: list[Dispute] = []
         """About the members that the state would revive; the merge ends when they are decided."""
 
@@ -123,8 +123,8 @@ class Merge:
 class Listing(NamedTuple):
     """The members in the layer above's part of a state, which remembers them long after gossip."""
 
-    names: Collection[str] = ()
-    """The members in any status."""
+    names: dict[str, int]
+    """The members in any status, as keys. The receiver may change it."""
     left: Collection[str] = ()
 
 
@@ -287,10 +287,13 @@ class Merges:
             merge.user_state, merge.peer, join=merge.with_join, asked=merge.asked
         )
         table, was_away = self._table, self._contact.standing.was_away
-        gone = [name for name in listing.names if name not in merge.present_there]
+        reaped = []
         if was_away and merge.asked and listing.names:
             # After a day the peer has reaped them, and its state does not mention them at all.
-            gone += [peer.name for peer in table if peer.name not in listing.names]
+            reaped = [peer.name for peer in table if peer.name not in listing.names]
+        for name in merge.present_there:
+            listing.names.pop(name, None)
+        gone = [*listing.names, *reaped]
         disputed: list[Peer] = []
         for count, name in enumerate(gone, 1):
             peer = table.get(name)
@@ -316,7 +319,7 @@ class Merges:
         if merge.asked and (s.incarnation >= LEAP_MAX or self._table.has_leapt):
             self._rumours.answered(s.name, s.incarnation, source)
         if s.state <= State.SUSPECT:
-            merge.present_there.add(s.name)
+            merge.present_there.append(s.name)
         match s.state:
             case State.ALIVE:
                 rumour = Alive(s.incarnation, s.name, s.addr, s.port, s.meta, s.vsn)

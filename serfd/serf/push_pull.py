@@ -86,7 +86,7 @@ class PushPullMerger:
             self._context.log.error_limited(
                 "state", "Failed to decode remote state of %s: %s", source, error
             )
-            return Listing()
+            return Listing({})
 
         def take(step: Callable[[T], object], part: T) -> None:
             try:
