@@ -99,6 +99,7 @@ class Audit:
 
         A reader that loses its network or restarts must keep its list, or answer with an error.
         Only one that is cut off together with others may drop the backends of the other side.
+        No reader lists a dead backend again that it has dropped, whatever happens to it.
         `servers` are the readers that answer requests; the others write a file.
         """
         truth, judges, had = self.truth, self.shares.judges, {}
@@ -118,11 +119,12 @@ class Audit:
                     yield Complaint(now, f"no answer: {reader} is well, but lists no backends")
                 may_be_last = reader not in servers and able.isdisjoint(backends)
                 can_drop = is_judged and {reader} < able and not may_be_last  # no file is emptied
-                if can_drop and listed and listed & dead:
-                    yield Complaint(now, f"dead backend: {reader} lists {min(listed & dead)}")
                 for backend in backends:
                     if backend in dead:
-                        judges("dead backends are not listed", can_drop)
+                        is_dropped = is_judged and reader in had and backend not in had[reader]
+                        is_due = judges("dead backends are not listed", can_drop or is_dropped)
+                        if is_due and listed and backend in listed:
+                            yield Complaint(now, f"dead backend: {reader} lists {backend}")
                     own = [one for one in recent if backend in one.who]
                     if any(one.until > now for one in own):
                         continue

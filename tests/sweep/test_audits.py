@@ -64,6 +64,13 @@ def test_only_a_file_may_keep_the_last_backend_when_it_is_dead(servers, expected
     assert kinds(audit.backends([(90, {"a": {"c"}})], ["c"], ABC, servers=servers)) == expected
 
 
+@pytest.mark.parametrize(("before", "expected"), [({"b"}, {"dead backend"}), ({"b", "c"}, set())])
+def test_a_reader_that_is_cut_off_may_keep_a_dead_backend_but_not_list_it_again(before, expected):
+    audit = Audit(truth((30, "c", "crashed"), (31, "a", "are cut off")), 100)
+    listings = [(40, {"a": before}), (90, {"a": {"b", "c"}})]
+    assert kinds(audit.backends(listings, ["b", "c"], ABC)) == expected
+
+
 def test_a_turn_may_be_logged_as_missed_only_after_a_fault():
     calm, crash = Audit(truth(), 100), Audit(truth((19, "a", "crashed")), 100)
     assert kinds(calm.turns({20: []}, {20}, ABC)) == {"lost turn"}
