@@ -29,7 +29,7 @@ from serfd.client.connection import Connection
 from serfd.client.errors import SerfError
 
 SUBSCRIBERS = 100
-REQUESTS = 20
+REQUESTS = 100
 """`members` requests while a handler runs."""
 BACKLOG = 20
 """Events sent to a handler before the measured ones."""
@@ -133,7 +133,7 @@ def slow_handler(quick: bool) -> None:
             def once(kind: str, script: str = script) -> Beside:
                 return _beside(kind, script)
 
-            runs = in_turn(once, 1 if quick else 3, handler)
+            runs = in_turn(once, 3 if quick else 5, handler)
             medians = {kind: Beside(*map(statistics.median, zip(*runs[kind], strict=True)))
                        for kind in KINDS}  # fmt: skip
             for what, goal, serf, serfd in zip(
@@ -187,7 +187,7 @@ def _beside(kind: str, script: str) -> Beside:
 
         def join() -> None:
             late.join(other)
-            until(lambda: slow.count() == 3, "slow lists late")
+            until(lambda: slow.count() == 3, "slow lists late", every=0.001)
 
         joined = within(PATIENCE, join)
         start = time.monotonic()
