@@ -24,6 +24,8 @@ T = TypeVar("T")
 
 Ended = tuple[bytes, _Number, _Number]
 """The member, session and number of a ballot that made no request, or whose request has expired."""
+Leftover = tuple[_Number, _Number]
+"""The session and number of a request that the asking member has made in another session."""
 
 
 class Role(IntEnum):
@@ -68,7 +70,8 @@ class Ballot(Struct, frozen=True):
     chosen_for: float = 0.0
     """Seconds for which the member ranks first, because the resource is moved to it."""
     ended: tuple[Ended, ...] = ()
-    """What other members have sent, for voters that seem to have missed it."""
+    """What other members have sent, for voters that seem to have missed it; and the ballots with
+    which this member's earlier sessions would have ended their requests."""
     standing: Standing | None = None
     """Only for this node's own voter; it is not sent."""
 
@@ -93,6 +96,7 @@ class Vote(Struct, frozen=True):
     holder: str = ""
     """Another member whose last ballot said that it holds."""
     settings: bytes = b""
+    leftovers: tuple[Leftover, ...] = ()
     remaining: float = 0.0
     """Only from this node's own voter: seconds until the requests of all rivals have expired."""
     given_back_by: str = ""
@@ -115,6 +119,7 @@ class _WireVote(Struct, array_like=True):
     memory: float = 0.0
     holder: bytes = b""
     settings: bytes = b""
+    leftovers: Annotated[tuple[Leftover, ...], Meta(max_length=RIVALS_MAX)] = ()
 
 
 class _WireBallot(Struct, array_like=True):
@@ -145,6 +150,7 @@ def encode_vote(vote: Vote) -> bytes:
     wire = _WireVote(
         tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder,
         vote.mark_since, vote.role, vote.memory, as_bytes(vote.holder), vote.settings,
+        vote.leftovers,
     )  # fmt: skip
     return _VERSION + msgpack.encode(wire)
 
@@ -163,7 +169,7 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
         role = Role(wire.role) if wire.role <= Role.ASKING else Role.CANDIDATE
     return Vote(
         voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,
-        wire.mark_since, role, wire.memory, _name(wire.holder), wire.settings,
+        wire.mark_since, role, wire.memory, _name(wire.holder), wire.settings, wire.leftovers,
     )  # fmt: skip
 
 

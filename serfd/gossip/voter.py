@@ -8,6 +8,7 @@ import math
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from serfd.gossip.ballots import ANY_MARK, RIVALS_MAX, Ballot, Role, Standing, Vote
 
@@ -141,6 +142,18 @@ class Voter:
                 if local.until > now
             ]
         return self._answer(now, entry, member, ballot), news
+
+    def vetted(self, now: float, ballot: Ballot) -> Ballot:
+        """Return a ballot of this node as it may be sent: it ends no session that is still alive.
+
+        n1 is reloaded. The new lease has started the resource, but the old one keeps its request
+        for a program that has not ended. Only n1's own voter hears from both without fail.
+        """
+        if not ballot.ended or (entry := self._entries.get(ballot.key)) is None:
+            return ballot
+        name = self._name.encode("utf-8", "surrogateescape")
+        alive = {(name, session) for session, local in entry.local.items() if local.until > now}
+        return replace(ballot, ended=tuple(each for each in ballot.ended if each[:2] not in alive))
 
     @property
     def given_back_at(self) -> float:
@@ -280,6 +293,11 @@ class Voter:
             for (name, session), request in entry.requests.items()
             if request.until <= now and not request.is_refused and name != member
         )
+        leftovers = (
+            (session, request.number)
+            for (name, session), request in entry.requests.items()
+            if name == member and session != ballot.session and request.until > now
+        )
         standings = [local.standing for local in entry.local.values() if local.until > now]
         standing = max(reversed(standings), key=lambda each: each.role, default=_NO_STANDING)
         return Vote(
@@ -294,6 +312,7 @@ class Voter:
             memory=now - self._remembers_since,
             holder=next(holders, ""),
             settings=standing.settings,
+            leftovers=tuple(leftovers)[:RIVALS_MAX],
             remaining=max(ahead.values(), default=now) - now,
             given_back_by=given_back_by,
             questions=tuple(questions) if member == self._name else (),

@@ -75,6 +75,7 @@ class Votes:
 
         `failed` returns a member that gossip has forgotten: it may be behind a partition that ends.
         """
+        ballot = self.voter.vetted(self._context.time.now, ballot)
         encoded = encode_ballot(ballot)
         for name in voters:
             peer = self._table.get(name) or failed(name)

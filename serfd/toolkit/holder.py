@@ -162,6 +162,7 @@ class Holder:
         self._logged_at = -math.inf
         """When the last failure was logged."""
         self._cancel_retry: Callable[[], None] = lambda: None
+        self._tell_lease_of_steps(has_acted=False)
 
     @property
     def state(self) -> str:
@@ -265,6 +266,7 @@ class Holder:
                     self._agent.record("owner", text)
                 self._was_taken = goal
                 self._set(is_held=goal)
+                self._tell_lease_of_steps(has_acted=True)
 
     def _set(self, *, is_held: bool | None) -> None:
         if is_held is not self.is_held:
@@ -290,6 +292,10 @@ class Holder:
         self._problem.set(NodeProblem("owner", cause, remedy) if what else None)
         if self._lease is not None:
             self._lease.set_error(self, self.error if what else "")
+
+    def _tell_lease_of_steps(self, *, has_acted: bool) -> None:
+        if self._lease is not None:
+            self._lease.set_acted(self, has_acted=has_acted)
 
     def _use_lease(self) -> None:
         if self._lease is not None:

@@ -68,6 +68,7 @@ class Lease:
         self._errors: dict[object, str] = {}
         self._work: dict[object, Work] = {}
         self._stuck: dict[object, float] = {}
+        self._has_acted: dict[object, bool] = {}
         self._former: dict[str, float] = {}
         """Until when each of the latest former voters was one."""
         self._reported: bool | None = None
@@ -116,6 +117,16 @@ class Lease:
         work, stuck_until = max(self._work.values()), max(self._stuck.values())
         if (work, stuck_until) != (state.work, state.stuck_until):
             state.work, state.stuck_until = work, stuck_until
+            self._step()
+
+    def set_acted(self, user: object, *, has_acted: bool) -> None:
+        """Report whether a user has ever started or stopped the resource with success.
+
+        Once all have, the requests that an earlier start of the plugin has left behind are ended.
+        """
+        self._has_acted[user] = has_acted
+        if (is_known := all(self._has_acted.values())) is not self._state.knows_resource:
+            self._state.knows_resource = is_known
             self._step()
 
     def set_error(self, user: object, error: str) -> None:

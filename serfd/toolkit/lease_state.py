@@ -138,6 +138,8 @@ class LeaseState:
         self.work = Work.NONE
         self.stuck_until = -math.inf
         """Until when a stop that has failed counts as running."""
+        self.knows_resource = False
+        """Whether it has started or stopped the resource, and so knows what runs on its machine."""
         self.mark = self.mark_since = self.mark_max = 0
         """The watermark, as in `Ballot`."""
         # Results.
@@ -236,7 +238,7 @@ class LeaseState:
         is_silent = self.phase is Phase.IDLE and not self._number
         content = (
             self._first, self.phase, self.work, self.stuck_until, self._role(), self.mark,
-            self.terms.term, self.view.voters,
+            self.terms.term, self.view.voters, bool(self._ends_of_leftovers()),
         )  # fmt: skip
         is_due = is_urgent or now >= self._next_ballot()
         ballots = []
@@ -625,8 +627,9 @@ class LeaseState:
         role, terms = self._role(), self.terms
         if role is Role.ASKING:
             return Standing(role, terms.digest, terms.term / 2)
-        lasts = terms.term if self.phase is Phase.IDLE else 3 * max(terms.survey, terms.term)
-        return Standing(role, terms.digest, lasts)
+        if self.phase is Phase.IDLE or self._is_requesting():
+            return Standing(role, terms.digest, terms.term)
+        return Standing(role, terms.digest, 3 * max(terms.survey, terms.term))
 
     def _duration(self) -> float:
         """Return for how long the voters are to keep the request."""
@@ -655,7 +658,7 @@ class LeaseState:
         ballot = Ballot(
             self._key, self._session, self._number, duration, self.mark,
             self.mark_max if duration else ANY_MARK, self.phase is Phase.HOLDING, self.mark_since,
-            ended=self._missed_ends(),
+            ended=(*self._missed_ends(), *self._ends_of_leftovers())[:RIVALS_MAX],
         )  # fmt: skip
         others = [name for name in self._receivers() if name != self.name]
         if duration:
@@ -679,6 +682,18 @@ class LeaseState:
         known = self._own.ended
         missed = [each for each in known if each[0].decode("utf-8", "surrogateescape") in named]
         return tuple(missed[-RIVALS_MAX:])
+
+    def _ends_of_leftovers(self) -> tuple[Ended, ...]:
+        """Return the ballots that would end the requests of this member's earlier sessions.
+
+        The daemon of n1 crashes during `gained`, so the voters keep its request for `timeout`. The
+        next daemon holds at once, and later gives the lease back. n2 must not wait for the first.
+        """
+        if not self.knows_resource:
+            return ()
+        last = dict(sorted(each for it in self.heard.values() for each in it.vote.leftovers))
+        name = self.name.encode("utf-8", "surrogateescape")
+        return tuple((name, session, min(number + 1, ANY_MARK)) for session, number in last.items())
 
     def _receivers(self) -> list[str]:
         """Return the voters to ask; and those that have yet to confirm the end of a request."""

@@ -404,6 +404,8 @@ class Owners:
                 result = function()
                 if isinstance(result, Awaitable):
                     await result
+            for lease in held.intersection(self._own_leases):
+                lease.set_acted(self, has_acted=True)
         finally:
             self._elected.update({} if self._is_stopped or not self._functions else self._asked)
             for lease in self._own_leases:

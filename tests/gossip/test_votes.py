@@ -69,6 +69,24 @@ def test_the_voters_node_is_told_of_requests_that_are_over_but_not_of_refused_on
     assert table.vote(6, "v", ballot(2, 0)).ended == ((b"a", 1, 2), (b"c", 1, 3))
 
 
+def test_a_member_is_told_of_the_requests_of_its_other_sessions():
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(7))
+    table.vote(0, "b", ballot(3, session=3, is_holding=True))
+    sent = ballot(1, session=2)
+    vote = table.vote(1, "a", sent)
+    assert decode_vote("v", sent, encode_vote(vote)).leftovers == ((1, 7),)
+    assert table.vote(2, "a", ballot(2, session=2, ended=((b"a", 1, 8),))).leftovers == ()
+
+
+@pytest.mark.parametrize(("now", "sessions"), [(3.9, [2]), (4, [1, 2])])
+def test_a_node_does_not_end_the_request_of_a_session_that_still_runs_on_it(now, sessions):
+    table = Table("v", 0)
+    table.vote(0, "v", ballot(7, 30, standing=Standing(Role.VOTER, b"", lasts=4)))
+    sent = table.vetted(now, ballot(1, session=3, ended=((b"v", 1, 8), (b"v", 2, 8))))
+    assert [session for _, session, _ in sent.ended] == sessions
+
+
 def test_a_lease_on_the_voters_node_is_told_who_holds_and_who_gives_back():
     table = Table("v", 0)
     table.vote(0, "v", ballot(1, 0, standing=Standing(Role.CANDIDATE, b"s", lasts=10)))

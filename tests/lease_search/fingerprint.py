@@ -15,7 +15,7 @@ LEASE_FIELDS = {
     "mark_max", "phase", "due", "heard", "_now", "_since", "_first", "_number", "_sent", "_sent_at",
     "_surveyed_at", "_content", "_asked", "_requested", "_own", "_own_until", "_last_holder",
     "_given_back_at", "_free_since", "_able_since", "_collisions", "_collided_with", "_has_held",
-    "_woke_at", "_questions", "_older_questions", "_granted",
+    "_woke_at", "_questions", "_older_questions", "_granted", "knows_resource",
 }  # fmt: skip
 """Those that have been considered here; a test compares them with the class. Some never change in
 the search, or only matter beside older releases, without a majority, or before a member has
@@ -86,7 +86,7 @@ def _lease(lease, now, pending):
             heard.append((name, _vote(vote), _age(now, at, STALE), number >= first))
             heard.append(is_grant and sent(number))
         else:
-            heard.append(name)
+            heard.append((name, _leftovers(vote)))
     under_way = []
     for (name, slot), number in sorted(pending.items()):
         last = lease.heard.get(name)
@@ -108,7 +108,7 @@ def _lease(lease, now, pending):
         _left(now, lease.stuck_until), _left(now, lease.due), _left(now, lease._own_until),
         tuple(sorted((name, _left(now, until)) for name, until in lease._requested.items())),
         lease._own and (_vote(lease._own), _ended(lease._own)),
-        lease._content[4:5], lease._last_holder,
+        lease._content[4:5], lease._content[-1:], lease._last_holder, lease.knows_resource,
         lease._collisions and (lease._collisions, lease._collided_with), lease._has_held,
     )  # fmt: skip
 
@@ -124,7 +124,14 @@ def _ranking(ranking, now):
 def _vote(vote):
     is_reliable = vote.memory >= REMEMBERED + (0 if vote.knows_holder else START_MAX)
     is_question = not vote.ballot.duration
-    return vote.rivals, vote.role, vote.holder, vote.given_back_by, is_reliable, is_question
+    return (
+        vote.rivals, vote.role, vote.holder, vote.given_back_by, is_reliable, is_question,
+        _leftovers(vote),
+    )  # fmt: skip
+
+
+def _leftovers(vote):
+    return tuple((session, number // STAGE) for session, number in vote.leftovers)
 
 
 def _voter(voter, now):

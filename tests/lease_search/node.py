@@ -212,9 +212,11 @@ class Node:
             number = last.number - 1 if is_overtaken else last.number + 1
         # A voter has its own node's ballots before anybody else, and with their real numbers.
         # Within a stage the order is unknown, so a ballot that is passed on counts as early in it.
+        # One that ends a leftover counts as late, because it follows the last that was reported.
         foreign = tuple(
-            (member, session, its_number // STAGE * STAGE + STAGE // 4)
+            (member, session, its_number // STAGE * STAGE + STAGE // 4 * quarters)
             for member, session, its_number in message.content.ended
+            for quarters in [3 if member == source.encode() else 1]
             if member != self.name.encode()
         )
         ballot = replace(message.content, number=number, ended=foreign)
@@ -355,7 +357,7 @@ class Node:
             lease.stuck_until = -inf
             self._note(Deed.STARTED)
         if self.work == "starting" and not self.work_left:
-            self.work = "running"
+            self.work, lease.knows_resource = "running", True
         if self.work == "running" and not is_holding:
             self.work, self.work_left = "stopping", round(ALLOWANCE / TICK)
             if self.stop_fails and not self.is_candidate:

@@ -86,6 +86,16 @@ def starting(nodes):
     return world
 
 
+def returned(nodes):
+    """n1 holds again after a crash during its start. That request would still stand."""
+    world = run(World(nodes, start_ticks=SLOW_START), 2)
+    world.set_programs(start_ticks=0)
+    world.inflict("crash", "n1")
+    run(world, 4)
+    world.faults, world.is_orderly = 0, True
+    return world
+
+
 def better_candidate(nodes):
     """n2 holds, and the maintenance of n1, which ranks first, has just ended."""
     world = World(nodes)
@@ -108,8 +118,8 @@ def cold_start(nodes):
 STARTS = {
     start.__name__: start
     for start in (
-        steady, failing_stop, broken_link, witness, moved, takeover, starting, better_candidate,
-        disagreement, cold_start,
+        steady, failing_stop, broken_link, witness, moved, takeover, starting, returned,
+        better_candidate, disagreement, cold_start,
     )
 }  # fmt: skip
 

@@ -6,6 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from serfd.toolkit.holder import RETRY_MAX, Holder, HolderError, OwnedSettings, OwnedThings
+from serfd.toolkit.owners import Owners
 from tests.plugins.agents import agent_in
 
 
@@ -164,3 +165,33 @@ def test_a_reload_replaces_what_has_changed_even_if_its_release_takes_too_long()
     }
     assert things["a"] is before["a"]
     assert [name for name, thing in before.items() if thing.is_closed] == ["b", "c"]
+
+
+class Twins:
+    """Has two leases for one key, as a node has for a moment during a reload."""
+
+    def __init__(self, agent):
+        self.agent, self.taken = agent, 0
+        self.owners = [self.own() for _ in range(2)]
+
+    def own(self):
+        owners = Owners(self.agent, quorum="majority of 3", prefer=["n1"])
+        lease = owners.lease("x", lambda: holder.want(is_wanted=lease.is_held))
+        holder = Holder(self.agent, "x", take=self.take, release=self.release, lease=lease)
+        return owners
+
+    async def take(self):
+        self.taken += 1
+
+    async def release(self):
+        await self.agent.sleep(0.02)
+
+
+def test_a_lease_that_is_given_back_ends_no_other_on_its_node(serf_cluster):
+    cluster = serf_cluster(3)
+    nodes = cluster.load(Twins, on=cluster.names)
+    cluster.run(20)
+    assert [node.taken for node in nodes] == [2, 0, 0]
+    nodes[0].owners[0].close()
+    cluster.run(10)
+    assert [node.taken for node in nodes] == [2, 0, 0]
