@@ -48,6 +48,8 @@ class Standing(Struct, frozen=True):
     """A digest of the resource's settings."""
     lasts: float
     """Seconds after which the voter forgets this, because the plugin's process may have died."""
+    is_in_charge: bool = False
+    """Whether the lease knows what runs on this machine, and its plugin goes on."""
 
 
 class Ballot(Struct, frozen=True):
@@ -107,6 +109,8 @@ class Vote(Struct, frozen=True):
     """Only from this node's own voter: the member to which the resource is or was moved."""
     ended: tuple[Ended, ...] = ()
     """Only from this node's own voter: other members' last ballots, if they request nothing now."""
+    is_superseded: bool = False
+    """Only from this node's own voter: whether another session on this node is in charge."""
 
 
 class _WireVote(Struct, array_like=True):

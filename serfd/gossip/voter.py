@@ -111,6 +111,7 @@ class Voter:
         Returns the answer, or None if the ballot is outdated; and new votes for the leases of this
         node that wait for the resource, so that they need not ask to learn of a change. News that a
         member is chosen also goes to a holder; it has the number 0, and is no vote on any ballot.
+        When a session of this node takes charge, those that still have a request get a vote too.
         """
         entry = self._entry(now, ballot.key)
         before = self._last_request(now, entry, member, ballot.session)
@@ -125,9 +126,16 @@ class Voter:
             entry.knows_holder, entry.given_back_at = True, -math.inf
         news = []
         if member == self._name:
+            was_in_charge = _is_in_charge(now, entry, ballot.session)
             self._note_standing(now, entry, ballot)
             if is_given_back:
                 entry.given_back_at = now
+            if _is_in_charge(now, entry, ballot.session) and not was_in_charge:
+                news = [
+                    self._answer(now, entry, self._name, local.ballot)
+                    for session, local in entry.local.items()
+                    if session != ballot.session and local.ballot.duration
+                ]
         elif ballot.duration or before.until > now:
             given_back_by = member if is_given_back else ""
             news = [
@@ -318,7 +326,14 @@ class Voter:
             questions=tuple(questions) if member == self._name else (),
             chosen=_chosen(now, entry) if member == self._name else "",
             ended=tuple(ended) if member == self._name else (),
+            is_superseded=member == self._name
+            and any(_is_in_charge(now, entry, it) for it in entry.local if it != ballot.session),
         )
+
+
+def _is_in_charge(now: float, entry: _Entry, session: int) -> bool:
+    local = entry.local.get(session)
+    return local is not None and local.until > now and local.standing.is_in_charge
 
 
 def _chosen(now: float, entry: _Entry) -> str:

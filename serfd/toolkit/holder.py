@@ -162,7 +162,10 @@ class Holder:
         self._logged_at = -math.inf
         """When the last failure was logged."""
         self._cancel_retry: Callable[[], None] = lambda: None
-        self._tell_lease_of_steps(has_acted=False)
+        self.has_acted = False
+        """Whether any step has succeeded."""
+        if lease is not None:
+            lease.set_acted(self, has_acted=False)
 
     @property
     def state(self) -> str:
@@ -264,9 +267,8 @@ class Holder:
                     text = f"{self._name}: {'taken' if goal else 'released'}"
                     self._agent.logger.info("%s", text)
                     self._agent.record("owner", text)
-                self._was_taken = goal
+                self._was_taken, self.has_acted = goal, True
                 self._set(is_held=goal)
-                self._tell_lease_of_steps(has_acted=True)
 
     def _set(self, *, is_held: bool | None) -> None:
         if is_held is not self.is_held:
@@ -293,16 +295,13 @@ class Holder:
         if self._lease is not None:
             self._lease.set_error(self, self.error if what else "")
 
-    def _tell_lease_of_steps(self, *, has_acted: bool) -> None:
-        if self._lease is not None:
-            self._lease.set_acted(self, has_acted=has_acted)
-
     def _use_lease(self) -> None:
         if self._lease is not None:
             is_starting = self._is_taking or (self._is_wanted and not self.is_held)
             self._lease.use(
                 self, is_running=self.is_running, is_starting=is_starting, stuck_for=self.stuck_for
             )
+            self._lease.set_acted(self, has_acted=self.has_acted)
         self._stepped()
 
     def _done(self, result: Any) -> None:

@@ -69,6 +69,7 @@ class Lease:
         self._work: dict[object, Work] = {}
         self._stuck: dict[object, float] = {}
         self._has_acted: dict[object, bool] = {}
+        self._is_superseded = False
         self._former: dict[str, float] = {}
         """Until when each of the latest former voters was one."""
         self._reported: bool | None = None
@@ -114,7 +115,8 @@ class Lease:
         state = self._state
         self._work[user] = Work.STARTING if is_starting else Work(is_running)
         self._stuck[user] = self._agent.reactor.seconds() + stuck_for if stuck_for else -math.inf
-        work, stuck_until = max(self._work.values()), max(self._stuck.values())
+        work = max(self._work.values())
+        stuck_until = -math.inf if self._is_superseded else max(self._stuck.values())
         if (work, stuck_until) != (state.work, state.stuck_until):
             state.work, state.stuck_until = work, stuck_until
             self._step()
@@ -297,6 +299,10 @@ class Lease:
             # has, n2 sends another ballot, and n1 must not wait for a step to ask again.
             is_news_of_move = not vote.ballot.number and vote.chosen not in ("", state.name)
             self._is_urgent |= is_news_of_move and state.phase is Phase.HOLDING
+            # n1 is reloaded, and `lost` fails. The new lease starts the resource again, and later
+            # stops it. n2 must not wait for the stop that has failed.
+            if vote.is_superseded and state.view.is_closed:
+                self._is_superseded, state.stuck_until = True, -math.inf
         if vote.ballot.number:
             state.view = self._ranking.apply(now, self._members)
             state.voted(now, vote)

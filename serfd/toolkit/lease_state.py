@@ -626,10 +626,12 @@ class LeaseState:
     def _standing(self) -> Standing:
         role, terms = self._role(), self.terms
         if role is Role.ASKING:
-            return Standing(role, terms.digest, terms.term / 2)
-        if self.phase is Phase.IDLE or self._is_requesting():
-            return Standing(role, terms.digest, terms.term)
-        return Standing(role, terms.digest, 3 * max(terms.survey, terms.term))
+            lasts = terms.term / 2
+        elif self.phase is Phase.IDLE or self._is_requesting():
+            lasts = terms.term
+        else:
+            lasts = 3 * max(terms.survey, terms.term)
+        return Standing(role, terms.digest, lasts, self.knows_resource and not self.view.is_closed)
 
     def _duration(self) -> float:
         """Return for how long the voters are to keep the request."""

@@ -328,11 +328,13 @@ class OwnedResource:
     def _use_lease(self) -> None:
         """Keep the lease while the candidates are compared, and while a follower may run."""
         is_about_to_start = self._lease.is_held and not self._reported
-        stuck = (holder.stuck_for for part in self._parts()[1:] for holder in part._holders)
+        followers = [holder for part in self._parts()[1:] for holder in part._holders]
         self._lease.use(
             self, is_running=self._has_running_follower(), is_starting=is_about_to_start,
-            stuck_for=max(stuck, default=0.0),
+            stuck_for=max((holder.stuck_for for holder in followers), default=0.0),
         )  # fmt: skip
+        has_acted = bool(self._holders) and all(holder.has_acted for holder in followers)
+        self._lease.set_acted(self, has_acted=has_acted)
 
     def _plan_deadline(self) -> None:
         # Not a timer of the plugin: those end before the hook `stop`.

@@ -87,6 +87,17 @@ def test_a_node_does_not_end_the_request_of_a_session_that_still_runs_on_it(now,
     assert [session for _, session, _ in sent.ended] == sessions
 
 
+def test_a_session_with_a_request_is_told_once_that_another_on_its_node_is_in_charge():
+    table = Table("v", 0)
+    old, new = Standing(Role.VOTER, b"", 4), Standing(Role.CANDIDATE, b"", 4, is_in_charge=True)
+    assert not table.vote(0, "v", ballot(7, standing=old)).is_superseded
+    assert not table.vote(1, "v", ballot(1, session=2, standing=new)).is_superseded
+    assert [(it.ballot.session, it.is_superseded) for it in table.news] == [(1, True)]
+    table.vote(2, "v", ballot(2, session=2, standing=new))
+    assert table.news == []
+    assert not table.vote(6, "v", ballot(8, standing=old)).is_superseded
+
+
 def test_a_lease_on_the_voters_node_is_told_who_holds_and_who_gives_back():
     table = Table("v", 0)
     table.vote(0, "v", ballot(1, 0, standing=Standing(Role.CANDIDATE, b"s", lasts=10)))
