@@ -12,16 +12,17 @@ LIBRARIES ?= own
 VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
 SPHINX = PYTHONPATH=. $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site \
 	--doctree-dir build/doctrees
+FAST = -n 2 --dist loadfile -m "not daemon and not interop and not slow and not series" --hypothesis-profile fast
 
 # Some containers set this. Then every run of pytest would compile all tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
 # The order of sets is the same in every run of the tests.
-test test-system test-systemd check lowest newest: export PYTHONHASHSEED = 1
+test test-system test-systemd test-series check lowest newest: export PYTHONHASHSEED = 1
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help run demo test test-system test-systemd check lowest newest lock format reference docs man sim sim-nightly \
+.PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
 	sweep lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	ci-background formatted lint types
 
@@ -37,8 +38,11 @@ run: .venv/run  ## start a daemon from conf/serfd.toml; Ctrl-C leaves the cluste
 demo: .venv/run  ## three daemons on loopback: join, fail, leave; LIVE=1 continues, to be watched in a browser
 	@exec $(BIN)/python -m scripts.demo $(if $(LIVE),--live)
 
-test: formatted lint types  ## format, lint, types, and all tests but the long system tests
-	$(BIN)/pytest -n 3 --dist loadfile -m "not interop and not long"
+test: formatted lint types  ## format, lint, types, and all tests but the long ones
+	$(BIN)/pytest -n 3 --dist loadfile -m "not interop and not long and not series"
+
+test-series: .venv/dev  ## the further seeds of simulated clusters, and the long searches
+	$(BIN)/pytest -n 2 -m series
 
 test-system: .venv/dev  ## the long system tests, and those beside Serf, HAProxy and other programs
 	$(BIN)/pytest -n 5 --dist loadfile -m "interop or long" $(WITHOUT:%=--ignore %)  # they mostly wait
@@ -47,16 +51,15 @@ test-systemd: .venv/dev  ## only the tests of the service under a real systemd, 
 	SERFD_INTEROP=required $(BIN)/pytest tests/systemd  # one process, which installs serfd once
 
 check: formatted lint types  ## format, lint, types and the fast tests: what you run all day
-	$(BIN)/pytest -n 2 --dist loadfile -m "not daemon and not interop and not slow" --hypothesis-profile fast
+	$(BIN)/pytest $(FAST)
 
 lowest: .venv-lowest/dev  ## tests that depend on third-party packages, with their lowest allowed versions
 	.venv-lowest/bin/pytest -n 2 --dist loadfile --ignore tests/sim --ignore tests/test_site.py \
-		-m "not daemon and not interop and not long"
+		-m "not daemon and not interop and not long and not series" --hypothesis-profile fast
 	.venv-lowest/bin/pytest tests/system/test_rpc_ways.py tests/system/test_plugins.py
 
 newest: .venv-newest/dev  ## the fast tests, and plugins with real libraries, on another Python: make newest NEWEST=python3.14
-	.venv-newest/bin/pytest -n 2 --dist loadfile -m "not daemon and not interop and not slow" \
-		--hypothesis-profile fast --ignore tests/test_site.py
+	.venv-newest/bin/pytest $(FAST) --ignore tests/test_site.py
 	.venv-newest/bin/pytest -n 2 --dist loadfile -m daemon tests/system/test_plugin*.py tests/host
 
 lock: .venv/dev  ## update the versions in packaging/requirements.txt
@@ -187,7 +190,7 @@ ci: test  ## everything that .ci/run runs after installing system packages
 
 # These use the CPU time that the system tests leave while they wait.
 ci-background:
-	nice -n 19 $(MAKE) --jobs 1 sim sweep wheel
+	nice -n 19 $(MAKE) --jobs 1 wheel .venv-lowest/dev test-series sim sweep
 
 clean:  ## remove the environment and everything that was built
 	rm -rf .venv .venv-lowest .venv-newest build dist htmlcov .coverage .hypothesis

@@ -16,7 +16,7 @@ def code():
     return load()
 
 
-@pytest.mark.slow
+@pytest.mark.series
 @pytest.mark.parametrize("start", STARTS)
 def test_no_single_fault_breaks_a_property(code, start):
     assert search(code, start, faults=1) > 200
@@ -45,7 +45,7 @@ def test_states_are_told_apart_by_all_that_a_lease_knows(code):
     assert (set(vars(node.lease)), set(vars(node.order))) == (LEASE_FIELDS, RANKING_FIELDS)
 
 
-@pytest.mark.slow
+@pytest.mark.series
 @pytest.mark.parametrize("start", STARTS)
 def test_a_node_that_stands_in_for_another_does_the_same(code, start):
     compare_runs(code, start, range(6))

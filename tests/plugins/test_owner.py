@@ -8,6 +8,7 @@ from serfd.config.settings import Config
 from serfd.hooks import ConfigError, Holder, HolderError, OwnedSettings, Status, Trust, hookimpl
 from serfd.sim.cluster import Cluster
 from tests.plugins.http_clients import TOKENS, get
+from tests.sim.clusters import seeds
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -539,7 +540,7 @@ def parted(serf_cluster, held, seed, **settings):
     yield ([], NODES)
 
 
-SEEDS = range(1, 21)
+SEEDS = seeds(*range(1, 21))
 
 
 @pytest.mark.parametrize("seed", SEEDS)

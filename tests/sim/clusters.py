@@ -25,5 +25,5 @@ def agreed(cluster: Cluster, limit: float) -> float:
 
 
 def seeds(first: int, *others: int) -> list[Any]:
-    """Seeds to parametrize a test with: the first in `make check`, all of them in `make test`."""
-    return [first, *(pytest.param(seed, marks=pytest.mark.slow) for seed in others)]
+    """Seeds to parametrize a test with: the first in `make test`, others in `make test-series`."""
+    return [first, *(pytest.param(seed, marks=pytest.mark.series) for seed in others)]

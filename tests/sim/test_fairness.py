@@ -10,11 +10,11 @@ from serfd.events import Query, Status, UserEvent
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand
-from tests.sim.clusters import agreed, make
+from tests.sim.clusters import agreed, make, seeds
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (1, 2)
+SEEDS = seeds(1, 2)
 LARGE = b"x" * 450
 """A message with this payload fills what two others of that size leave of a packet."""
 

@@ -40,7 +40,7 @@ def test_thirty_nodes_that_join_one_at_the_same_instant_all_list_all_in_two_seco
     assert cluster.join_all() <= 2.0
 
 
-@pytest.mark.slow
+@pytest.mark.series
 def test_two_hundred_nodes_meet_and_notice_one_that_crashes() -> None:
     cluster = make(200, 1, joined=False)
     keys = list(cluster.processes)

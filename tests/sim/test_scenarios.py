@@ -5,11 +5,12 @@ from statistics import median
 import pytest
 
 from serfd.sim.scenarios import leave, mass_join, mass_restart, one_way, survivor
+from tests.sim.clusters import seeds
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", seeds(1, 2))
 def test_thirty_nodes_that_restart_together_half_at_new_addresses_agree_in_fifteen_seconds(
     seed: int,
 ) -> None:
@@ -18,7 +19,7 @@ def test_thirty_nodes_that_restart_together_half_at_new_addresses_agree_in_fifte
     assert figures.wrong == 0
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", seeds(1, 2))
 def test_eighty_nodes_that_join_one_at_the_same_instant_all_list_all_in_two_seconds(
     seed: int,
 ) -> None:
@@ -37,7 +38,7 @@ def test_a_lone_survivor_sees_all_others_fail() -> None:
     assert median(survivor(seed).took for seed in range(1, 16)) <= 178.0
 
 
-@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize("seed", seeds(*range(1, 6)))
 def test_a_leave_is_seen_by_all_of_ten_in_a_tenth_of_a_second_and_never_as_a_failure(
     seed: int,
 ) -> None:

@@ -106,7 +106,7 @@ def test_a_restarted_node_waits_for_the_state_of_another(snapshots):
     assert {alive for trust, alive in seen if trust} == {4}
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(*range(6)))
 @pytest.mark.parametrize("snapshots", [False, True])
 def test_nodes_that_restart_together_do_not_take_each_other_for_the_cluster(snapshots, seed):
     cluster = make(5, seed, snapshots=snapshots)

@@ -8,7 +8,7 @@ import pytest
 from tests.sweep.plan_files import REGRESSIONS
 
 
-@pytest.mark.slow
+@pytest.mark.series
 def test_the_runs_that_once_failed_pass():
     sweep = [sys.executable, "-m", "tests.sweep", "--regressions"]
     done = subprocess.run(sweep, capture_output=True, text=True, timeout=900, check=False)

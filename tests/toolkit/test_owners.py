@@ -11,6 +11,7 @@ from serfd.hooks import hookimpl
 from serfd.toolkit.owners import STICKY_MAX, Owners, quorum_size
 from serfd.toolkit.rendezvous import hash_of, rank
 from tests.plugins.agents import agent_in
+from tests.sim.clusters import seeds
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -194,8 +195,7 @@ def parted(serf_cluster, seed, **options):
     yield [{name: keeper for name, keeper in nodes.items() if name != few[0]}]
 
 
-LONG = [pytest.mark.slow, pytest.mark.long]
-SEEDS = [1, 6, *(pytest.param(seed, marks=LONG) for seed in range(32, 232))]
+SEEDS = [1, *seeds(6, *range(32, 232))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
