@@ -117,9 +117,9 @@ class Ownership:
         for run in self._fleet.programs:
             is_unsure = run.what == "gained" or (run.what == "lost" and run.has_failed)
             if is_unsure and run.since < until:
-                silent_at = self._loses_quorum_at(run.who, run.since, run.until + LEASE)
-                if silent_at < until:
-                    free_at = max(free_at, silent_at + TIMEOUT)
+                for silent_at in self._quorum_losses(run.who, run.since, run.until + LEASE):
+                    if silent_at < until:
+                        free_at = max(free_at, silent_at + TIMEOUT)
                 if run.has_failed:
                     free_at = max(free_at, min(run.until, run.since + TIMEOUT))
         for process in self._fleet.without_state:
@@ -242,11 +242,14 @@ class Ownership:
         return sum(linked) >= self._quorum
 
     def _loses_quorum_at(self, key, since, until, *, is_lucky=False):
+        return next(self._quorum_losses(key, since, until, is_lucky=is_lucky), inf)
+
+    def _quorum_losses(self, key, since, until, *, is_lucky=False):
+        """Yield each fault after which a machine has no quorum. Until then a voter may hear it."""
         for start, end in self._periods:
             is_within = end > since and start <= until
             if is_within and not self._has_quorum(key, start, is_lucky=is_lucky):
-                return max(start, since)
-        return inf
+                yield max(start, since)
 
     def _links(self, one, other, time, *, is_lucky=False):
         """Whether two machines' daemons run and exchange packets: surely, or at least with luck."""

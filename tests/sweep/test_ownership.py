@@ -107,6 +107,13 @@ def test_a_holder_that_is_cut_off_during_its_start_is_waited_for(successor_at, e
     assert complaints(holdings, (20, "a", "are cut off"), programs=[start]) == expected
 
 
+@pytest.mark.parametrize(("successor_at", "expected"), [(62.9, set()), (63.1, {"no holder"})])
+def test_the_wait_begins_again_if_it_has_renewed_its_request_meanwhile(successor_at, expected):
+    holdings, start = [("a", 1, 27), ("b", successor_at, inf)], Span("a", "gained", 19, 26)
+    faults = (20, "a", "are cut off"), (22, "a", "no longer are cut off"), (24, "a", "crashed")
+    assert complaints(holdings, *faults, programs=[start]) == expected
+
+
 @pytest.mark.parametrize(("bid_at", "expected"), [(19.9, set()), (15, {"no holder"})])
 def test_so_is_a_member_that_is_cut_off_during_its_bid(bid_at, expected):
     holdings, bid = [("a", 1, 25), ("b", 58.9, inf)], Span("a", "bid", bid_at, bid_at)
