@@ -122,8 +122,19 @@ class Mishaps:
             self._fleet.after(seconds, finish)
 
     def _set_maintenance(self, machine, *, enable):
+        """On a full disk the change holds, but the command says that a restart would undo it.
+
+        The operator then repeats the end of maintenance until it is stored.
+        """
+
+        def repeat():
+            if not machine.takes_orders:
+                self._fleet.after(1.0, repeat)
+            elif not self.current(MAINTENANCE, machine.name):
+                self._set_maintenance(machine, enable=False)
+
         changing = machine.daemon.agent.registry.set_maintenance("", enable=enable)
-        changing.addErrback(lambda _: None)  # on a full disk, it holds though it is not stored
+        changing.addErrback(lambda _: None if enable else self._fleet.after(1.0, repeat))
 
     def _begin(self, kind, key, seconds, about=None):
         """Note a mishap; return the stack of what must be undone at its end."""
