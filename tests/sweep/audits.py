@@ -72,19 +72,19 @@ class Audit:
                 both = f"{one.who} and {other.who} hold {one.what} for {until - since:.2f} s"
                 yield Complaint(since, f"two holders{' (no quorum)' * (not has_quorum)}: {both}")
 
-    def no_holder(self, holdings, candidates, quorum):
+    def no_holder(self, holdings, candidates, quorum, partly_reachable=()):
         """A quorum of candidates that are well is not without a holder for `RECOVERY` seconds.
 
-        A holder that is down, frozen or cut off from that quorum does not count.
+        A holder that is down, frozen or cut off from that quorum does not count. The spells
+        in `partly_reachable` are no such cut: TCP or other members still show that it lives.
         """
-        well = []
+        cuts = [s for s in self.truth.spells if s.kind in SILENT and s not in partly_reachable]
+        served, well = [], []
+        for held in holdings:
+            holes = [(one.since, one.until) for one in cuts if held.who in one.who]
+            served += without((held.since, held.until), holes)
         for group in combinations(candidates, quorum):
             spells = [one for one in self.truth.spells if set(one.who) & set(group)]
-            served = [
-                part
-                for held in holdings
-                for part in without((held.since, held.until), self._times(held.who, SILENT))
-            ]
             for part in without((0, self.end), [(one.since, one.until) for one in spells]):
                 well.append(part)
                 for since, until in without(part, served):
@@ -171,9 +171,6 @@ class Audit:
             if run.since < last.get((run.who, run.what), 0):
                 yield Complaint(run.since, f"overlap: {run.who} starts `{run.what}`, which runs")
             last[run.who, run.what] = run.until
-
-    def _times(self, key, kinds):
-        return [(s.since, s.until) for s in self.truth.spells if key in s.who and s.kind in kinds]
 
     def _count(self, check, parts, seconds):
         judged = sum(until - since for since, until in parts)

@@ -42,6 +42,12 @@ def test_a_healthy_majority_needs_a_holder_that_is_not_dead():
     assert not kinds(Audit(truth(crash, (20, "b", "leaves")), 100).no_holder(spans, ABC, 2))
 
 
+def test_a_holder_that_is_cut_off_counts_only_if_it_is_partly_reachable():
+    spans, audit = [Span("a", "db", 0)], Audit(truth((10, "a", "are cut off")), 100)
+    assert kinds(audit.no_holder(spans, ABC, 1)) == {"no holder"}
+    assert not kinds(audit.no_holder(spans, ABC, 1, partly_reachable=audit.truth.spells))
+
+
 @pytest.mark.parametrize(
     ("history", "listed", "expected"),
     [
