@@ -595,7 +595,12 @@ class LeaseState:
             silent.discard(self._last_holder)
         # n1 holds, and only its link to n2 is broken. n2 leaves it to membership, which asks other
         # members too, to say whether n1 is gone.
-        likely = {self._last_holder, *view.ranking[: view.ranking.index(self.name)]}
+        unwilling = {name for name, it in self.heard.items() if it.vote.role is Role.VOTER}
+        likely = set(view.ranking[: view.ranking.index(self.name)]) - unwilling
+        # But n1 may have let go unheard. If it is no candidate now, or ranks below n2 and so waits
+        # for it, nobody would ever hold.
+        if self._last_holder in view.ranking and not self._outranks(self.name, self._last_holder):
+            likely.add(self._last_holder)
         is_patient = self._now < self._since + term / RENEWALS
         return bool(silent if is_patient else silent & likely)
 

@@ -237,12 +237,34 @@ def test_a_member_that_has_been_upgraded_is_not_taken_for_one_of_an_older_releas
     assert (world.run(10), world.starts) == (["b"], [])
 
 
-def test_without_a_quorum_a_broken_link_to_the_holder_makes_no_second_one():
+def test_without_a_quorum_two_members_that_cannot_hear_each_other_do_not_both_wait():
+    world = World(quorum=0)
+    world.want(voters=("a", "b"), ranking=("b", "a"))
+    assert world.run(20) == ["b"]
+    world.cut = {("a", "b"), ("b", "a")}
+    world.want(voters=("a", "b"))
+    assert world.run(5) == []
+    world.want(voters=("a", "b"), ranking=("a", "b"))
+    assert world.run(10) == ["a"]
+
+
+def test_without_a_quorum_nobody_waits_for_a_silent_member_that_has_said_it_takes_nothing():
+    world = World(quorum=0)
+    world.want("c")
+    world.run(20)
+    world.cut = {(one, other) for one in NAMES for other in NAMES if "b" in (one, other)}
+    world.states["b"].view = View(tuple(NAMES), ("a", "b"), NAMES, failed=("c",))
+    world.is_split = True
+    assert world.run(20) == ["b", "c"]
+
+
+@pytest.mark.parametrize(("ranking", "settled"), [(("a", "b"), NAMES), (("b", "a"), ["a"])])
+def test_without_a_quorum_a_broken_link_to_the_holder_makes_no_second_one(ranking, settled):
     world = World(quorum=0)
     world.want("a")
     world.run(5)
     world.cut = {("a", "b"), ("b", "a"), ("a", "c"), ("c", "a")}
-    world.want("a", "b")
+    world.want(ranking=ranking, settled=settled)
     assert world.run(60) == ["a"]
 
 
