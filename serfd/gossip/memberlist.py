@@ -162,6 +162,7 @@ class Memberlist:
             dropped=self._dropped,
             symptoms=self.symptoms,
             heard_again=self._heard_again,
+            suspect_reached=self._suspect_reached,
         )
         self.state_requests = StateRequests(context, config, table, self._exchanges)
         self.contact = Contact(
@@ -460,6 +461,15 @@ class Memberlist:
 
     def _heard_again(self) -> None:
         self._rumours.heard_again()
+
+    def _suspect_reached(self, peer: Peer) -> None:
+        """Let TCP carry the suspicion and its refutation.
+
+        n1 gets no UDP, and suspects n2. n2 learns of that from n1's state, after it has sent its
+        own. So n1 needs a second exchange to hear the refutation.
+        """
+        self.state_requests.ask(peer.address, peer.name)
+        self.state_requests.ask_any_soon()
 
     def _dispute_decided(self) -> None:
         self._merges.finish_decided()

@@ -71,8 +71,12 @@ class Prober:
         dropped: DroppedInput,
         symptoms: Symptoms,
         heard_again: Callable[[], None],
+        suspect_reached: Callable[[Peer], None],
     ) -> None:
-        """`heard_again` is called when a member answers after a long silence."""
+        """`heard_again` is called when a member answers after a long silence.
+
+        `suspect_reached` is called when a suspect answers over TCP only.
+        """
         self._context = context
         self._config = config
         self._table = table
@@ -83,6 +87,7 @@ class Prober:
         self._dropped = dropped
         self._symptoms = symptoms
         self._heard_again = heard_again
+        self._suspect_reached = suspect_reached
         self.awareness = Awareness(config.awareness_max_multiplier)
         self.acked_at = -math.inf
         """When a probe was last answered."""
@@ -177,6 +182,8 @@ class Prober:
             self._answered_by_stream_only(probe)
             self.answered(peer)
             self._end_probe(-1)
+            if peer.state is State.SUSPECT:
+                self._suspect_reached(peer)
             return None
         self._context.log.info("Suspect %s has failed, no acks received", peer.name)
         self._end_probe(probe.blame)

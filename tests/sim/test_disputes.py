@@ -7,7 +7,7 @@ from serfd.config.durations import Seconds
 from serfd.events import Status
 from serfd.sim import checks
 from serfd.sim.cluster import Cluster
-from tests.sim.clusters import agreed, make, plain
+from tests.sim.clusters import agreed, make, plain, seeds
 
 ASLEEP = 70.0
 """Longer than it takes to detect a crash and to drop the member from the table of gossip."""
@@ -86,6 +86,19 @@ def test_a_member_that_really_returns_is_believed(obstacle):
         cluster.join("n1", "n2")
         limit = 0.1 if obstacle == "nothing" else 2 * cluster.config.gossip.push_pull_interval
         cluster.run_until(lambda: cluster.statuses("n1") == {Status.ALIVE}, limit)
+
+
+@pytest.mark.parametrize("seed", seeds(1, 2, 3, 4))
+def test_a_suspect_that_answers_over_tcp_is_not_declared_failed(seed):
+    cluster, others = make(4, seed), ["n0", "n2", "n3"]
+    with (
+        cluster.cut(others, ["n1"], packets_only=True),
+        cluster.cut(["n1"], others, packets_only=True),
+    ):
+        with cluster.cut(["n1"], ["n2"]):
+            cluster.run_until(lambda: cluster.processes["n1"].suspects, 10)
+        cluster.pass_time(60)
+        assert cluster.happened("member-failed") == []
 
 
 def test_a_node_that_was_cut_off_does_not_get_a_member_failed_that_pauses():
