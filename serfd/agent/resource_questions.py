@@ -64,6 +64,8 @@ class Ask(Struct, frozen=True, array_like=True):
     serial: int = 0
     """The same for all parts of one answer."""
     offset: Annotated[int, Meta(ge=0)] = 0
+    move: int = 0
+    """The same for all questions of one move."""
 
 
 class _Part(Struct, array_like=True):

@@ -26,6 +26,7 @@ from serfd.agent.resource_reports import (
     by_resource,
     conclude,
 )
+from serfd.bounded import BoundedMap
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.errors import CommandError
 from serfd.events import Member, Status
@@ -33,6 +34,8 @@ from serfd.text import nearest
 
 MOVE_TIME_MAX = 3600.0
 """Seconds for which a move is waited for."""
+MOVES_MAX = 64
+"""Moves to this node that it remembers, so that each makes it take a resource only once."""
 CHOICE = 3.0
 """Seconds for which a move goes on after its last question, if the operator's node is gone."""
 FIRST_ROUNDS = 3
@@ -69,6 +72,8 @@ class Resources:
         self._is_drained = False
         self._given_up: set[int] = set()
         """The sessions that have held since this node was drained, and have no successor yet."""
+        self._moves: BoundedMap[tuple[int, int], bool] = BoundedMap(MOVES_MAX)
+        """By session and move, whether the move has made this node the holder."""
         self._idle: dict[str, bool] = {}
         """The members that had no resources at the last listing; true if they are older."""
         self._idle_until = -math.inf
@@ -134,6 +139,8 @@ class Resources:
         self._reports[session] = report
         if self._is_drained and report.state != RELEASED:
             self._given_up.add(session)
+        for move in self._moves if report.is_moved else ():
+            self._moves[move] |= move[0] == session
 
     def _reply(self, ask: Ask) -> list[Report]:
         now = self._agent.reactor.seconds()
@@ -143,11 +150,27 @@ class Resources:
             if ask.name in ("", report.leader)
             or (report.plugin, report.name) == (ask.plugin, ask.name)
         ]
-        for session in sessions if ask.name and ask.chosen_for else ():
-            if not self._reports[session].hindrance:  # as every follower has
-                self._listeners[session](Order(self._is_drained, ask.chosen_for))
-        reports = filter(None, map(self._reports.get, sessions))
+        is_move = bool(ask.name and ask.chosen_for)
+        found = (self._choose(it, ask) if is_move else self._reports[it] for it in sessions)
+        reports = filter(None, found)
         return [it if it.since is None else replace(it, since=now - it.since) for it in reports]
+
+    def _choose(self, session: int, ask: Ask) -> Report | None:
+        """Pass a move on to a lease, and return its report.
+
+        One operator moves a resource to n2 and another to n3. n2 gets it, and gives way to n3 while
+        it is still starting. If the first move went on, the two would take turns without end.
+        """
+        report, move = self._reports.get(session), (session, ask.move)
+        if report is None or report.hindrance:  # as every follower has
+            return report
+        has_held = self._moves.get(move, False)
+        if has_held and not report.is_moved:
+            why = "had it and has let go, because of another move or a lost lease"
+            return replace(report, hindrance=f"{self._agent.name} {why}")
+        self._moves.renew(move, has_held or report.is_moved)
+        self._listeners[session](Order(self._is_drained, ask.chosen_for))
+        return self._reports.get(session)
 
     # Listing.
 
@@ -205,7 +228,7 @@ class Resources:
             )
         deadline = agent.reactor.seconds() + timeout
         report = await self._find(name, to)
-        ask = Ask(report.plugin, report.name, CHOICE)
+        ask = Ask(report.plugin, report.name, CHOICE, move=agent.random.getrandbits(48))
         failed = f"{report.name} has not moved to {to}"
         awaited: Report | None = report
         while awaited is not None:

@@ -195,6 +195,19 @@ def test_a_move_is_one_handover_and_lasts(lamps, settings):
         assert starts() == [to]
 
 
+@pytest.mark.parametrize("apart", [0, 0.2, 0.45])
+def test_of_two_moves_at_the_same_time_one_wins_and_the_other_says_so(lamps, apart):
+    cluster = lamps(**MAJORITY)
+    first = resources(cluster, "n4").move("lamp", "n2")
+    cluster.run(apart)
+    second = resources(cluster, "n1").move("lamp", "n3")
+    with pytest.raises(CommandError, match="n2 had it and has let go, because of another move"):
+        result(cluster, first)
+    assert result(cluster, second).holder == "n3"
+    cluster.run(10)
+    assert (starts(), RUNNING) == (["n2", "n3"], {"n3"})
+
+
 def test_a_move_outlasts_restarts_of_the_others_but_not_of_the_holder(lamps):
     cluster = lamps(3, 0, **MAJORITY, tags={})
     move(cluster, "n3")
