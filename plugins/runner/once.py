@@ -85,6 +85,9 @@ class OnceJob:
             alone_after=job.alone_after,
         )  # fmt: skip
         self._lease = self.owners.lease(name, lambda: self._wake_in(0))
+        # n1 begins an occurrence, its disk is full, and all members lose power. Only the files of
+        # the others keep the occurrence from running again.
+        self._lease.mark_heard = lambda: self._wake_in(0)
         if job.runs_by_itself:
             self._raise_mark(*self._read())
             self._wake_in(0)

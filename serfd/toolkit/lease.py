@@ -74,6 +74,8 @@ class Lease:
         """Until when each of the latest former voters was one."""
         self._reported: bool | None = None
         self._reported_holder = ("", "", False)
+        self.mark_heard: Callable[[], object] = lambda: None
+        """Is called when a vote has raised the watermark."""
         self._decided_by = math.inf
         self._doubted_at = math.inf
         self._is_stepping = self._must_step = self._is_urgent = False
@@ -305,7 +307,10 @@ class Lease:
                 self._is_superseded, state.stuck_until = True, -math.inf
         if vote.ballot.number:
             state.view = self._ranking.apply(now, self._members)
+            mark = state.mark
             state.voted(now, vote)
+            if state.mark > mark:
+                self.mark_heard()
         self._step()
 
     def _ordered(self, order: Order) -> None:
