@@ -83,12 +83,18 @@ class Contact:
         """Whether nobody has answered for so long that a connectivity check has failed too."""
         return self._silent_intervals > SILENCE_INTERVALS
 
+    @property
+    def is_deaf(self) -> bool:
+        """Whether no packet has arrived for as long, so that no refutation can have either."""
+        silence = self._context.time.now - self._prober.packet_at
+        return silence > SILENCE_INTERVALS * self._config.probe_interval
+
     def expect_state(self) -> None:
         """This node belongs to a cluster that it has not met since it started."""
         self.standing = self.standing.cluster_expected()
 
     def doubt(self, peer: Peer) -> None:
-        """A member is declared failed although nobody answers."""
+        """A member is declared failed although nobody answers, or only over TCP."""
         self.standing = self.standing.failure_doubted()
         self.doubtful[peer.name] = (peer, CHECKS)
 
@@ -206,3 +212,5 @@ class Contact:
             prober.ping(self._pings.open(peer), peer.name, peer.address)
         for peer, _ in islice(self.doubtful.values(), CHECKED_MEMBERS):
             prober.ping_suspect(self._pings.open(peer), peer)
+            if self.is_deaf and not self.is_lost:
+                self._requests.ask(peer.address, peer.name)

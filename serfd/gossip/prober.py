@@ -93,6 +93,8 @@ class Prober:
         """When a probe was last answered."""
         self.answered_at = context.time.now
         """When any member last answered this node in any way, if only with a nack."""
+        self.packet_at = context.time.now
+        """When any packet last arrived."""
         self.missed_at = -math.inf
         """When the direct ping of a probe last went unanswered."""
         self.answered_by: Peer | None = None
@@ -257,6 +259,7 @@ class Prober:
 
     def packet_started(self) -> None:
         """A new packet is being handled; it may get one answer."""
+        self.packet_at = self._context.time.now
         self._symptoms.unheard_probes = 0
         self._has_answered = False
 

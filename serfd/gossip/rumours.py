@@ -195,9 +195,10 @@ class Rumours:
                 if peer.state is State.DEAD and peer.name not in self._suspicions:
                     self._outbox.rush()  # Only watchers decide without a suspicion.
                 self._forget_suspicion(peer.name)
-                if source == self._local.address and self._contact.is_lost:
+                contact = self._contact
+                if source == self._local.address and (contact.is_lost or contact.is_deaf):
                     # Once the network is back, the rumour would fail a healthy member everywhere.
-                    self._contact.doubt(peer)
+                    contact.doubt(peer)
                 else:
                     self.spread(rumour)
                 self._context.metrics.count("memberlist.msg.dead")

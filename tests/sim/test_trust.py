@@ -131,3 +131,22 @@ def test_a_node_that_is_joined_by_a_newcomer_tries_its_snapshot_before_it_serves
     cluster.join("new", "n0")
     cluster.run(0.1)
     assert {alive for trust, alive in seen if trust} == {4}
+
+
+@pytest.mark.parametrize("is_dead", [True, False])
+def test_a_node_without_udp_checks_its_verdict_over_tcp_and_then_trusts_again(is_dead):
+    cluster, others = make(4, 1), ["n0", "n2", "n3"]
+    node = cluster.processes["n1"].node
+    with (
+        cluster.cut(others, ["n1"], packets_only=True),
+        cluster.cut(["n1"], others, packets_only=True),
+    ):
+        with cluster.partition(["n2"]):
+            cluster.run_until(lambda: cluster.statuses("n2", seen_by=["n1"]) == {Status.FAILED}, 60)
+            assert not node.trust
+        if is_dead:
+            cluster.kill("n2")
+        cluster.run_until(lambda: node.trust, 20)
+        assert cluster.statuses("n2", seen_by=["n1"]) == {
+            Status.FAILED if is_dead else Status.ALIVE
+        }
