@@ -190,7 +190,8 @@ class Contact:
 
     def _count_checks(self) -> None:
         """Count the last check against the doubtful members if anybody has answered since."""
-        is_answered = self._prober.answered_at > self._checked_at
+        # An answer over TCP counts when its probe ends, which may be the moment of the check.
+        is_answered = self._prober.answered_at >= self._checked_at
         for peer in self._pings.subjects():
             if peer.name in self.doubtful:
                 # Putting it back last lets the next check reach the others.
