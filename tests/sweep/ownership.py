@@ -74,9 +74,12 @@ class Ownership:
         if not stops:
             return inf
         began = stops[0].since
+        # `allowance` is for the whole group, whose follower stops first.
+        followers = [one.since for one in self._runs(held, "down") if one.since <= began]
+        group_began = max(followers) if followers and began - max(followers) < ALLOWANCE else began
         for since, until in self._periods:
             if until > began and since < began + TIMEOUT and not self._has_quorum(held.who, since):
-                return max(since, began + ALLOWANCE)
+                return max(since, group_began + ALLOWANCE)
         return began + TIMEOUT
 
     def _progress(self):
