@@ -31,6 +31,10 @@ from serfd.client.errors import SerfError
 SUBSCRIBERS = 100
 REQUESTS = 100
 """`members` requests while a handler runs."""
+PROBES = 25
+"""Events whose way to a stream is timed."""
+WAITED = 0.1
+"""Seconds from which such an event has waited for the handler."""
 BACKLOG = 20
 """Events sent to a handler before the measured ones."""
 FLOOD = 5000
@@ -190,16 +194,21 @@ def _beside(kind: str, script: str) -> Beside:
             until(lambda: slow.count() == 3, "slow lists late", every=0.001)
 
         joined = within(PATIENCE, join)
-        start = time.monotonic()
-        slow.client.event("probe", coalesce=False)
-        with suppress(TimeoutError):
-            until(
-                lambda: streams.heard("probe")[0] < math.inf,
-                "the stream has the event `probe`",
-                limit=PATIENCE,
-            )
-        heard = streams.heard("probe")[0] - start
-    return Beside(*(1000 * took for took in (statistics.median(members), joined, heard)))
+        heard = [_to_stream(slow, streams, "probe")]
+        # An event that has waited for the handler leaves no backlog for the next one.
+        while len(heard) < PROBES and heard[-1] < WAITED:
+            heard.append(_to_stream(slow, streams, f"probe{len(heard)}"))
+    took = statistics.median(members), joined, statistics.median(heard)
+    return Beside(*(1000 * seconds for seconds in took))
+
+
+def _to_stream(agent: Agent, streams: Streams, name: str) -> float:
+    """Seconds until an event is on the agent's own stream; inf if it never is."""
+    start = time.monotonic()
+    agent.client.event(name, coalesce=False)
+    with suppress(TimeoutError):
+        until(lambda: streams.heard(name)[0] < math.inf, f"the stream has {name}", limit=PATIENCE)
+    return streams.heard(name)[0] - start
 
 
 def _members(agent: Agent) -> None:
