@@ -4,7 +4,7 @@ import pytest
 
 from serfd.sim.seeded_run import fewest_faults, play
 
-pytestmark = pytest.mark.slow  # together they take several seconds
+pytestmark = pytest.mark.series  # together they take several seconds
 
 
 @pytest.mark.parametrize(
