@@ -239,6 +239,7 @@ class LeaseState:
         content = (
             self._first, self.phase, self.work, self.stuck_until, self._role(), self.mark,
             self.terms.term, self.view.voters, bool(self._ends_of_leftovers()),
+            self._was_too_early(),
         )  # fmt: skip
         is_due = is_urgent or now >= self._next_ballot()
         ballots = []
@@ -546,6 +547,16 @@ class LeaseState:
         is_just_back = self._now < self._given_back_at + self._step()
         is_overtaken = is_just_back and vote.holder == self._last_holder
         return is_overtaken or vote.ballot.number < self._first
+
+    def _was_too_early(self) -> bool:
+        """Whether a voter has refused this bid for a holder that has given the lease back.
+
+        n2's bid reaches n3 before n1's give-back does. If n1 has crashed lately, its grant is not
+        enough, so n2 asks n3 again at once.
+        """
+        if self.phase is not Phase.BIDDING or self._since >= self._given_back_at + self._step():
+            return False
+        return any(self._last_holder in vote.rivals for vote in self.votes.values())
 
     def _counts(self, vote: Vote) -> bool:
         is_configured = vote.role is not None and vote.role is not Role.STRANGER

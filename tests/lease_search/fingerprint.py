@@ -108,7 +108,7 @@ def _lease(lease, now, pending):
         _left(now, lease.stuck_until), _left(now, lease.due), _left(now, lease._own_until),
         tuple(sorted((name, _left(now, until)) for name, until in lease._requested.items())),
         lease._own and (_vote(lease._own), _ended(lease._own)),
-        lease._content[4:5], lease._content[-1:], lease._last_holder, lease.knows_resource,
+        lease._content[4:5], lease._content[-2:], lease._last_holder, lease.knows_resource,
         lease._collisions and (lease._collisions, lease._collided_with), lease._has_held,
     )  # fmt: skip
 
