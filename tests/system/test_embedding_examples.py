@@ -7,8 +7,9 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from urllib.error import URLError
 from urllib.request import urlopen
 
 import pytest
@@ -22,6 +23,7 @@ from tests.system.processes import (
     all_see,
     free_port,
     until,
+    until_is,
 )
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
@@ -86,8 +88,14 @@ def test_the_web_application_is_a_member_while_it_serves(
     options = ("web:app", f"--port={port}", "--loop=uvloop")
     with running("-m", "uvicorn", *options, cwd=tmp_path) as app:
         all_see([daemon], app1="alive")
-        with urlopen(f"http://127.0.0.1:{port}/members") as reply:
-            assert json.load(reply) == {"app1": "alive", "d1": "alive"}
+
+        def members() -> object:
+            with suppress(URLError), urlopen(f"http://127.0.0.1:{port}/members") as reply:
+                return json.load(reply)
+            return None
+
+        # Uvicorn listens only after the lifespan has started, and the join ends in the background.
+        until_is("the list of members", members, {"app1": "alive", "d1": "alive"})
         app.terminate()
         all_see([daemon], app1="left")
         assert app.wait(LIMIT) == -signal.SIGTERM
