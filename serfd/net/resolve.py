@@ -8,6 +8,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
+from twisted.internet.abstract import isIPAddress
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.error import CannotListenError, ConnectError, ConnectionClosed
 from twisted.internet.interfaces import (
@@ -78,6 +79,8 @@ async def resolve(
 
 async def _addresses_of(reactor: IReactorPluggableNameResolver, host: str) -> list[str]:
     """Look a host up with the reactor's resolver. Raises ValueError if there is no address."""
+    if isIPAddress(host):
+        return [host]  # a lookup would first import the codec for international names
     resolver, why = reactor.nameResolver, "no such host"
     found: Sequence[Any] = ()
     try:

@@ -34,3 +34,21 @@ def test_a_plugin_gets_the_real_modules_and_constants():
         [sys.executable, "-c", PLUGIN], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
+
+
+JOIN = """
+import sys
+from twisted.internet import reactor
+from twisted.internet.defer import Deferred
+from serfd.net.resolve import resolve
+
+before = set(sys.modules)
+Deferred.fromCoroutine(resolve(reactor, "127.0.0.1", default_port=7946)).addBoth(print)
+print(sorted(sys.modules.keys() - before))
+"""
+
+
+@pytest.mark.slow
+def test_the_first_join_of_an_ip_address_waits_for_no_import():
+    done = subprocess.run([sys.executable, "-c", JOIN], capture_output=True, text=True, check=True)
+    assert done.stdout.splitlines() == ["[Address(host='127.0.0.1', port=7946)]", "[]"]
