@@ -271,9 +271,7 @@ class LeaseState:
         """The members whose requests come before this one's."""
         votes = [vote for name, vote in self.votes.items() if self._is_fresh(name)]
         rivals = [name for vote in votes for name in self._rivals_in(vote)]
-        if self.phase is Phase.BIDDING and self._since < self._given_back_at + self._step():
-            # n1 gives the lease back, n2 bids at once, and its ballot reaches n3 before n1's does.
-            # That vote is no grant, but no reason to give up either.
+        if self._was_too_early():  # that vote is no grant, but no reason to give up either
             rivals = [name for name in rivals if name != self._last_holder]
         return self._own_rivals() or rivals
 
@@ -551,8 +549,8 @@ class LeaseState:
     def _was_too_early(self) -> bool:
         """Whether a voter has refused this bid for a holder that has given the lease back.
 
-        n2's bid reaches n3 before n1's give-back does. If n1 has crashed lately, its grant is not
-        enough, so n2 asks n3 again at once.
+        n1 gives the lease back, n2 bids at once, and its ballot reaches n3 before n1's does. If n1
+        has crashed lately, its grant is not enough, so n2 asks n3 again at once.
         """
         if self.phase is not Phase.BIDDING or self._since >= self._given_back_at + self._step():
             return False
