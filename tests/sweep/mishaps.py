@@ -108,33 +108,44 @@ class Mishaps:
         machine = self._fleet.machines[key]
 
         def finish():
+            if mishap.until < inf:
+                return
             if not machine.takes_orders:
                 self._fleet.after(1.0, finish)
                 return
-            self._set_maintenance(machine, enable=False)
+            self._end_maintenance(machine)
             self._end(mishap)
 
         if machine.takes_orders and not self.current(MAINTENANCE, key):
             mishap = self._note(MAINTENANCE, key, seconds, about)
-            self._set_maintenance(machine, enable=True)
+            beginning = machine.daemon.agent.registry.set_maintenance("", enable=True)
+            beginning.addErrback(lambda _: self._end_when_forgotten(machine, mishap))
             if about == DRAINED:
                 machine.daemon.agent.registry.give_up_resources()
             self._fleet.after(seconds, finish)
 
-    def _set_maintenance(self, machine, *, enable):
-        """On a full disk the change holds, but the command says that a restart would undo it.
+    # On a full disk a change of maintenance holds, but the command fails, and says that a restart
+    # would undo it.
 
-        The operator then repeats the end of maintenance until it is stored.
-        """
+    def _end_when_forgotten(self, machine, mishap):
+        if mishap.until < inf:
+            return
+        if machine.takes_orders and not machine.daemon.agent.registry.maintenance():
+            self._end(mishap)
+        else:
+            self._fleet.after(0.1, lambda: self._end_when_forgotten(machine, mishap))
+
+    def _end_maintenance(self, machine):
+        """The operator repeats the command until the end is stored."""
 
         def repeat():
             if not machine.takes_orders:
                 self._fleet.after(1.0, repeat)
             elif not self.current(MAINTENANCE, machine.name):
-                self._set_maintenance(machine, enable=False)
+                self._end_maintenance(machine)
 
-        changing = machine.daemon.agent.registry.set_maintenance("", enable=enable)
-        changing.addErrback(lambda _: None if enable else self._fleet.after(1.0, repeat))
+        ending = machine.daemon.agent.registry.set_maintenance("", enable=False)
+        ending.addErrback(lambda _: self._fleet.after(1.0, repeat))
 
     def _begin(self, kind, key, seconds, about=None):
         """Note a mishap; return the stack of what must be undone at its end."""
