@@ -24,7 +24,7 @@ test test-system test-systemd test-series check lowest newest: export PYTHONHASH
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
 	sweep lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
-	ci-background formatted lint types
+	ci-simulations ci-background formatted lint types
 
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
@@ -184,13 +184,17 @@ test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookw
 test-container: wheel  ## build the container image and run it; needs root and Podman
 	scripts/test-container
 
-ci: test  ## everything that .ci/run runs after installing system packages
+ci: .venv/dev  ## everything that .ci/run runs after installing system packages
+	$(MAKE) --jobs 2 --output-sync=recurse ci-simulations test
 	$(MAKE) --jobs 3 --output-sync=recurse test-system WITHOUT=tests/systemd test-systemd ci-background
 	$(MAKE) lowest
 
-# These use the CPU time that the system tests leave while they wait.
+# These use the CPU time that mypy leaves on the second core, and the tests while they wait.
+ci-simulations:
+	nice -n 19 $(MAKE) --jobs 1 sim sweep
+
 ci-background:
-	nice -n 19 $(MAKE) --jobs 1 wheel .venv-lowest/dev test-series sim sweep
+	nice -n 19 $(MAKE) --jobs 1 wheel test-series
 
 clean:  ## remove the environment and everything that was built
 	rm -rf .venv .venv-lowest .venv-newest build dist htmlcov .coverage .hypothesis
