@@ -163,10 +163,21 @@ class Run:
         """Yield the machines that have lost their file or cannot write it, and for which time."""
         for at, who, _, _ in self.fleet.happened("loses its file"):
             reloads = [one.time for one in self.fleet.happened("reloads") if one.who == who]
-            yield who, at, min([at + RESTORED, *(one for one in reloads if one > at)]) + REACTION
+            until = min([self._restored_by(who, at), *(one for one in reloads if one > at)])
+            yield who, at, until + REACTION
         for one in self.fleet.mishaps.all:
             if one.kind == DISK and isinstance(self.fleet.machines[one.who].output, File):
-                yield one.who, one.since, one.until + RESTORED
+                yield one.who, one.since, self._restored_by(one.who, one.until)
+
+    def _restored_by(self, key, since):
+        """Return when a daemon has had the time to write its file; it has none while paused."""
+        until = since + RESTORED
+        for pause in sorted(
+            self._truth().during(since, inf, {Kind.PAUSE}), key=lambda it: it.since
+        ):
+            if key in pause.who and pause.since <= until:
+                until += pause.until - max(since, pause.since)
+        return until
 
     def _turns(self):
         """Return the runs of each turn of the story, and the turns that are logged as missed."""
