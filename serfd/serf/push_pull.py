@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from serfd.effects import Address
 from serfd.errors import WireError
-from serfd.events import UserEvent
+from serfd.events import Status, UserEvent
 from serfd.gossip.merges import Listing
 from serfd.serf.deadlines import SerfContext
 from serfd.serf.handled import is_encoding
@@ -111,11 +111,17 @@ class PushPullMerger:
                 yield
             # A member that is alive here has come back since, which the peer may not know yet; if
             # this node believed the peer, nothing would ever correct that.
-            if name in self._members.failed:
-                ltime = remote.status_ltimes.get(name, 0) + 1
-                take(self._membership.leave_intent, LeaveIntent(ltime, name, prune=False))
-            elif self._members.get(name) is None:
+            record, ltime = self._members.get(name), remote.status_ltimes.get(name, 0)
+            if record is None:
                 self._settled(name)
+            elif record.status is Status.FAILED:
+                take(self._membership.leave_intent, LeaveIntent(ltime + 1, name, prune=False))
+            elif record.status is Status.ALIVE and record.status_ltime >= ltime:
+                # n1 leaves, n2 is cut off, and n1 returns and crashes. What n2 says when it is back
+                # is about an earlier life, and must not turn the crash into a leave. The times are
+                # equal if n2 has since heard the join intent, but not n1 itself.
+                left.discard(name)
+                remote.status_ltimes.pop(name, None)
         for count, (name, ltime) in enumerate(remote.status_ltimes.items(), 1):
             if not count % STEP_MEMBERS:
                 yield

@@ -219,6 +219,21 @@ def test_a_peer_that_missed_a_return_makes_no_new_node_leaving() -> None:
     assert cluster.statuses("n3") == ALIVE
 
 
+@pytest.mark.parametrize("seed", seeds(1, 2, 3))
+def test_a_peer_that_missed_a_return_hides_no_crash(seed: int) -> None:
+    cluster = make(8, seed)
+    cluster.leave("n1")
+    cluster.run(seconds=5)
+    with cluster.partition({"n2"}):
+        cluster.restart("n1")
+        cluster.run(seconds=2)
+        cluster.kill("n1")
+    for other in "n0", "n3":
+        cluster.join("n2", other)
+    cluster.run(seconds=12)
+    assert cluster.statuses("n1", seen_by={"n0", "n3"}) == {Status.FAILED}
+
+
 def test_a_node_that_is_leaving_answers_a_second_leave_with_an_error() -> None:
     cluster = make(3, 1)
     cluster.leave("n1")
