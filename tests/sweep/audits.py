@@ -156,7 +156,11 @@ class Audit:
             last = max((time for time, _ in its_runs), default=at)
             splits = truth.during(at - RECOVERY, last, {Kind.PARTITION})
             is_split = any(one.who[1:] for one in splits)
-            absent = truth.ailing(at - AFTERMATH, last, SILENT) & set(candidates)
+            # But n1 is half of a pair if n3 was away when it was cut off, even after n3's return.
+            cut_at = min([at, *(one.since for one in truth.during(at, last, SILENT - DOWN))])
+            absent = truth.ailing(at - AFTERMATH, last, SILENT)
+            absent |= truth.ailing(cut_at - AFTERMATH, cut_at, SILENT)
+            absent &= set(candidates)
             is_single = judges(
                 "turns of a job: not twice", is_orderly or not (is_split or len(absent) > 1)
             )

@@ -98,6 +98,13 @@ def test_only_an_earlier_split_explains_a_second_run_of_a_turn(history, is_wrong
     assert kinds(found) == ({"repeated turn"} if is_wrong else set())
 
 
+@pytest.mark.parametrize(("cut_at", "expected"), [(5, set()), (50, {"repeated turn"})])
+def test_a_machine_that_was_cut_off_from_a_pair_may_repeat_a_turn(cut_at, expected):
+    history = [(1, "c", "crashed"), (10, "c", "starts again"), (cut_at, "a", "are cut off")]
+    audit = Audit(truth(*sorted(history)), 100)
+    assert kinds(audit.turns({90: [(90, "a"), (90, "b")]}, set(), ABC)) == expected
+
+
 @pytest.mark.parametrize(
     ("history", "is_wrong"),
     [
