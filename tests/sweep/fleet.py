@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, fail
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
 from serfd.errors import CommandError
+from serfd.events import MemberEvent
 from serfd.sim.cluster import Cluster
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
@@ -189,6 +190,16 @@ class Fleet(Cluster):
                     self.joined_at.setdefault(process, self.now)
             lists = {key: one.read() for key, one in self.machines.items() if one.takes_orders}
             self.listings.append((self.now, lists))
+
+    @staticmethod
+    def met_at(process, name=None):
+        """Return when a process first saw this member, or any other."""
+        for at, event in process.events:
+            if isinstance(event, MemberEvent) and any(
+                one.name != process.name and name in (None, one.name) for one in event.members
+            ):
+                return at
+        return inf
 
     def holders(self):
         return [key for key, one in self.machines.items() if one.holding and one.takes_orders]

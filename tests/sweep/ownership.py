@@ -40,8 +40,18 @@ class Ownership:
         times.update(at for one in fleet.moves for at in (one.since, one.until))
         times.update(one.ended_at for one in fleet.started if not one.is_running)
         times.update(at for one, at in fleet.joined_at.items() if one.key in self._voters)
+        # A voter answers only members that it knows, and a new daemon needs TCP to learn of them.
+        self._joins = [
+            Span(one.key, "join", one.started_at, min(fleet.met_at(one), self._end_of(one)))
+            for one in fleet.started
+            if one.key in self._voters
+        ]
+        times.update(one.until for one in self._joins)
         self._periods = list(pairwise(sorted(times)))
         """The times in which no fault begins or ends."""
+
+    def _end_of(self, process):
+        return self._end if process.is_running else process.ended_at
 
     def complaints(self):
         yield from self._exclusion()
@@ -257,6 +267,9 @@ class Ownership:
     def _links(self, one, other, time, *, is_lucky=False):
         """Whether two machines' daemons run and exchange packets: surely, or at least with luck."""
         pair = {one, other}
+        is_joining = any(it.who in pair and it.since <= time < it.until for it in self._joins)
+        if is_joining and one != other and not is_lucky:
+            return False
         for spell in self._truth.during(time, time):
             if spell.until <= time or (spell.who and pair.isdisjoint(spell.who)):
                 continue

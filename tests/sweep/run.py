@@ -10,7 +10,7 @@ from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from serfd.events import MemberEvent, UserEvent
+from serfd.events import UserEvent
 from serfd.logs.formats import details_of
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
@@ -216,7 +216,7 @@ class Run:
             if judges("events are not posted twice", steady and at > SETTLED) and posters[1:]:
                 yield Complaint(at, f"repeated post: {name}, by {' and '.join(posters)}")
         for gone in fleet.ended(End.CRASHED):
-            saw = any(_met_at(one, gone.key) < gone.ended_at for one in reporters)
+            saw = any(fleet.met_at(one, gone.key) < gone.ended_at for one in reporters)
             if judges("crashes are posted", saw) and not fleet.posts[gone.key]:
                 yield Complaint(gone.ended_at, f"lost post: the crash of {gone.key}")
 
@@ -239,10 +239,10 @@ class Run:
             """It has handled the event, or has learned at its join that it is a past one."""
             if heard[process].get(name, inf) < time:
                 return True
-            return _met_at(process) < time and is_past(name, process)
+            return self.fleet.met_at(process) < time and is_past(name, process)
 
         def is_past(name, process):
-            joined_at = _met_at(process)
+            joined_at = self.fleet.met_at(process)
             others = [
                 one for one in fleet.started
                 if one is not process and one.started_at <= joined_at <= (one.ended_at or inf)
@@ -268,13 +268,3 @@ def _heard(process):
         for at, event in process.events
         if isinstance(event, UserEvent) and event.name == "alert"
     }
-
-
-def _met_at(process, name=None):
-    """Return when a process first saw this member, or any other."""
-    for at, event in process.events:
-        if isinstance(event, MemberEvent) and any(
-            one.name != process.name and name in (None, one.name) for one in event.members
-        ):
-            return at
-    return inf

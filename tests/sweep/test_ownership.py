@@ -28,7 +28,8 @@ def complaints(holdings, *faults, programs=(), bids=(), moves=(), shares=None, *
     history = [Happening(*one, "") for one in faults if not isinstance(one, Mishap)]
     processes = [Process(key) for key in ABC]
     stops = [Span(who, "lost", until - 1, until) for who, _, until in holdings if until < inf]
-    plan = {"sticky": False, "minds_health": True, "witness": "", "scores": {}} | settings
+    plan = {"sticky": False, "minds_health": True, "witness": "", "scores": {}, "met_at": {}}
+    plan |= settings
     fleet = SimpleNamespace(
         now=100.0,
         plan=SimpleNamespace(candidates=ABC, takes={"gained": 1.0, "lost": 1.0}, **plan),
@@ -36,6 +37,7 @@ def complaints(holdings, *faults, programs=(), bids=(), moves=(), shares=None, *
         happened=lambda what, about=None: [one for one in history if one.what == what],
         started=processes,
         joined_at=dict.fromkeys(processes, 0.0),
+        met_at=lambda process: plan["met_at"].get(process.key, 0.0),
         without_state=set(),
         holdings=[Span(who, "db", since, until) for who, since, until in holdings],
         bids=bids,
@@ -185,6 +187,12 @@ def test_a_move_to_another_member_lets_a_holder_go(move, is_wrong):
     moves = [Span(move[0], "move", move[1], move[1] + 1)]
     found = complaints([("a", 1, 50), ("b", 50.1, inf)], moves=moves)
     assert found == ({"disturbed holder"} if is_wrong else set())
+
+
+def test_a_voter_that_has_not_joined_makes_no_quorum():
+    holdings, crash = [("a", 1, 44)], (40, "b", "crashed")
+    assert complaints(holdings, crash) == {"disturbed holder", "no holder"}
+    assert not complaints(holdings, crash, met_at={"c": inf})
 
 
 def test_neither_a_witness_nor_a_drained_member_is_expected_to_hold():
