@@ -13,6 +13,8 @@ from tests.sweep.mishaps import CLOCK, DISK, DRAINED, LINK, MAINTENANCE, PACKETS
 
 LEASE, ALLOWANCE, TIMEOUT = 4.0, 3.0, 30.0
 """The defaults of the settings, which the plans keep."""
+REQUEST = 1.05 * LEASE + ALLOWANCE
+"""Seconds for which a holder's request lasts, and so for which a crashed voter may lack one."""
 PROGRESS = LEASE + ALLOWANCE + 2.0
 """Seconds after the last fault in which somebody holds."""
 RANK_TIMEOUT, OFFER = 2.0, 2.0
@@ -234,7 +236,10 @@ class Ownership:
         if self._plan.scores and not self._truth.ailing(at, at, DOWN).isdisjoint(others):
             return False  # its score is waited for until membership knows that it is down
         # If all voters answer, it does not matter what one of them may have forgotten.
-        return self._truth.ailing(at, at, DOWN).isdisjoint(others) or self._free_at(until) < at
+        if self._truth.ailing(at, at, DOWN).isdisjoint(others):
+            return True
+        starts = (one.started_at for one in self._fleet.without_state if one.key in self._voters)
+        return self._free_at(until) < at and not any(at - REQUEST < one <= until for one in starts)
 
     # What was true at a moment.
 
