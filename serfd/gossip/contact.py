@@ -192,7 +192,8 @@ class Contact:
         """Count the last check against the doubtful members if anybody has answered since."""
         # An answer over TCP counts when its probe ends, which may be the moment of the check.
         is_answered = self._prober.answered_at >= self._checked_at
-        for peer in self._pings.subjects():
+        # A member that was still present got several pings, but has missed only one check.
+        for peer in dict.fromkeys(self._pings.subjects()):
             if peer.name in self.doubtful:
                 # Putting it back last lets the next check reach the others.
                 _, checks = self.doubtful.pop(peer.name)
