@@ -74,6 +74,9 @@ class Ballot(Struct, frozen=True):
     ended: tuple[Ended, ...] = ()
     """What other members have sent, for voters that seem to have missed it; and the ballots with
     which this member's earlier sessions would have ended their requests."""
+    waits_for: bytes = b""
+    """A member whose request stands with the sender's own voter, which has not heard from it for
+    long. Other voters may know that the request has ended."""
     standing: Standing | None = None
     """Only for this node's own voter; it is not sent."""
 
@@ -99,6 +102,9 @@ class Vote(Struct, frozen=True):
     """Another member whose last ballot said that it holds."""
     settings: bytes = b""
     leftovers: tuple[Leftover, ...] = ()
+    ended: tuple[Ended, ...] = ()
+    """Other members' last ballots, if they request nothing now. From another node's voter, only
+    those of the member that the ballot `waits_for`."""
     remaining: float = 0.0
     """Only from this node's own voter: seconds until the requests of all rivals have expired."""
     given_back_by: str = ""
@@ -107,8 +113,8 @@ class Vote(Struct, frozen=True):
     """Only from this node's own voter: the members whose last ballot only asked, and its age."""
     chosen: str = ""
     """Only from this node's own voter: the member to which the resource is or was moved."""
-    ended: tuple[Ended, ...] = ()
-    """Only from this node's own voter: other members' last ballots, if they request nothing now."""
+    silence: float = 0.0
+    """Only from this node's own voter: seconds since the last ballot of any rival."""
     is_superseded: bool = False
     """Only from this node's own voter: whether another session on this node is in charge."""
 
@@ -124,6 +130,7 @@ class _WireVote(Struct, array_like=True):
     holder: bytes = b""
     settings: bytes = b""
     leftovers: Annotated[tuple[Leftover, ...], Meta(max_length=RIVALS_MAX)] = ()
+    ended: Annotated[tuple[Ended, ...], Meta(max_length=RIVALS_MAX)] = ()
 
 
 class _WireBallot(Struct, array_like=True):
@@ -137,6 +144,7 @@ class _WireBallot(Struct, array_like=True):
     mark_since: _Number = 0
     chosen_for: Annotated[float, Meta(ge=0)] = 0.0
     ended: Annotated[tuple[Ended, ...], Meta(max_length=RIVALS_MAX)] = ()
+    waits_for: bytes = b""
 
 
 def encode_ballot(ballot: Ballot) -> bytes:
@@ -154,7 +162,7 @@ def encode_vote(vote: Vote) -> bytes:
     wire = _WireVote(
         tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder,
         vote.mark_since, vote.role, vote.memory, as_bytes(vote.holder), vote.settings,
-        vote.leftovers,
+        vote.leftovers, vote.ended,
     )  # fmt: skip
     return _VERSION + msgpack.encode(wire)
 
@@ -174,6 +182,7 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     return Vote(
         voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,
         wire.mark_since, role, wire.memory, _name(wire.holder), wire.settings, wire.leftovers,
+        wire.ended,
     )  # fmt: skip
 
 

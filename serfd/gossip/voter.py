@@ -10,7 +10,7 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from serfd.gossip.ballots import ANY_MARK, RIVALS_MAX, Ballot, Role, Standing, Vote
+from serfd.gossip.ballots import ANY_MARK, RIVALS_MAX, Ballot, Ended, Role, Standing, Vote
 
 KEYS_MAX = 1024
 """Keys on which a node votes. While all have requests, it drops ballots for further ones."""
@@ -37,6 +37,7 @@ class _Request(NamedTuple):
     chosen_until: float = -math.inf
     is_refused: bool = False
     """Whether it was not kept here. It may stand with other voters, for an unknown time."""
+    arrived_at: float = -math.inf
 
 
 class _Local(NamedTuple):
@@ -194,7 +195,9 @@ class Voter:
             for request in each.requests:
                 member = request.member.decode("utf-8", "surrogateescape")
                 until = stopped_at + request.remaining
-                entry.requests[member, request.session] = _Request(request.number, until)
+                entry.requests[member, request.session] = _Request(
+                    request.number, until, arrived_at=stopped_at
+                )
 
     def _entry(self, now: float, key: bytes) -> _Entry:
         entries = self._entries
@@ -235,7 +238,7 @@ class Voter:
         )
         entry.requests[own] = _Request(
             ballot.number, now + duration, ballot.is_holding, has_held, is_question, chosen_until,
-            is_refused=ballot.duration > 0 and not duration,
+            is_refused=ballot.duration > 0 and not duration, arrived_at=now,
         )  # fmt: skip
 
     def _catch_up(self, now: float, entry: _Entry, ballot: Ballot) -> None:
@@ -296,10 +299,10 @@ class Voter:
             for (name, _), request in entry.requests.items()
             if request.is_question and name != member
         )
-        ended = (
-            (name.encode("utf-8", "surrogateescape"), session, request.number)
-            for (name, session), request in entry.requests.items()
-            if request.until <= now and not request.is_refused and name != member
+        arrivals = (
+            it.arrived_at
+            for (name, _), it in entry.requests.items()
+            if name in ahead and it.until > now
         )
         leftovers = (
             (session, request.number)
@@ -321,14 +324,28 @@ class Voter:
             holder=next(holders, ""),
             settings=standing.settings,
             leftovers=tuple(leftovers)[:RIVALS_MAX],
+            ended=self._ended(now, entry, member, ballot),
             remaining=max(ahead.values(), default=now) - now,
             given_back_by=given_back_by,
             questions=tuple(questions) if member == self._name else (),
             chosen=_chosen(now, entry) if member == self._name else "",
-            ended=tuple(ended) if member == self._name else (),
+            silence=now - max(arrivals, default=now) if member == self._name else 0.0,
             is_superseded=member == self._name
             and any(_is_in_charge(now, entry, it) for it in entry.local if it != ballot.session),
         )
+
+    def _ended(self, now: float, entry: _Entry, member: str, ballot: Ballot) -> tuple[Ended, ...]:
+        """Return the ballots that request nothing now, as far as this member is to hear of them."""
+        if member != self._name and not ballot.waits_for:
+            return ()
+        ended = tuple(
+            (name.encode("utf-8", "surrogateescape"), session, request.number)
+            for (name, session), request in entry.requests.items()
+            if request.until <= now and not request.is_refused and name not in (member, self._name)
+        )
+        if member == self._name:
+            return ended
+        return tuple(each for each in ended if each[0] == ballot.waits_for)[-RIVALS_MAX:]
 
 
 def _is_in_charge(now: float, entry: _Entry, session: int) -> bool:

@@ -42,8 +42,8 @@ class Phase(Enum):
     ASKING = auto()
     """The same, but it should replace that member. Its votes say so while it has a quorum."""
     LOOKING = auto()
-    """Its own voter has no request, but others may. It asks them without making one, so that a
-    member that cannot hear the answers blocks nobody."""
+    """Its own voter has no request, or an overdue one, and others may know more. It asks them
+    without making a request, so that a member that cannot hear the answers blocks nobody."""
     BIDDING = auto()
     """Nobody seemed to have a request, so it has made one, and waits for the votes."""
     HOLDING = auto()
@@ -169,6 +169,8 @@ class LeaseState:
         """The last vote of this node's own voter."""
         self._own_until = -math.inf
         """When the requests of its rivals expire."""
+        self._overdue_at = -math.inf
+        """When they would, if they were those of a holder that neither starts nor fails to stop."""
         self._questions: dict[str, float] = {}
         """When other members last asked that voter without making a request."""
         self._older_questions: dict[str, float] = {}
@@ -196,6 +198,7 @@ class LeaseState:
             self.mark, self.mark_since = vote.mark, min(vote.mark_since, vote.mark)
         if vote.voter == self.name:
             self._own, self._own_until = vote, now + vote.remaining
+            self._overdue_at = now - vote.silence + self.terms.memory
             self._questions = {name: now - age for name, age in vote.questions}
         elif vote.role is None and vote.voter in self._questions:
             # The question alone is not enough: n1 may have been upgraded since its last vote.
@@ -238,8 +241,8 @@ class LeaseState:
         is_silent = self.phase is Phase.IDLE and not self._number
         content = (
             self._first, self.phase, self.work, self.stuck_until, self._role(), self.mark,
-            self.terms.term, self.view.voters, bool(self._ends_of_leftovers()),
-            self._was_too_early(),
+            self.terms.term, self.view.voters, self._ends_heard(),
+            bool(self._ends_of_leftovers()), self._was_too_early(),
         )  # fmt: skip
         is_due = is_urgent or now >= self._next_ballot()
         ballots = []
@@ -345,12 +348,16 @@ class LeaseState:
         return self._number >= self._first and self._has_slept()
 
     def follows_request(self) -> bool:
-        """Its own voter has a request of another member."""
-        return bool(self._own_rivals())
+        """Its own voter has a request of another member, and still hears from that member."""
+        return bool(self._own_rivals()) and self._now < self._overdue_at
 
     def follows_no_request(self) -> bool:
-        """That request has expired or has been withdrawn."""
-        return not self._own_rivals()
+        """That request has expired or has been withdrawn, or only other voters can tell.
+
+        n1 is starting, so its request is long, when it loses its link to n2. It holds with the vote
+        of n3, shortens the request there, and crashes. n2 must learn from n3 when that has expired.
+        """
+        return not self.follows_request()
 
     def should_replace_holder(self) -> bool:
         """It has a better right to the resource than the member whose request it follows."""
@@ -446,9 +453,9 @@ class LeaseState:
             case Phase.HOLDING:
                 return self.expiry
             case Phase.LOOKING:
-                return self._bid_time()
+                return self._own_until if self._own_rivals() else self._bid_time()
             case Phase.STANDBY | Phase.ASKING:
-                return self._own_until
+                return min(self._own_until, self._overdue_at)
             case Phase.STOPPING if self._now < self.stuck_until:
                 return self.stuck_until
             case _:
@@ -675,6 +682,7 @@ class LeaseState:
             self._key, self._session, self._number, duration, self.mark,
             self.mark_max if duration else ANY_MARK, self.phase is Phase.HOLDING, self.mark_since,
             ended=(*self._missed_ends(), *self._ends_of_leftovers())[:RIVALS_MAX],
+            waits_for=self._awaited().encode("utf-8", "surrogateescape"),
         )  # fmt: skip
         others = [name for name in self._receivers() if name != self.name]
         if duration:
@@ -686,18 +694,33 @@ class LeaseState:
             ballot = replace(ballot, mark=0, mark_since=0)
         return [own, (others, ballot)] if others else [own]
 
+    def _awaited(self) -> str:
+        """Return the rival whose request only other voters can show to be over, if any."""
+        return next(iter(self._own_rivals()), "") if self.phase is Phase.LOOKING else ""
+
+    def _ends_heard(self) -> int:
+        """Return how many ends of that rival's requests they have reported."""
+        if not self._awaited():
+            return 0
+        return sum(len(vote.ended) for name, vote in self.votes.items() if name != self.name)
+
     def _missed_ends(self) -> tuple[Ended, ...]:
-        """Return the last ballots of rivals that other voters name, if their requests are over.
+        """Return the last ballots of rivals that some voters name, if others know them to be over.
 
         n2 gives the lease back, but cannot reach n3. n1 holds with the vote of n2, and then n2
         dies. n3 would refuse n1 for the request of n2, until the lease of n1 has expired too.
         """
-        named = {name for vote in self.votes.values() for name in vote.rivals}
-        if self._own is None or not (named := named.difference(self._own.rivals)):
+        votes = self.votes
+        named = {name for vote in votes.values() for name in vote.rivals}
+        if self._own is None or not named:
             return ()
-        known = self._own.ended
-        missed = [each for each in known if each[0].decode("utf-8", "surrogateescape") in named]
-        return tuple(missed[-RIVALS_MAX:])
+        missed = {
+            each: None
+            for vote in (votes | {self.name: self._own}).values()
+            for each in vote.ended
+            if each[0].decode("utf-8", "surrogateescape") in named.difference(vote.rivals)
+        }
+        return tuple(missed)[-RIVALS_MAX:]
 
     def _ends_of_leftovers(self) -> tuple[Ended, ...]:
         """Return the ballots that would end the requests of this member's earlier sessions.

@@ -69,6 +69,17 @@ def test_the_voters_node_is_told_of_requests_that_are_over_but_not_of_refused_on
     assert table.vote(6, "v", ballot(2, 0)).ended == ((b"a", 1, 2), (b"c", 1, 3))
 
 
+@pytest.mark.parametrize(
+    ("now", "waits_for", "ended"),
+    [(6, b"a", ((b"a", 1, 7),)), (1, b"a", ()), (6, b"c", ()), (6, b"", ())],
+)
+def test_a_member_is_told_that_the_request_for_which_it_waits_is_over(now, waits_for, ended):
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(7))
+    sent = decode_ballot(encode_ballot(ballot(1, 0, waits_for=waits_for)))
+    assert decode_vote("v", sent, encode_vote(table.vote(now, "b", sent))).ended == ended
+
+
 def test_a_member_is_told_of_the_requests_of_its_other_sessions():
     table = Table("v", 0)
     table.vote(0, "a", ballot(7))

@@ -15,7 +15,7 @@ LEASE_FIELDS = {
     "mark_max", "phase", "due", "heard", "_now", "_since", "_first", "_number", "_sent", "_sent_at",
     "_surveyed_at", "_content", "_asked", "_requested", "_own", "_own_until", "_last_holder",
     "_given_back_at", "_free_since", "_able_since", "_collisions", "_collided_with", "_has_held",
-    "_woke_at", "_questions", "_older_questions", "_granted", "knows_resource",
+    "_woke_at", "_questions", "_older_questions", "_granted", "knows_resource", "_overdue_at",
 }  # fmt: skip
 """Those that have been considered here; a test compares them with the class. Some never change in
 the search, or only matter beside older releases, without a majority, or before a member has
@@ -50,7 +50,7 @@ def of_node(node):
 def of_message(message):
     if isinstance(message, Ballot):
         content = round(message.duration, 4), message.is_holding, message.chosen_for
-        return message.session, message.number, content, _ended(message)
+        return message.session, message.number, content, _ended(message), message.waits_for
     return message.voter, message.ballot.session, _vote(message)
 
 
@@ -107,8 +107,8 @@ def _lease(lease, now, pending):
         _age(now, lease._given_back_at, TICK / 2), _age(now, lease._free_since),
         _left(now, lease.stuck_until), _left(now, lease.due), _left(now, lease._own_until),
         tuple(sorted((name, _left(now, until)) for name, until in lease._requested.items())),
-        lease._own and (_vote(lease._own), _ended(lease._own)),
-        lease._content[4:5], lease._content[-2:], lease._last_holder, lease.knows_resource,
+        lease._own and _vote(lease._own), lease._own_until > now and _left(now, lease._overdue_at),
+        lease._content[4:5], lease._content[-3:], lease._last_holder, lease.knows_resource,
         lease._collisions and (lease._collisions, lease._collided_with), lease._has_held,
     )  # fmt: skip
 
@@ -126,7 +126,7 @@ def _vote(vote):
     is_question = not vote.ballot.duration
     return (
         vote.rivals, vote.role, vote.holder, vote.given_back_by, is_reliable, is_question,
-        _leftovers(vote),
+        _leftovers(vote), _ended(vote),
     )  # fmt: skip
 
 
@@ -137,10 +137,13 @@ def _leftovers(vote):
 def _voter(voter, now):
     entry = voter._entries[KEY]
     requests = tuple(
-        (who, _left(now, request.until), request.is_holding, request.has_held)
+        (
+            who, _left(now, request.until), request.is_holding, request.has_held,
+            _left(now, request.arrived_at + REMEMBERED),
+        )
         for who, request in entry.requests.items()
         if request.until > now
-    )
+    )  # fmt: skip
     chosen = tuple(
         (who, _left(now, request.chosen_until), request.is_holding)
         for who, request in entry.requests.items()

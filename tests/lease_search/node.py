@@ -230,7 +230,12 @@ class Node:
         if message.session == self.session:
             self.answered = 0
             ballot = replace(message.content.ballot, number=self.pending.pop((source, slot)))
-            self._voted(replace(message.content, ballot=ballot))
+            ended = tuple(
+                (member, session, number // STAGE * STAGE + STAGE // 4)
+                for member, session, number in message.content.ended
+                if number >= 2 * STAGE  # the others end no request, and fingerprints omit them
+            )
+            self._voted(replace(message.content, ballot=ballot, ended=ended))
 
     def unanswered(self, voter, slot, session):
         """A ballot or its vote is lost. That frees its slot; the daemon notices nothing."""
