@@ -72,11 +72,12 @@ class Audit:
                 both = f"{one.who} and {other.who} hold {one.what} for {until - since:.2f} s"
                 yield Complaint(since, f"two holders{' (no quorum)' * (not has_quorum)}: {both}")
 
-    def no_holder(self, holdings, candidates, quorum, partly_reachable=()):
+    def no_holder(self, holdings, candidates, quorum, partly_reachable=(), excluded=()):
         """A quorum of candidates that are well is not without a holder for `RECOVERY` seconds.
 
         A holder that is down, frozen or cut off from that quorum does not count. The spells
         in `partly_reachable` are no such cut: TCP or other members still show that it lives.
+        `excluded` are the mishaps during which a machine is no candidate.
         """
         cuts = [s for s in self.truth.spells if s.kind in SILENT and s not in partly_reachable]
         served, well = [], []
@@ -85,6 +86,7 @@ class Audit:
             served += without((held.since, held.until), holes)
         for group in combinations(candidates, quorum):
             spells = [one for one in self.truth.spells if set(one.who) & set(group)]
+            spells += [one for one in excluded if one.who in group]
             for part in without((0, self.end), [(one.since, one.until) for one in spells]):
                 well.append(part)
                 for since, until in without(part, served):

@@ -40,6 +40,10 @@ class Mishap:
             Spell(kind, (key,), self.since, self.until) for kind, key in alike.get(self.kind, ())
         ]
 
+    def excludes(self, plan):
+        """Whether the machine is no candidate meanwhile."""
+        return self.kind == MAINTENANCE and (plan.minds_health or self.about == DRAINED)
+
     @property
     def _targets(self):
         return self.about if self.kind == LINK else ()

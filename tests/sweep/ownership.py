@@ -9,7 +9,7 @@ from math import inf
 from serfd.sim.faults import Kind
 from serfd.sim.truth import DOWN
 from tests.sweep.audits import REACTION, Complaint, Span, without
-from tests.sweep.mishaps import CLOCK, DISK, DRAINED, LINK, MAINTENANCE, PACKETS, PROGRAM
+from tests.sweep.mishaps import CLOCK, DISK, LINK, MAINTENANCE, PACKETS, PROGRAM
 
 LEASE, ALLOWANCE, TIMEOUT = 4.0, 3.0, 30.0
 """The defaults of the settings, which the plans keep."""
@@ -246,8 +246,7 @@ class Ownership:
     def _is_able(self, key, time, *, is_lucky=False):
         """Whether a machine is a candidate, and exchanges packets with a quorum."""
         maintenance = self._mishap(MAINTENANCE, key, time)
-        is_unfit = maintenance and (self._plan.minds_health or maintenance.about == DRAINED)
-        is_unfit = is_unfit or key == self._plan.witness
+        is_unfit = (maintenance and maintenance.excludes(self._plan)) or key == self._plan.witness
         has_quorum = self._has_quorum(key, time, is_lucky=is_lucky)
         return not is_unfit and has_quorum and self._has_joined(key, time)
 

@@ -117,7 +117,8 @@ class Run:
             programs = plan.takes["gained"] + plan.takes["lost"]
             yield from audit.two_holders(fleet.holdings, has_quorum=False, programs=programs)
             partial = [spell for one in fleet.mishaps.all for spell in one.spells()]
-            yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum, partial)
+            out = [one for one in fleet.mishaps.all if one.excludes(plan)]
+            yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum, partial, out)
         yield from operators.complaints(fleet, self._truth())
         yield from self._backends()
         yield from audit.overlaps(one for one in fleet.programs if one.what in ("once", "long"))
