@@ -19,12 +19,15 @@ PROGRESS = LEASE + ALLOWANCE + 2.0
 """Seconds after the last fault in which somebody holds."""
 RANK_TIMEOUT, OFFER = 2.0, 2.0
 """With `rank`, the seconds more for the scores, and for each better candidate that is silent."""
+MEETING = 1.5
+"""Seconds for which a daemon's join may go on if one of its addresses is silent."""
 HANDOVER = 0.3
 """Seconds that count as one round trip."""
 UNRELIABLE = frozenset({Kind.LOSS, Kind.SLOW, Kind.JUMBLE})
 """While these last, nobody can say which machines exchange packets in time."""
 HARMLESS = DOWN | {MAINTENANCE, Kind.NO_STREAMS}
 """These stop no packet between two running daemons."""
+_STEPS = ("gained", "lost")
 
 
 class Ownership:
@@ -132,7 +135,9 @@ class Ownership:
         for run in self._fleet.programs:
             is_unsure = run.what == "gained" or (run.what == "lost" and run.has_failed)
             if is_unsure and run.since < until:
-                for silent_at in self._quorum_losses(run.who, run.since, run.until + LEASE):
+                for silent_at in self._quorum_losses(
+                    run.who, run.since, self._over_at(run) + LEASE
+                ):
                     if silent_at < until:
                         free_at = max(free_at, silent_at + TIMEOUT)
                 if run.has_failed:
@@ -142,6 +147,15 @@ class Ownership:
             if is_voter and not self._has_asked_all(process, until):
                 free_at = max(free_at, process.started_at + TIMEOUT)
         return free_at
+
+    def _over_at(self, run):
+        """A `gained` that has failed is repeated, so the start goes on until the next program."""
+        if run.what != "gained" or not run.has_failed:
+            return run.until
+        fleet = self._fleet
+        ends = [one.since for one in fleet.programs if one.who == run.who and one.what in _STEPS]
+        ends += [one.until for one in fleet.holdings if one.who == run.who]
+        return min((at for at in ends if at >= run.until), default=self._end)
 
     def _has_asked_all(self, process, before):
         """A voter without its state may have forgotten a request, and only its maker can tell."""
@@ -233,8 +247,8 @@ class Ownership:
                 return False
         if any(one.who in others and since <= one.time <= until for one in self._reloads):
             return False
-        if self._plan.scores and not self._truth.ailing(at, at, DOWN).isdisjoint(others):
-            return False  # its score is waited for until membership knows that it is down
+        if self._plan.scores and not self._truth.ailing(at - MEETING, at, DOWN).isdisjoint(others):
+            return False  # its score is waited for until it has joined, or is known to be down
         # If all voters answer, it does not matter what one of them may have forgotten.
         if self._truth.ailing(at, at, DOWN).isdisjoint(others):
             return True
