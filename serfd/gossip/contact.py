@@ -98,6 +98,13 @@ class Contact:
         self.standing = self.standing.failure_doubted()
         self.doubtful[peer.name] = (peer, CHECKS)
 
+    def check(self) -> float:
+        """Check connectivity, unless a check is under way. Return when the check began."""
+        if self._context.time.now >= self._checked_at + self._config.probe_timeout:
+            self._count_checks()
+            self._check_connectivity()
+        return self._checked_at
+
     def woke_up(self, lost: float) -> None:
         """This process was suspended, or had no CPU: ask members for what it missed."""
         if not self._table.anyone_else:

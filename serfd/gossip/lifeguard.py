@@ -50,6 +50,7 @@ class Suspicion:
         "_timeout_max",
         "_timeout_min",
         "accusers",
+        "checked_at",
         "question",
         "started",
     )
@@ -66,6 +67,8 @@ class Suspicion:
         self.started = now
         self.question: int | None = None
         """The sequence number of the last ping before the verdict, once it was sent."""
+        self.checked_at = -math.inf
+        """When the connectivity check began that went with that ping, if there was one."""
         self._answer_by = now
 
     def needs_question(self, acked_at: float) -> bool:

@@ -403,9 +403,16 @@ class Rumours:
         return suspicion_timeout_min(len(self._table), config.probe_interval, config.suspicion_mult)
 
     def suspicion_due(self, name: str) -> None:
-        """The time of a suspect is up: ask it a last time, or declare it dead."""
+        """The time of a suspect is up: ask it a last time, or declare it dead.
+
+        n1 is deaf for a moment, suspects n2 and misses the refutation. It gets one answer from n3,
+        and is cut off. That n2 is silent means nothing if all others are too, so n1 asks again
+        until somebody answers, or it knows that it is cut off.
+        """
         suspicion = self._suspicions[name]
-        if suspicion.needs_question(self._prober.acked_at):
+        is_void = self._prober.answered_at < suspicion.checked_at and not self._contact.is_lost
+        if is_void or suspicion.needs_question(self._prober.acked_at):
+            suspicion.checked_at = self._contact.check()
             self._ask_suspect(name, suspicion)
         elif self._context.time.now >= suspicion.verdict_at:
             self._declare_dead(name)
