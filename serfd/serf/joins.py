@@ -84,14 +84,17 @@ class Joins:
     def ignores_past_events(self, *, join: bool) -> bool:
         """Whether the events in a peer's state are ignored; `join`: it belongs to a join.
 
-        A member that has known this node may send its state before this node could join.
+        A member that has known this node may send its state before this node could join, or before
+        the answer to that join. The first state counts as an answer, whatever it belongs to.
         """
-        now = self._context.time.now
-        if join and self._memberlist.table.anyone_else:
+        now, is_joining = self._context.time.now, self._running[False] > 0
+        is_first = not self._memberlist.contact.standing.has_met
+        is_answer = join or (is_first and is_joining)
+        if is_answer and self._memberlist.table.anyone_else:
             self._past_until, self._answered_at = min(self._past_until, now + PAST_WINDOW), now
         if self.is_before_first and not self._running[True]:
             return True
-        return join and self._running[False] > 0 and now <= self._past_until
+        return is_answer and is_joining and now <= self._past_until
 
     def start(self, addresses: Sequence[Address], *, replay: bool) -> Command[Joined]:
         """Exchange state with each address. With `replay`, recent user events are emitted."""

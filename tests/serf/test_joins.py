@@ -11,10 +11,10 @@ from tests.gossip.messages import node_state
 from tests.one_node import OneNode, address
 
 
-def answer(*events: tuple[int, list[tuple[str, bytes]]]) -> bytes:
+def answer(*events: tuple[int, list[tuple[str, bytes]]], join: bool = True) -> bytes:
     """What n2 answers to a join."""
     state = PushPullState(5, {"n2": 3}, [], 7, list(events), 2)
-    return encode_push_pull([node_state("n2")], encode(state), join=True)
+    return encode_push_pull([node_state("n2")], encode(state), join=join)
 
 
 def refuse(one: OneNode, stream: int) -> str:
@@ -120,3 +120,19 @@ def test_a_join_with_replay_brings_events_even_if_another_without_has_ended() ->
     refuse(one, streams[0])
     one.reply(streams[1], answer((4, [("deploy", b"v1")])))
     assert [event.ltime for event in one.user_events()] == [4]
+
+
+@pytest.mark.parametrize("replay", [True, False])
+def test_a_state_that_overtakes_the_first_answer_counts_as_that_answer(*, replay: bool) -> None:
+    one = OneNode(remembered=["alive: n2 10.0.0.2:7946"])
+    one.node.join(0.0, [address("n3")], replay=replay)
+    one.accept(answer((4, [("deploy", b"v1")]), join=False))
+    assert [event.payload for event in one.user_events()] == ([b"v1"] if replay else [])
+
+
+def test_a_member_of_a_cluster_misses_no_event_while_it_joins_another() -> None:
+    one = OneNode()
+    one.accept(answer())
+    one.node.join(0.0, [address("n3")])
+    one.accept(answer((7, [("deploy", b"v1")]), join=False))
+    assert [event.payload for event in one.user_events()] == [b"v1"]
