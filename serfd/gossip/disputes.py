@@ -8,7 +8,7 @@ n3: n1 lists it again only if it answers, and n5 drops it if it does not (spec/m
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TypeAlias
+from typing import NamedTuple
 
 from serfd.bounded import BoundedMap
 from serfd.config.settings import GossipConfig
@@ -34,7 +34,11 @@ DIRECT_ROUNDS = 2
 ROUNDS = 5
 """Rounds after which a member counts as silent."""
 
-_Key: TypeAlias = tuple[str, Address, bool]
+
+class _Key(NamedTuple):
+    name: str
+    address: Address
+    is_present: bool
 
 
 class Dispute:
@@ -49,7 +53,7 @@ class Dispute:
         """`over` is called once. `is_thorough`: whether more than direct pings are tried."""
         self.peer = peer
         self.address = peer.address
-        self.key: _Key = peer.name, self.address, peer.is_present
+        self.key = _Key(peer.name, self.address, peer.is_present)
         self.over = over
         self.is_thorough = is_thorough
         self.seq = 0
@@ -83,6 +87,8 @@ class Disputes:
         self._waiting: deque[Dispute] = deque()
         self._pings = acks.open_pings("pinged disputed members", PINGED_MAX, self._acked)
         self._streams = 0
+        self.about_present = 0
+        """How many of the disputed members this node lists as alive."""
 
     def add(self, dispute: Dispute) -> Dispute | None:
         """Return the dispute that is open for this question from now on; None: there is no room."""
@@ -93,6 +99,7 @@ class Disputes:
         if self._all.is_full:
             return None
         self._all[dispute.key] = dispute
+        self.about_present += dispute.key.is_present
         self._waiting.append(dispute)
         self._begin_next()
         return dispute
@@ -159,6 +166,7 @@ class Disputes:
         dispute.is_over = True
         self._pings.close(dispute.seq)
         del self._all[dispute.key]
+        self.about_present -= dispute.key.is_present
         self._begin_next()
         dispute.over(dispute)
         self._decided()

@@ -168,7 +168,7 @@ class Memberlist:
         self.contact = Contact(
             context, config, table, acks=acks, prober=self._prober, requests=self.state_requests
         )
-        self._disputes = Disputes(
+        self.disputes = Disputes(
             context,
             config,
             acks=acks,
@@ -186,7 +186,7 @@ class Memberlist:
             prober=self._prober,
             requests=self.state_requests,
             contact=self.contact,
-            disputes=self._disputes,
+            disputes=self.disputes,
             listener=delegate,
             dropped=self._dropped,
             symptoms=self.symptoms,
@@ -317,7 +317,7 @@ class Memberlist:
                 case SuspicionExpired(name):
                     self._rumours.suspicion_due(name)
                 case Due.DISPUTES:
-                    self._disputes.round_due()
+                    self.disputes.round_due()
                 case Due.FLOOD:
                     for parts, to in self.outbox.flood_round(self._prober.missed_at):
                         self._sender.send(parts, to)
@@ -494,7 +494,7 @@ class Memberlist:
         else:
             assert type(message) is Nack
             self._prober.nacked(message.seq)
-            self._disputes.nacked(message.seq)
+            self.disputes.nacked(message.seq)
 
     def _pinged(self, ping: Ping, source: Address, packet_size: int) -> None:
         if ping.ballot:

@@ -39,6 +39,7 @@ class TrustRule:
         self._search = search
         self._leaving = leaving
         self._conflicts = memberlist.conflicts
+        self._disputes = memberlist.disputes
         self._name_conflicts = name_conflicts
         self._since: float | None = None
         self._awaited: set[str] = set()
@@ -139,4 +140,6 @@ class TrustRule:
         # A clone of n1 joins and finds n1 at another address. It must not act as n1 while the
         # members vote on which of the two keeps the name.
         is_name_in_doubt = self._conflicts.is_pinging_namesake or self._name_conflicts.is_voting
-        return self._contact.standing is Standing.MEETING or is_name_in_doubt
+        # n1 has just woken up, and its answer lists n2 as alive. The answer of n0 says otherwise.
+        is_list_in_doubt = self._disputes.about_present > 0
+        return self._contact.standing is Standing.MEETING or is_name_in_doubt or is_list_in_doubt

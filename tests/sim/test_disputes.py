@@ -57,6 +57,19 @@ def test_a_node_that_joined_after_the_end_does_not_believe_the_sleeper_either():
     assert "new" not in joins_of(cluster, "n1", 0) + joins_of(cluster, "n2", 0)
 
 
+@pytest.mark.parametrize("late", ["n0", "n3"])
+def test_a_newcomer_trusts_no_list_with_the_dead_whichever_answer_comes_first(late):
+    cluster = make(8, 1)
+    sleep_through_two_ends(cluster)
+    cluster.pass_time(0.1)
+    cluster.config = replace(cluster.config, retry_join=["n0", "n3"])
+    node = cluster.start("new").node
+    with cluster.slow(late, 0.02):
+        cluster.join("new", "n0", "n3")
+        cluster.run_until(lambda: node.trust, 2, every=0.01)
+    assert node.status_counts()[Status.ALIVE] == 7
+
+
 def test_a_rumour_from_an_earlier_life_does_not_outbid_the_end_of_a_later_one():
     cluster = make(5, 1)
     for number in range(5):
