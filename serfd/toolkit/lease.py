@@ -78,6 +78,8 @@ class Lease:
         """Is called when a vote has raised the watermark."""
         self._decided_by = math.inf
         self._doubted_at = math.inf
+        self._lapsed_at = -math.inf
+        """When this node last lacked a grant of the past term."""
         self._is_stepping = self._must_step = self._is_urgent = False
         self._timer: IDelayedCall | None = None
         self._unfollow: Callable[[], None] | None = None
@@ -144,12 +146,27 @@ class Lease:
 
         If they have not, they are asked now, and `changed` is called when they have.
         """
-        if self.is_held and self._state.confirmed_at >= since:
+        if self._is_confirmed(since):
             return True
         if since != self._doubted_at:
             self._doubted_at, self._is_urgent = since, True
             self._step()
-        return self.is_held and self._state.confirmed_at >= since  # it may be its only voter
+        return self._is_confirmed(since)  # it may be its only voter
+
+    def _is_confirmed(self, since: float) -> bool:
+        """Without a quorum, a holder that is just back leaves the work to one that has replaced it.
+
+        n1 holds and hears nothing, so it is declared failed, and n2 takes over. The requests of n1
+        have still arrived, so the voters grant them when it hears again. Until n2 learns that n1 is
+        alive, it takes the same votes for grants of its own.
+        """
+        state = self._state
+        if not self.is_held or state.confirmed_at < since:
+            return False
+        if state.terms.quorum or self._agent.reactor.seconds() > self._lapsed_at + self._term:
+            return True
+        behind = {vote.holder for vote in state.answering if vote.holder not in vote.rivals}
+        return not any(name and name not in state.view.failed for name in behind)
 
     # Moves.
 
@@ -344,6 +361,8 @@ class Lease:
         state.advance(reactor.seconds())
         self._ranking.note_phase(reactor.seconds())
         self._note_unleased()
+        if state.confirmed_at < reactor.seconds() - term:
+            self._lapsed_at = reactor.seconds()
         if state.terms.quorum:  # a follower has none until it has found its leader
             self.granted_until = max(self.granted_until, state.expiry)
         if self.holder not in ("", state.name):
@@ -391,7 +410,7 @@ class Lease:
             self._reported_holder = holder
             self._moved()
         is_held = state.phase is Phase.HOLDING
-        if is_held and state.confirmed_at >= self._doubted_at:
+        if self._is_confirmed(self._doubted_at):
             self._doubted_at = math.inf
         elif is_held is self._reported:
             return
