@@ -158,14 +158,22 @@ class Ownership:
         return min((at for at in ends if at >= run.until), default=self._end)
 
     def _has_asked_all(self, process, before):
-        """A voter without its state may have forgotten a request, and only its maker can tell."""
-        return any(
-            process.started_at <= since < min(until - REACTION, before)
-            and all(
-                self._links(process.key, key, since) and self._has_joined(key, since)
-                for key in self._voters
-            )
-            for since, until in self._periods
+        """A voter without its state may have forgotten a request, and only its maker can tell.
+
+        A witness asks nobody. It needs a holder, or a candidate that hears from all voters.
+        """
+        for since, until in self._periods:
+            is_long = process.started_at <= since < min(until - REACTION, before)
+            if is_long and self._reaches_all(process.key, since):
+                askers = (key for key in self._voters if self._is_able(key, since))
+                is_held = any(one.since <= since < one.until for one in self._fleet.holdings)
+                if is_held or any(self._reaches_all(key, since) for key in askers):
+                    return True
+        return False
+
+    def _reaches_all(self, one, time):
+        return all(
+            self._links(one, key, time) and self._has_joined(key, time) for key in self._voters
         )
 
     def _stability_and_handover(self):

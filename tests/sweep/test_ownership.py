@@ -38,7 +38,7 @@ def complaints(holdings, *faults, programs=(), bids=(), moves=(), shares=None, *
         started=processes,
         joined_at=dict.fromkeys(processes, 0.0),
         met_at=lambda process: plan["met_at"].get(process.key, 0.0),
-        without_state=set(),
+        without_state={one for one in processes if one.key in plan.get("forgetful", ())},
         holdings=[Span(who, "db", since, until) for who, since, until in holdings],
         bids=bids,
         moves=moves,
@@ -200,6 +200,12 @@ def test_neither_a_witness_nor_a_drained_member_is_expected_to_hold():
     drain = Mishap(MAINTENANCE, "b", 10, about=DRAINED)
     assert complaints(holdings, cut, drain, minds_health=False) == {"no holder"}
     assert not complaints(holdings, cut, drain, minds_health=False, witness="c")
+
+
+@pytest.mark.parametrize(("witness", "expected"), [("c", set()), ("", {"no holder"})])
+def test_only_a_candidate_can_ask_all_voters_what_it_has_forgotten(witness, expected):
+    cut = Mishap(LINK, "a", 0, about=("b",))
+    assert complaints([("a", 38, inf)], cut, forgetful=["c"], witness=witness) == expected
 
 
 @pytest.mark.parametrize(("successor", "expected"), [("c", set()), ("b", {"wrong successor"})])
