@@ -158,7 +158,8 @@ class Fleet(Cluster):
         self.once_runs = []
         """The time, the machine and the line in its log, for each run of the job `once`."""
         self.listings = []
-        """Each second: the time, and what each machine that answers lists."""
+        """The time, and what machines list: each second all that answer, and a file whenever its
+        daemon ends or is paused."""
         self.joined_at = {}
         """When each process had first exchanged states with another, to the next second."""
         self.sent = {}
@@ -271,6 +272,7 @@ class Fleet(Cluster):
 
     def pause(self, key, seconds):
         super().pause(key, seconds)
+        self._read_last_file(key)
         process, reactor = self.processes[key], self.machines[key].daemon.reactor
         reactor.hold()
         self.after(seconds, lambda: process.is_running and reactor.release())
@@ -366,8 +368,14 @@ class Fleet(Cluster):
         self.interpreter.stop(process, end)
         if not machine.daemon.reactor.is_held:
             machine.daemon.reactor.hold()
+        self._read_last_file(key)
         machine.daemon.end()
         machine.daemon = None
+
+    def _read_last_file(self, key):
+        """A daemon may have written since the last reading, and that file is what it must keep."""
+        if isinstance((machine := self.machines[key]).output, File):
+            self.listings.append((self.now, {key: machine.read()}))
 
     def _spawn(self, steps):
         running = Deferred.fromCoroutine(steps)
