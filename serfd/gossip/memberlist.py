@@ -215,6 +215,7 @@ class Memberlist:
             prober=self._prober,
             sender=self._sender,
             dropped=self._dropped,
+            listed=delegate.listed_member,
         )
         self.questions = Questions(
             context, table, acks=acks, prober=self._prober, sender=self._sender

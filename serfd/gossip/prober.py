@@ -274,12 +274,15 @@ class Prober:
         self._has_answered = True
         return True
 
-    def member_to_answer(self, ping: Ping, source: Address) -> Peer | None:
+    def member_to_answer(
+        self, ping: Ping, source: Address, failed: Peer | None = None
+    ) -> Peer | None:
         """Return the sender of a ping for this node, if it is a member and `may_answer` allows it.
 
         The answer goes to that member's address, so a stranger learns nothing and directs nothing.
+        `failed` counts as the member of the sender's name if gossip has forgotten that.
         """
-        peer = self._table.get(ping.source_node)
+        peer = self._table.get(ping.source_node) or failed
         if peer is None or not lives_at(peer, ping.source_addr, ping.source_port):
             return None
         return peer if ping.node == self._local.name and self.may_answer(source) else None

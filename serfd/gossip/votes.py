@@ -50,12 +50,15 @@ class Votes:
         prober: Prober,
         sender: Sender,
         dropped: DroppedInput,
+        listed: Callable[[str], Peer | None],
     ) -> None:
+        """`listed` finds a member that gossip has forgotten: its packets may get through again."""
         self._context = context
         self._table = table
         self._prober = prober
         self._sender = sender
         self._dropped = dropped
+        self._listed = listed
         self.voter = Voter(table.local.name, context.time.now)
         context.sizes.add("leases", self.voter, KEYS_MAX)
         self._asked = acks.open_pings("ballots", ASKED_MAX, self._acked)
@@ -63,22 +66,12 @@ class Votes:
         """By key, who gets the votes that this node's voter sends unasked."""
         self._is_stopped = False
 
-    def ask(
-        self,
-        voters: Iterable[str],
-        ballot: Ballot,
-        voted: Voted,
-        *,
-        failed: Callable[[str], Peer | None] = lambda name: None,
-    ) -> None:
-        """Send a ballot once; a `Notify` calls `voted` for each vote that arrives.
-
-        `failed` returns a member that gossip has forgotten: it may be behind a partition that ends.
-        """
+    def ask(self, voters: Iterable[str], ballot: Ballot, voted: Voted) -> None:
+        """Send a ballot once; a `Notify` calls `voted` for each vote that arrives."""
         ballot = self.voter.vetted(self._context.time.now, ballot)
         encoded = encode_ballot(ballot)
         for name in voters:
-            peer = self._table.get(name) or failed(name)
+            peer = self._table.get(name) or self._listed(name)
             if peer is self._table.local:
                 self._listen(ballot, voted)
                 if vote := self._vote(peer, ballot):
@@ -90,7 +83,8 @@ class Votes:
 
     def answer(self, ping: Ping, source: Address) -> None:
         """Vote on a member's ballot. Raises WireError."""
-        if (peer := self._prober.member_to_answer(ping, source)) is None:
+        peer = self._prober.member_to_answer(ping, source, self._listed(ping.source_node))
+        if peer is None:
             return
         if vote := self._vote(peer, decode_ballot(ping.ballot)):
             self._sender.send((encode(Ack(ping.seq, encode_vote(vote))),), peer.address)

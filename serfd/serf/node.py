@@ -16,7 +16,6 @@ from serfd.errors import CommandError
 from serfd.events import Query, QueryDone, Service, Status
 from serfd.gossip.examiner import Listener, TestPing
 from serfd.gossip.memberlist import Memberlist
-from serfd.gossip.peer import Peer
 from serfd.gossip.questions import Question, Questioner
 from serfd.gossip.votes import Ballot, Vote
 from serfd.metrics import Metrics
@@ -311,13 +310,9 @@ class Node(NodeView):
         """Send a ballot about a lease to members; a `Notify` calls `voted` with each vote."""
         self._time.now = now
         command: Command[None] = Command("ask for votes")
-        self._memberlist.votes.ask(voters, ballot, voted, failed=self._peer_of)
+        self._memberlist.votes.ask(voters, ballot, voted)
         self._effects.append(Finish(command, None))
         return command
-
-    def _peer_of(self, name: str) -> Peer | None:
-        record = self._members.get(name)
-        return None if record is None else record.peer
 
     def send_test_ping(self, now: float, test_ping: TestPing, listener: Listener) -> Command[None]:
         """Send a test ping; a `Notify` calls `listener` with all that comes of it."""

@@ -154,19 +154,22 @@ class Lease:
         return self._is_confirmed(since)  # it may be its only voter
 
     def _is_confirmed(self, since: float) -> bool:
-        """Without a quorum, a holder that is just back leaves the work to one that has replaced it.
+        """Without a quorum, a holder leaves the work to one that has replaced it.
 
         n1 holds and hears nothing, so it is declared failed, and n2 takes over. The requests of n1
         have still arrived, so the voters grant them when it hears again. Until n2 learns that n1 is
-        alive, it takes the same votes for grants of its own.
+        alive, it takes the same votes for grants of its own. Another voter's word for this counts
+        only at first: if n2 is out of reach, it may not be doing the work either.
         """
         state = self._state
         if not self.is_held or state.confirmed_at < since:
             return False
-        if state.terms.quorum or self._agent.reactor.seconds() > self._lapsed_at + self._term:
-            return True
-        behind = {vote.holder for vote in state.answering if vote.holder not in vote.rivals}
-        return not any(name and name not in state.view.failed for name in behind)
+        is_just_back = self._agent.reactor.seconds() <= self._lapsed_at + self._term
+        return bool(state.terms.quorum) or all(
+            not vote.holder or vote.holder in vote.rivals or vote.holder in state.view.failed
+            for vote in state.answering
+            if is_just_back or vote.holder == vote.voter
+        )
 
     # Moves.
 
