@@ -126,6 +126,7 @@ def test_a_node_that_dies_or_hangs_loses_the_address_before_another_takes_it(
 def test_a_node_that_leaves_releases_the_address_first(nodes, tmp_path):
     log = tmp_path / "programs"
     start(nodes, gained=f"echo gained >> {log}", lost=f"echo lost >> {log}")
+    until("the first `gained` has ended", lambda: "programs: taken" in nodes[0].agent.log())
     log.write_text("")
     with Watch([node.host for node in nodes], ADDRESS) as watch:
         nodes[0].agent.signal(signal.SIGINT)
