@@ -15,6 +15,7 @@ from serfd.gossip.join import JoinRun
 from serfd.gossip.merges import Listing
 from serfd.gossip.outbox import Topic
 from serfd.gossip.peer import Peer
+from serfd.gossip.standing import Standing
 from serfd.serf import name_conflict
 from serfd.serf.deadlines import SerfContext
 from serfd.serf.figures import Figures
@@ -269,7 +270,10 @@ class SerfLayer:
         self, state: bytes, source: Address, *, join: bool, asked: bool
     ) -> Generator[None, None, Listing]:
         """Merge Serf's part of a peer's state, step by step."""
-        is_first = not self.memberlist.contact.standing.has_met
+        standing = self.memberlist.contact.standing
+        if standing in (Standing.JOINING, Standing.CUT_OFF):
+            self.services.start_over()
+        is_first = not standing.has_met
         if is_first and not asked and self.memberlist.table.anyone_else:
             self.search.try_several()  # The peer may be as new as this node.
         return self.push_pull.merge(state, source, join=join, asked=asked)

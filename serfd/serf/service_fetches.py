@@ -99,6 +99,19 @@ class ServiceFetches:
                 del self._wants[digest]
                 self._next_tries.cancel(digest)
 
+    def start_over(self) -> list[str]:
+        """Ask at once for all that was asked for in vain, and return the names of its owners."""
+        owners: list[str] = []
+        for digest, tried in self._wants.items():
+            if tried.tries:
+                # A new object, so that the end of a fetch that still hangs does not count.
+                want = self._wants[digest] = _Want()
+                want.owners = tried.owners
+                owners += want.owners
+                self._next_tries.set(digest, self._context.time.now)
+        self._schedule()
+        return owners
+
     def is_asking(self, digest: bytes) -> bool:
         """Whether an answer about these definitions is awaited."""
         return digest in self._wants and digest not in self._next_tries

@@ -139,6 +139,13 @@ class Services:
         if name not in self._deadlines:
             self._do_without(record, announced)
 
+    def start_over(self) -> None:
+        """This node is back in touch. The fault was probably its own, so it waits once more."""
+        for name in self.fetches.start_over():
+            self._trust_rule.services_lacking(name, has_previous=name in self._shown)
+            self._deadlines.set(name, self._context.time.now + WAIT_MAX)
+        self._set_timer()
+
     def give_up(self, name: str) -> None:
         """Fetch nothing more for a member."""
         self._cancel(name)
