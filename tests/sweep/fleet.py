@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, fail
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
 from serfd.errors import CommandError
-from serfd.events import MemberEvent
+from serfd.events import MemberEvent, Status
 from serfd.sim.cluster import Cluster
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
@@ -193,14 +193,26 @@ class Fleet(Cluster):
             self.listings.append((self.now, lists))
 
     @staticmethod
-    def met_at(process, name=None):
-        """Return when a process first saw this member, or any other."""
+    def met_at(process):
+        """Return when a process first saw another member."""
         for at, event in process.events:
             if isinstance(event, MemberEvent) and any(
-                one.name != process.name and name in (None, one.name) for one in event.members
+                one.name != process.name for one in event.members
             ):
                 return at
         return inf
+
+    @staticmethod
+    def has_seen(process, gone):
+        """Whether a process knew of one that has ended, and not only of an earlier one's leave."""
+        news = [
+            (at, one.status)
+            for at, event in process.events
+            if isinstance(event, MemberEvent) and at < gone.ended_at and gone.name != process.name
+            for one in event.members
+            if one.name == gone.name
+        ]
+        return any(status is not Status.LEFT or at > gone.started_at for at, status in news[-1:])
 
     def holders(self):
         return [key for key, one in self.machines.items() if one.holding and one.takes_orders]

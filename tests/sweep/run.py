@@ -217,7 +217,7 @@ class Run:
             if judges("events are not posted twice", steady and at > SETTLED) and posters[1:]:
                 yield Complaint(at, f"repeated post: {name}, by {' and '.join(posters)}")
         for gone in fleet.ended(End.CRASHED):
-            saw = any(fleet.met_at(one, gone.key) < gone.ended_at for one in reporters)
+            saw = any(fleet.has_seen(one, gone) for one in reporters)
             if judges("crashes are posted", saw) and not fleet.posts[gone.key]:
                 yield Complaint(gone.ended_at, f"lost post: the crash of {gone.key}")
 
