@@ -1,6 +1,7 @@
 """A plan of a run: the machines, their configuration, and what happens to them."""
 
 from dataclasses import dataclass, field
+from itertools import permutations
 from math import inf
 from random import Random
 from typing import NamedTuple
@@ -22,6 +23,8 @@ WARM_UP = 15.0
 """Seconds before the first fault."""
 TURN = 10
 """Seconds between two turns of a job."""
+FOUND = 10.0
+"""Seconds in which the others find a node that has crashed and started again."""
 DRIFT = 0.0025
 """By how much a clock may be fast or slow: two differ by as much as the leases tolerate."""
 NAME = "cluster.test"
@@ -144,7 +147,7 @@ class Plan:
         Nothing that it has or can reach tells it that there is a cluster. A node that has crashed
         is found by the others, unless it meets a second such node first.
         """
-        outages, starts = [], []
+        outages, starts, sought = [], [], []
         for step in self.steps:
             match step:
                 case Fault(at=at, kind=Kind.CRASH | Kind.LEAVE, who=who):
@@ -154,10 +157,18 @@ class Plan:
                 case Action(at, "restart", who):
                     outages.append((who, 0.0, at))
                     starts.append(at)
+                case Action(at, "restart_daemon", (key, lasts)) if not self.snapshots:
+                    sought.append(((key,), at, at + lasts))
                 case Fault(at=at, kind=kind, who=who, lasts=lasts) if kind is not Kind.TAG:
                     outages.append((who, at, at + lasts))
                     if kind is Kind.RETURN or (kind is Kind.MASS_RESTART and not self.snapshots):
                         starts.append(at + lasts)
+                    elif kind is Kind.STALE_DISK or (kind is Kind.BOUNCE and not self.snapshots):
+                        sought.append((who, at, at + lasts))
+        for (first, since, back), (second, _, at) in permutations(sought, 2):
+            if first != second and back <= at <= back + FOUND:
+                outages += [(first, since, at), (second, at, at)]
+                starts.append(at)
         return any(
             {key for who, since, until in outages if since <= at <= until for key in who}
             >= set(self.join)
