@@ -66,7 +66,7 @@ class ClusterJoin:
         self._answered = 0
         """How many addresses answered them."""
         self._mdns: Mdns | None = None
-        self._is_stopped = False
+        self._is_stopped = self._has_met = False
         # What runs in the background; kept here because each Deferred must have an owner.
         self._looking: Deferred[None] | None = None
         self._joining_found: Deferred[None]
@@ -127,7 +127,7 @@ class ClusterJoin:
             await self._bootstrap_if_first()
         while config.retry_join and not self._is_over():
             try:
-                await self._join(config.retry_join)
+                await self._join(config.retry_join, is_retry=attempts > 0)
                 await self._bootstrap_if_first()
                 return
             except CommandError as error:
@@ -211,8 +211,11 @@ class ClusterJoin:
                 _log.debug("looking for %s again: %s", text, error)
         return addresses
 
-    async def _join(self, targets: Sequence[str]) -> None:
-        replay = self._config.replay_on_join
+    async def _join(self, targets: Sequence[str], *, is_retry: bool = False) -> None:
+        # n1 restarts during a partition, and rejoins n2 from its snapshot. Its seeds answer a
+        # minute later. The events that they have sent meanwhile are not past ones for n1.
+        is_member = is_retry and self._has_met and not self._agent.awaits_others
+        replay = self._config.replay_on_join or is_member
         self._tried_at = self._reactor.seconds()
         _log.info("Joining cluster...(replay: %s)", str(replay).lower())
         texts, failures = [], []
@@ -253,6 +256,7 @@ class ClusterJoin:
         if not self._others:
             return
         self._unsubscribe()
+        self._has_met = True
         config = self._config
         is_stale = self._reactor.seconds() > self._tried_at + config.gossip.probe_timeout
         if is_stale and self._agent.awaits_others and not self._is_over():
