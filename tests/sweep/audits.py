@@ -42,6 +42,13 @@ class Span:
     until: float = inf
     has_failed: bool = False
 
+    def runs(self, programs, what):
+        """Return the runs of one program that began on the same machine during this time."""
+        return [
+            run for run in programs
+            if (run.who, run.what) == (self.who, what) and self.since <= run.since < self.until
+        ]  # fmt: skip
+
 
 class Audit:
     def __init__(self, truth, end, shares=None):
@@ -117,7 +124,9 @@ class Audit:
                 is_judged = not exempt(reader, now)
                 has_company = any(one != reader and one not in unsettled for one in members)
                 is_well = is_judged and now > STARTUP and reader not in unsettled and has_company
-                if is_well and listed is None:
+                # No empty file is written.
+                has_list = reader in servers or not unsettled.issuperset(backends)
+                if is_well and has_list and listed is None:
                     yield Complaint(now, f"no answer: {reader} is well, but lists no backends")
                 may_be_last = reader not in servers and able.isdisjoint(backends)
                 can_drop = is_judged and {reader} < able and not may_be_last  # no file is emptied

@@ -85,12 +85,14 @@ class Ownership:
 
     def _overrun_at(self, held):
         """Return when a stop that failed has had its time: `timeout`, if the voters hear of it."""
-        stops = [one for one in self._runs(held, "lost") if one.has_failed]
+        stops = [one for one in held.runs(self._fleet.programs, "lost") if one.has_failed]
         if not stops:
             return inf
         began = stops[0].since
         # `allowance` is for the whole group, whose follower stops first.
-        followers = [one.since for one in self._runs(held, "down") if one.since <= began]
+        followers = [
+            one.since for one in held.runs(self._fleet.programs, "down") if one.since <= began
+        ]
         group_began = max(followers) if followers and began - max(followers) < ALLOWANCE else began
         for since, until in self._periods:
             if until > began and since < began + TIMEOUT and not self._has_quorum(held.who, since):
@@ -180,7 +182,7 @@ class Ownership:
         """A fit holder lets go only for an operator or a better candidate, who starts at once."""
         judges = self._shares.judges
         for held in self._fleet.holdings:
-            stops = self._runs(held, "lost")
+            stops = held.runs(self._fleet.programs, "lost")
             if not stops:
                 continue
             at, key = stops[0].since, held.who
@@ -315,12 +317,6 @@ class Ownership:
     def _mishap(self, kind, key, time):
         current = (one for one in self._mishaps if one.since <= time < one.until)
         return next((one for one in current if (one.kind, one.who) == (kind, key)), None)
-
-    def _runs(self, held, program):
-        return [
-            run for run in self._fleet.programs
-            if (run.who, run.what) == (held.who, program) and held.since <= run.since < held.until
-        ]  # fmt: skip
 
     def _count(self, check, parts, seconds):
         judged = sum(until - since for since, until in parts)

@@ -3,6 +3,7 @@
 import os
 import re
 import traceback
+from dataclasses import replace
 from datetime import datetime
 from hashlib import sha256
 from itertools import combinations, product
@@ -23,7 +24,7 @@ from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
 from tests.sweep.mishaps import DISK, MAINTENANCE
 from tests.sweep.outputs import File
-from tests.sweep.ownership import Ownership
+from tests.sweep.ownership import TIMEOUT, Ownership
 from tests.sweep.plan import TURN, WARM_UP
 from tests.sweep.stand_ins import logging_to
 
@@ -115,7 +116,8 @@ class Run:
             yield from Ownership(fleet, self._truth(), self.shares, order).complaints()
         else:
             programs = plan.takes["gained"] + plan.takes["lost"]
-            yield from audit.two_holders(fleet.holdings, has_quorum=False, programs=programs)
+            holdings = list(map(self._until_given_up, fleet.holdings))
+            yield from audit.two_holders(holdings, has_quorum=False, programs=programs)
             partial = [spell for one in fleet.mishaps.all for spell in one.spells()]
             out = [one for one in fleet.mishaps.all if one.excludes(plan)]
             yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum, partial, out)
@@ -125,6 +127,12 @@ class Run:
         for at, record in fleet.log:
             if "Traceback" in (details := details_of(record) or ""):
                 yield Complaint(at, f"error: {record.name}: {record.getMessage()}\n{details}")
+
+    def _until_given_up(self, held):
+        """A stop that has failed keeps other members waiting for `timeout`, and no longer."""
+        stops = held.runs(self.fleet.programs, "lost")
+        limits = [one.since + TIMEOUT for one in stops if one.has_failed]
+        return replace(held, until=min([held.until, *limits]))
 
     def _unsettled(self, audit):
         """Yield what must be put right in the end. The run goes on until there is nothing."""

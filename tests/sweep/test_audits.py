@@ -64,6 +64,12 @@ def test_a_list_has_the_healthy_backends_and_no_dead_one(history, listed, expect
     assert kinds(Audit(truth(*history), 100).backends(listings, ["b", "c"], ABC)) == expected
 
 
+@pytest.mark.parametrize(("servers", "expected"), [((), set()), (["a"], {"no answer"})])
+def test_only_a_file_may_be_missing_when_no_backend_is_left(servers, expected):
+    audit = Audit(truth((10, "c", "crashed")), 100)
+    assert kinds(audit.backends([(90, {"a": None})], ["c"], ABC, servers=servers)) == expected
+
+
 @pytest.mark.parametrize(("servers", "expected"), [((), set()), (["a"], {"dead backend"})])
 def test_only_a_file_may_keep_the_last_backend_when_it_is_dead(servers, expected):
     audit = Audit(truth((30, "c", "crashed")), 100)
