@@ -70,7 +70,7 @@ class _Entry(Struct):
 
 
 class RememberedRequest(Struct):
-    """A request that stood when the voter stopped."""
+    """The last ballot of a session when the voter stopped; its request may have ended."""
 
     member: bytes
     session: int
@@ -176,11 +176,10 @@ class Voter:
             requests = [
                 RememberedRequest(
                     member.encode("utf-8", "surrogateescape"), session, request.number,
-                    min(request.until - now, DURATION_MAX),
+                    min(max(0.0, request.until - now), DURATION_MAX),
                 )
                 for (member, session), request in entry.requests.items()
-                # This node's own bids end with its process.
-                if request.until > now and (member != self._name or request.has_held)
+                if self._is_remembered(now, member, request)
             ]  # fmt: skip
             if requests or entry.knows_holder:
                 keys.append(RememberedKey(key, entry.knows_holder, requests))
@@ -198,6 +197,13 @@ class Voter:
                 entry.requests[member, request.session] = _Request(
                     request.number, until, arrived_at=stopped_at
                 )
+
+    def _is_remembered(self, now: float, member: str, request: _Request) -> bool:
+        if member == self._name:  # its bids end with its process
+            return request.until > now and request.has_held
+        # n1 stops while n2 is starting. n2 later gives the lease back and leaves. When n1 returns
+        # with that request, only this voter can tell it that the request has ended.
+        return not request.is_refused
 
     def _entry(self, now: float, key: bytes) -> _Entry:
         entries = self._entries

@@ -172,6 +172,7 @@ def _memory(memory):
             *(
                 (it.member, it.session, it.number // STAGE, _left(0, it.remaining))
                 for it in key.requests
+                if it.remaining or it.number >= 2 * STAGE
             ),
         )
         for key in memory.keys
