@@ -208,7 +208,8 @@ class Ownership:
         if (gap := successor.since - held.until) > HANDOVER:
             yield Complaint(held.until, f"slow handover: {gap:.2f} s after {held.who}")
         elif (scores := self._plan.scores) and not self._is_moved(held.until):
-            able = [key for key in self._voters if self._is_able(key, held.until - REACTION)]
+            times = held.until - REACTION, held.until
+            able = [key for key in self._voters if all(self._is_able(key, at) for at in times)]
             best = max((key for key in able if key != held.who), key=scores.get, default=None)
             if best and scores[best] > scores[successor.who]:
                 yield Complaint(held.until, f"wrong successor: {successor.who}, not {best}")
