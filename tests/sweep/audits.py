@@ -148,7 +148,7 @@ class Audit:
                 if listed is not None:
                     had[reader] = listed
 
-    def turns(self, runs, missed, candidates):
+    def turns(self, runs, missed, candidates, full_disks=()):
         """Each turn of a `once` job runs once; after a fault twice, or it is logged as missed.
 
         `runs`: for the time of each turn, when it was run and by which machine.
@@ -175,8 +175,17 @@ class Audit:
             is_single = judges(
                 "turns of a job: not twice", is_orderly or not (is_split or len(absent) > 1)
             )
-            if (is_single and len(machines) > 1) or len(set(machines)) < len(machines):
+            is_own_repeat = any(
+                who == other and not self._has_forgotten(who, first, second, full_disks)
+                for (first, who), (second, other) in combinations(its_runs, 2)
+            )
+            if (is_single and len(machines) > 1) or is_own_repeat:
                 yield Complaint(at, f"repeated turn: {' and '.join(machines)} run it")
+
+    def _has_forgotten(self, key, at, by, full_disks):
+        """Whether a machine could not save what it did at a time, and has since restarted."""
+        is_unsaved = any(one.who == key and one.since <= at < one.until for one in full_disks)
+        return is_unsaved and key in self.truth.ailing(at, by, DOWN)
 
     def overlaps(self, runs):
         """A job does not overlap itself on a machine."""

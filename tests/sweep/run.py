@@ -151,7 +151,8 @@ class Run:
             can_know = healthy and len(up) > 1
             if audit.shares.judges("lists are exact in the end", can_know) and listed != healthy:
                 yield Complaint(now, f"list in the end: {reader} has {listed and sorted(listed)}")
-        yield from audit.turns(*self._turns(), plan.candidates)
+        full_disks = [one for one in fleet.mishaps.all if one.kind == DISK]
+        yield from audit.turns(*self._turns(), plan.candidates, full_disks)
         heard = {process: _heard(process) for process in fleet.started}
         for check in self._posts, self._new_events, self._old_events:
             yield from check(audit, heard)

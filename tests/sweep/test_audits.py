@@ -104,6 +104,13 @@ def test_only_an_earlier_split_explains_a_second_run_of_a_turn(history, is_wrong
     assert kinds(found) == ({"repeated turn"} if is_wrong else set())
 
 
+@pytest.mark.parametrize(("whose", "expected"), [("a", set()), ("b", {"repeated turn"})])
+def test_only_a_machine_that_could_not_save_may_repeat_its_own_turn(whose, expected):
+    history = [(25, "b c", "are cut off"), (32, "a", "crashed"), (33, "a", "starts again")]
+    audit, runs = Audit(truth(*history), 100), {30: [(30, "a"), (34, "a")]}
+    assert kinds(audit.turns(runs, set(), ABC, [Span(whose, "full disk", 10)])) == expected
+
+
 @pytest.mark.parametrize(("cut_at", "expected"), [(5, set()), (50, {"repeated turn"})])
 def test_a_machine_that_was_cut_off_from_a_pair_may_repeat_a_turn(cut_at, expected):
     history = [(1, "c", "crashed"), (10, "c", "starts again"), (cut_at, "a", "are cut off")]
