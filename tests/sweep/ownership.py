@@ -23,6 +23,8 @@ MEETING = 1.5
 """Seconds for which a daemon's join may go on if one of its addresses is silent."""
 HANDOVER = 0.3
 """Seconds that count as one round trip."""
+STEP = LEASE / 16
+"""Seconds for which a candidate lets a better one go first. One of them fits into `HANDOVER`."""
 UNRELIABLE = frozenset({Kind.LOSS, Kind.SLOW, Kind.JUMBLE})
 """While these last, nobody can say which machines exchange packets in time."""
 HARMLESS = DOWN | {MAINTENANCE, Kind.NO_STREAMS}
@@ -113,10 +115,15 @@ class Ownership:
             judged.append((since, until))
             served = list(self._served(since))
             for start, end in without((due, until), served):
-                if start == due or end - start > HANDOVER:
+                if start == due or end - start > self._longest_handover(able, since):
                     why = f"for {end - start:.2f} s too long, though {able[0]} has a quorum"
                     yield Complaint(start, f"no holder: {why}")
         self._count("seconds with a quorum: there is a holder", judged, seconds)
+
+    def _longest_handover(self, able, time):
+        """A successor waits a step for each silent candidate, and one more if that is new to it."""
+        silent = max(sum(not self._links(key, it, time) for it in self._voters) for key in able)
+        return HANDOVER + STEP * silent
 
     def _served(self, time):
         """Yield when the machines hold that may have a quorum at this time."""
