@@ -176,16 +176,18 @@ class Audit:
                 "turns of a job: not twice", is_orderly or not (is_split or len(absent) > 1)
             )
             is_own_repeat = any(
-                who == other and not self._has_forgotten(who, first, second, full_disks)
+                who == other and not self._is_forgotten(who, first, second, full_disks, candidates)
                 for (first, who), (second, other) in combinations(its_runs, 2)
             )
             if (is_single and len(machines) > 1) or is_own_repeat:
                 yield Complaint(at, f"repeated turn: {' and '.join(machines)} run it")
 
-    def _has_forgotten(self, key, at, by, full_disks):
-        """Whether a machine could not save what it did at a time, and has since restarted."""
+    def _is_forgotten(self, key, at, by, full_disks, candidates):
+        """Whether a machine could neither save a run nor tell of it, and has since restarted."""
         is_unsaved = any(one.who == key and one.since <= at < one.until for one in full_disks)
-        return is_unsaved and key in self.truth.ailing(at, by, DOWN)
+        silent = self.truth.ailing(at, at, SILENT)
+        is_alone = key in silent or set(candidates) <= {key, *silent}
+        return is_unsaved and is_alone and key in self.truth.ailing(at, by, DOWN)
 
     def overlaps(self, runs):
         """A job does not overlap itself on a machine."""

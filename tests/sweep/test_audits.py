@@ -104,9 +104,12 @@ def test_only_an_earlier_split_explains_a_second_run_of_a_turn(history, is_wrong
     assert kinds(found) == ({"repeated turn"} if is_wrong else set())
 
 
-@pytest.mark.parametrize(("whose", "expected"), [("a", set()), ("b", {"repeated turn"})])
-def test_only_a_machine_that_could_not_save_may_repeat_its_own_turn(whose, expected):
-    history = [(25, "b c", "are cut off"), (32, "a", "crashed"), (33, "a", "starts again")]
+@pytest.mark.parametrize(
+    ("whose", "cut_at", "expected"),
+    [("a", 25, set()), ("b", 25, {"repeated turn"}), ("a", 31, {"repeated turn"})],
+)
+def test_a_machine_may_repeat_only_a_turn_that_it_could_not_save_or_tell(whose, cut_at, expected):
+    history = [(cut_at, "b c", "are cut off"), (32, "a", "crashed"), (33, "a", "starts again")]
     audit, runs = Audit(truth(*history), 100), {30: [(30, "a"), (34, "a")]}
     assert kinds(audit.turns(runs, set(), ABC, [Span(whose, "full disk", 10)])) == expected
 
