@@ -300,7 +300,7 @@ class MemberTable:
         self._order = [peer for peer in self._order if peer.name in self._peers]
 
     def note_end(self, name: str) -> None:
-        """A peer tells of the end of a member that this node may never have known."""
+        """A peer lists a member as failed or left that this node may never have known."""
         if name not in self._peers and name not in self.tombstones and name_fault(name) is None:
             self.tombstones[name] = 0
 

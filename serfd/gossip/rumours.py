@@ -174,11 +174,7 @@ class Rumours:
     def dead(self, rumour: Dead, source: Address, watchers: Sequence[str] = ()) -> None:
         """A member is said to be dead or, by itself, to have left. `watchers`: those who agree."""
         held = self._table.get(rumour.node)
-        if held is None:
-            # n2 was suspected when this node joined, so this node has never listed it.
-            self._table.note_end(rumour.node)
-            return
-        if not held.is_present:
+        if held is None or not held.is_present:
             return  # Most rumours are copies.
         if self.conflicts.take_death_notice(rumour):
             return
