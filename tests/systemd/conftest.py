@@ -22,7 +22,8 @@ sed -i 's/^__version__ = .*/__version__ = "999.0"/' serfd/__init__.py
 
 CLEAN = """
 systemctl kill --signal=KILL serf || true  # it would leave the cluster, which takes seconds
-systemctl stop serfd serf polkit
+systemctl stop serfd serf
+systemctl stop polkit  # only now: it cannot start while its stop is queued, and serfd may need it
 systemctl reset-failed
 rm -rf /var/lib/serfd
 """

@@ -113,8 +113,9 @@ def test_haproxy_follows_the_members(one: Machine, two: Machine) -> None:
     one.run("systemctl start serfd")
     two.configure('start_join = ["10.9.0.1"]\ntags = { role = "web", port = "80" }')
     two.run("systemctl start serfd")
-    one.until("grep 10.9.0.2 /etc/haproxy/haproxy.cfg")
-    one.until("journalctl --unit haproxy | grep 'Reloaded haproxy'")
+    one.until("grep -w 10.9.0.2:80 /etc/haproxy/haproxy.cfg")
+    since_its_start = "INVOCATION_ID=$(systemctl show -P InvocationID haproxy)"
+    one.until(f"journalctl {since_its_start} | grep 'Reloaded haproxy'")
 
 
 def test_the_hosts_file_lists_the_members(one: Machine) -> None:
