@@ -104,7 +104,8 @@ class Merge:
         """Merges the state of the layer above, step by step; set once every member is merged."""
         self.is_news = is_news
         self.present_there: list[str] = []
-        """The members that the peer lists as alive or suspect. A set would take 50 bytes each."""
+        """The members that the peer lists as alive, and the known ones that it suspects. A set
+        would take 50 bytes each."""
         self.disputes: list[Dispute] = []
         """About the members that the state would revive; the merge ends when they are decided."""
 
@@ -318,7 +319,8 @@ class Merges:
         source = merge.peer
         if merge.asked and (s.incarnation >= LEAP_MAX or self._table.has_leapt):
             self._rumours.answered(s.name, s.incarnation, source)
-        if s.state <= State.SUSPECT:
+        # An unknown suspect counts as gone: it gets no entry, so its end would pass unnoticed.
+        if s.state == State.ALIVE or (s.state == State.SUSPECT and self._table.get(s.name)):
             merge.present_there.append(s.name)
         match s.state:
             case State.ALIVE:
