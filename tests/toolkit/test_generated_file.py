@@ -386,6 +386,7 @@ def test_the_temporary_file_matches_no_glob_for_configurations(generated):
     (name,) = one.others
     assert name.startswith(".")
     assert Path(name).suffix == ".tmp"
+    one.programs.one().done.callback(exited())
 
 
 @pytest.mark.parametrize(
