@@ -137,6 +137,7 @@ class Plugin:
                 self._once[name] = OnceJob(
                     self._agent, name, job, file=self._file(name, "json"), now=self._now,
                     begin=partial(self._begin_occurrence, name), missed=partial(self._missed, name),
+                    pid_file=str(self._file(name, "pid")),
                 )  # fmt: skip
                 self._keep(self._once[name].file)
             elif job.runs_at_boot:

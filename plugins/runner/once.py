@@ -54,10 +54,12 @@ class OnceJob:
         now: Callable[[], float],
         begin: Callable[[float], None],
         missed: Callable[[list[float], str], None],
+        pid_file: str = "",
     ) -> None:
         """`begin(time)` runs an occurrence; `missed(times, why)` reports those that do not run."""
         self._agent, self._name, self._job, self._path = agent, name, job, file
         self._now, self._begin, self._missed = now, begin, missed
+        self._pid_file = pid_file
         self._schedule = f"{job.every:.0f} {job.cron} {job.timezone}"
         self._running_since: float | None = None
         """When the current run began, on the reactor's clock."""
@@ -126,9 +128,9 @@ class OnceJob:
         if due > now:
             self._raise_mark(now)
             return due - now
-        if self._running_since is not None:
+        if (seconds := self._running_for()) is not None:
             # A run that only began late delays the next occurrence; one that is too long costs it.
-            if self._agent.reactor.seconds() - self._running_since >= job.next_time(due) - due:
+            if seconds >= job.next_time(due) - due:
                 self._skip(due, now, "it is still running")
             return 1.0
         if not (self._may_act() and self._is_confirmed()):
@@ -142,6 +144,14 @@ class OnceJob:
             self._raise_mark(due, int(due))
             self._begin(due)
         return 0.0
+
+    def _running_for(self) -> float | None:
+        """Return the age of this member's run, also of one from before a restart or reload."""
+        if self._running_since is not None:
+            return float(self._agent.reactor.seconds()) - self._running_since
+        seconds = self._agent.running_for(self._pid_file) if self._pid_file else None
+        # Such a program has no timer any more: only an attempt to run the job ends it when overdue.
+        return seconds if seconds is not None and seconds <= self._job.timeout else None
 
     def _pass_unleased(self, now: float) -> None:
         """Move the watermark past the time in which a member of 0.2.0, which leaves none, ran it.

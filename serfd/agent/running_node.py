@@ -30,6 +30,7 @@ from serfd.problems import NodeProblem
 from serfd.serf.node_view import NodeView
 from serfd.storage.state_file import StateFile
 from serfd.storage.tags_file import encode_tags_file
+from serfd.subprocesses.pid_file import running_for
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.text import cut, escape_line
 
@@ -205,6 +206,10 @@ class RunningNode(NodeView):
             output_max=output_max,
             pid_file=pid_file,
         )
+
+    def running_for(self, pid_file: str) -> float | None:
+        """Return the age in seconds of the program with this file; None if it has ended."""
+        return running_for(pid_file)
 
     def publish(self, event: Event) -> None:
         """Pass an event to all listeners, even if one of them raises. Called by the driver."""

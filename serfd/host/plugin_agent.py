@@ -219,6 +219,13 @@ class PluginAgent(ClusterAgent):
             pid_file=pid_file,
         )
 
+    def running_for(self, pid_file: str) -> float | None:
+        """Return for how many seconds the last program with this `pid_file` has been running.
+
+        None if it has ended. It may have been started before a restart or reload.
+        """
+        return self._agent.running_for(pid_file)
+
     @cached_property
     def _environment(self) -> Mapping[str, str]:
         """The daemon's environment as programs get it."""

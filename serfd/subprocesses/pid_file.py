@@ -12,8 +12,17 @@ import signal
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 _log = logging.getLogger(__name__)
+
+
+class _Program(NamedTuple):
+    pid: int
+    deadline: float
+    """On the monotonic clock."""
+    started_at: float
+    """Seconds since the machine's boot."""
 
 
 def remember(file: str, pid: int, timeout: float | None) -> None:
@@ -27,13 +36,9 @@ def remember(file: str, pid: int, timeout: float | None) -> None:
 
 def check_ended(file: str, kill_after: float) -> None:
     """Raise BlockingIOError if the program still runs; signal its group if it is overdue."""
-    try:
-        _, number, deadline, birth = Path(file).read_text().split()
-        pid, overdue = int(number), time.monotonic() - float(deadline)
-    except (FileNotFoundError, ValueError):  # ValueError: it had ended, or the power failed
+    if (program := _running(file)) is None:
         return
-    if _birth(pid) != birth:
-        return
+    pid, overdue = program.pid, time.monotonic() - program.deadline
     why = f"it is still running, as process {pid}"
     if overdue > 0:
         with suppress(OSError):
@@ -42,12 +47,31 @@ def check_ended(file: str, kill_after: float) -> None:
     raise BlockingIOError(errno.EAGAIN, why)
 
 
+def running_for(file: str) -> float | None:
+    """Return the seconds since the program started; None unless it is known to be running."""
+    try:
+        program = _running(file)
+    except OSError:  # the next attempt to start it reports the cause
+        return None
+    return None if program is None else time.clock_gettime(time.CLOCK_BOOTTIME) - program.started_at
+
+
 def boot_id() -> str:
     """Return what identifies this boot of the machine; nothing if a sandbox hides it."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
         return ""
+
+
+def _running(file: str) -> _Program | None:
+    try:
+        _, pid, deadline, birth = Path(file).read_text().split()
+        ticks = int(birth.rpartition("/")[2])
+        program = _Program(int(pid), float(deadline), ticks / os.sysconf("SC_CLK_TCK"))
+    except (FileNotFoundError, ValueError):  # ValueError: it had ended, or the power failed
+        return None
+    return program if _birth(program.pid) == birth else None
 
 
 def _birth(pid: int) -> str:

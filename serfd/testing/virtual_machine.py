@@ -19,6 +19,7 @@ from serfd.config.settings import Config
 from serfd.net.reactor import MonotonicReactor
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
+from serfd.subprocesses.pid_file import running_for
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.testing.virtual_driver import VirtualDriver
 from serfd.testing.virtual_reactor import VirtualReactor
@@ -96,6 +97,10 @@ class VirtualMachine:
         self._seconds_in_programs += monotonic() - started
         return result
 
+    def running_for(self, pid_file: str) -> float | None:
+        """Like `Agent.running_for`, in real seconds."""
+        return running_for(pid_file)
+
     def end(self) -> None:
         """Cancel all timers, fail the commands in progress, and end the threads."""
         self.reactor.end()
@@ -131,6 +136,10 @@ class VirtualAgent(Agent):
     def run(self, argv: Sequence[str], **options: Any) -> "Deferred[ProcessResult]":
         """Let the machine run a program."""
         return self._machine.run_program(argv, **options)
+
+    def running_for(self, pid_file: str) -> float | None:
+        """Ask the machine about a program."""
+        return self._machine.running_for(pid_file)
 
 
 @cache

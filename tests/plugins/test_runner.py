@@ -590,6 +590,30 @@ def test_a_program_from_before_a_restart_is_waited_for_until_its_timeout(serf_cl
     assert answers(cluster, b'{"job": "work"}')["n1"]["exit"] == 0
 
 
+def test_an_occurrence_waits_for_a_late_run_from_before_a_restart(serf_cluster):
+    cluster = serf_cluster(1)
+    (runner,) = load(cluster, every="10m", once=True, timeout="1h")
+    cluster.run(595 - cluster.now)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as left:
+        remember(runner._file("work", "pid"), left.pid, 3600)
+        cluster.run(30)
+        assert runs(cluster) == 0
+    cluster.run(2)
+    assert runs(cluster) == 1
+    assert "has missed" not in cluster.log
+
+
+def test_an_occurrence_ends_an_overdue_run_from_before_a_restart(serf_cluster):
+    cluster = serf_cluster(1)
+    job = {"command": ["true"], "every": "10m", "once": True, "timeout": "1ms"}
+    plugin = cluster.load("runner", jobs={"work": job})
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0) as left:
+        remember(plugin._file("work", "pid"), left.pid, -1)
+        cluster.run(610)
+        assert "ended now because of its timeout" in cluster.log
+        assert left.wait(60) < 0
+
+
 def test_a_job_runs_only_on_members_with_its_tags(serf_cluster):
     cluster = serf_cluster(3)
     cluster.update_tags("n2", role="web")

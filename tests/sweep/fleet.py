@@ -73,10 +73,14 @@ class Machine:
                 self._fleet.record.note(self.name, "lists", shown or "(nothing)")
         return self.listed
 
+    def running_for(self, pid_file):
+        last = self._by_pid_file.get(pid_file)
+        return self._fleet.now - last.since if last and last.until == inf else None
+
     def run(self, program, pid_file, timeout):
         """Run a program on virtual time. It goes on while the daemon is paused or dead."""
         fleet, reactor = self._fleet, self.daemon.reactor
-        if pid_file and (last := self._by_pid_file.get(pid_file)) and last.until == inf:
+        if pid_file and self.running_for(pid_file) is not None:
             return fail(BlockingIOError(EAGAIN, "it is still running"))
         span = self._by_pid_file[pid_file] = Span(self.name, program, fleet.now)
         fleet.programs.append(span)

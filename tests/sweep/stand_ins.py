@@ -41,6 +41,9 @@ class SweptMachine(VirtualMachine):
     def run_program(self, argv, pid_file="", timeout=None, **_):
         return self.cluster.machines[self.process.key].run(argv[0], pid_file, timeout)
 
+    def running_for(self, pid_file):
+        return self.cluster.machines[self.process.key].running_for(pid_file)
+
 
 class _Reactor(VirtualReactor):
     def __init__(self, fleet, name):

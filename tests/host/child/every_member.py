@@ -83,6 +83,7 @@ USES = {
     "uptime wall_clock": lambda a: (0 < a.uptime < 600, a.wall_clock() > 1e9),
     "random reactor state_dir": lambda a: (type(a.random), type(a.reactor), a.state_dir.is_dir()),
     "in_thread": lambda a: a.in_thread(lambda: (a.me.name, dict(a.tags))),
+    "running_for": lambda a: a.running_for("/missing"),
     "run": lambda a: asyncio.gather(
         a.run(["cat"], stdin=bytes(1 << 20)).addCallback(lambda ran: len(ran.stdout)),
         refusal(a.run(["/missing"])),
