@@ -34,6 +34,8 @@ RESTORED = 60.0
 """Seconds in which a generated file comes back without a reload."""
 SETTLED = 32.0
 """Seconds after which the first reporters rely on each other."""
+ECHO = 5.0
+"""Seconds after its start in which a node that has not joined ignores gossiped events."""
 _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
@@ -259,6 +261,12 @@ class Run:
             ]  # fmt: skip
             return all(knows(one, name, process.started_at) for one in others)
 
+        def had_nobody_to_ask(name, process):
+            """A node that cannot join takes gossiped events for new ones, or it would get none."""
+            at, start = heard[process].get(name, inf), process.started_at
+            blocks = audit.truth.during(start, start, {Kind.NO_STREAMS})
+            return any(process.key in it.who and start + ECHO <= at < it.until for it in blocks)
+
         for old, new in combinations(fleet.started, 2):
             if old.key != new.key:
                 continue
@@ -266,7 +274,7 @@ class Run:
             has_snapshot = self.plan.snapshots and old.key not in forgot
             for name, at in heard[old].items():
                 is_saved = has_snapshot and at + REACTION < old.ended_at
-                is_due = is_saved or is_past(name, new)
+                is_due = is_saved or (is_past(name, new) and not had_nobody_to_ask(name, new))
                 if judges("events are not handled again", is_due) and name in heard[new]:
                     yield Complaint(new.started_at, f"repeated event: {name} on {new.key}")
 
