@@ -251,6 +251,7 @@ class Lease:
     def adopt_terms(self, leader: "Lease", allowance: float) -> None:
         """Take over the quorum, term and witnesses of a group's leader."""
         self.set_leader(leader._name)
+        self._listing.witnesses = leader._listing.witnesses
         self._term, self._witnesses, own = leader._term, leader._witnesses, self._state.terms
         self._state.terms = leader.terms._replace(
             allowance=allowance, memory=MARGIN * leader._term + allowance,

@@ -26,7 +26,7 @@ class LeaseReport:
         self._plugin, self._name, self._key = agent.plugin, name, key
         self._resources = agent.resources
         self._state, self._ranking = state, ranking
-        self._witnesses = tuple(sorted(witnesses))
+        self.witnesses = tuple(sorted(witnesses))
         self.leader = ""
         """The leader of the resource's group, if it follows another one."""
         self._session = 0
@@ -77,7 +77,7 @@ class LeaseReport:
             quorum=state.terms.quorum,
             voters=view.voters,
             answering=self._answering(),
-            witnesses=self._witnesses,
+            witnesses=self.witnesses,
             hindrance=self._hindrance(members),
             is_moved=is_moved,
             returns_to=first if returns else "",

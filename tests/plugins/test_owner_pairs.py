@@ -13,6 +13,8 @@ from tests.plugins.test_owner_commands import (
     listed,
     move,
     problems,
+    resources,
+    result,
     starts,
 )
 from tests.plugins.test_runner import Runner, as_release_0_2_0
@@ -55,6 +57,16 @@ def test_a_witness_never_holds_even_with_the_plugin_and_the_tags(lamps):
         cluster.update_tags(name, role=None)
     cluster.run(30)
     assert (RUNNING, starts()) == (set(), [])
+
+
+def test_a_follower_is_listed_with_the_witness_of_its_leader(serf_cluster):
+    cluster = serf_cluster(3)
+    things = {"db": {"gained": "true", **WITNESSED}, "ip": {"gained": "true", "follows": "db"}}
+    cluster.load("owner", on=["n1", "n2"], things=things)
+    cluster.load(Bystander, on=["n3"])
+    cluster.run(15)
+    found = result(cluster, resources(cluster, "n3").survey()).resources
+    assert {each.name: each.witnesses for each in found} == {"db": ("n3",), "ip": ("n3",)}
 
 
 def test_a_witness_that_knows_no_ballots_does_not_count(lamps):
