@@ -197,11 +197,11 @@ class Fleet(Cluster):
             self.listings.append((self.now, lists))
 
     @staticmethod
-    def met_at(process):
-        """Return when a process first saw another member."""
+    def met_at(process, other=""):
+        """Return when a process first saw that other member, or any."""
         for at, event in process.events:
             if isinstance(event, MemberEvent) and any(
-                one.name != process.name for one in event.members
+                one.name != process.name and other in ("", one.name) for one in event.members
             ):
                 return at
         return inf

@@ -3,7 +3,7 @@
 They are judged by what the network, the machines and the programs really did.
 """
 
-from itertools import combinations, pairwise
+from itertools import combinations, pairwise, product
 from math import inf
 
 from serfd.sim.faults import Kind
@@ -47,15 +47,22 @@ class Ownership:
         times.update(at for one in fleet.moves for at in (one.since, one.until))
         times.update(one.ended_at for one in fleet.started if not one.is_running)
         times.update(at for one, at in fleet.joined_at.items() if one.key in self._voters)
-        # A voter answers only members that it knows, and a new daemon needs TCP to learn of them.
         self._joins = [
-            Span(one.key, "join", one.started_at, min(fleet.met_at(one), self._end_of(one)))
-            for one in fleet.started
-            if one.key in self._voters
+            Span(one.key, other, one.started_at, self._knows_at(one, other))
+            for one, other in product(fleet.started, self._voters)
+            if one.key in self._voters and one.key != other
         ]
+        """The times in which a new daemon cannot know another voter, and so does not answer it."""
         times.update(one.until for one in self._joins)
         self._periods = list(pairwise(sorted(times)))
         """The times in which no fault begins or ends."""
+
+    def _knows_at(self, process, other):
+        """A daemon knows all voters once it has joined, unless one of the two lacks TCP."""
+        met_at = self._fleet.met_at(process)
+        if {process.key, other} & self._truth.ailing(process.started_at, met_at, {Kind.NO_STREAMS}):
+            met_at = max(met_at, self._fleet.met_at(process, other))
+        return min(met_at, self._end_of(process))
 
     def _end_of(self, process):
         return self._end if process.is_running else process.ended_at
@@ -303,8 +310,10 @@ class Ownership:
     def _links(self, one, other, time, *, is_lucky=False):
         """Whether two machines' daemons run and exchange packets: surely, or at least with luck."""
         pair = {one, other}
-        is_joining = any(it.who in pair and it.since <= time < it.until for it in self._joins)
-        if is_joining and one != other and not is_lucky:
+        is_joining = any(
+            it.since <= time < it.until and {it.who, it.what} == pair for it in self._joins
+        )
+        if is_joining and not is_lucky:
             return False
         for spell in self._truth.during(time, time):
             if spell.until <= time or (spell.who and pair.isdisjoint(spell.who)):

@@ -37,7 +37,7 @@ def complaints(holdings, *faults, programs=(), bids=(), moves=(), shares=None, *
         happened=lambda what, about=None: [one for one in history if one.what == what],
         started=processes,
         joined_at=dict.fromkeys(processes, 0.0),
-        met_at=lambda process: plan["met_at"].get(process.key, 0.0),
+        met_at=lambda process, other="": plan["met_at"].get(process.key + other, 0.0),
         without_state={one for one in processes if one.key in plan.get("forgetful", ())},
         holdings=[Span(who, "db", since, until) for who, since, until in holdings],
         bids=bids,
@@ -193,6 +193,14 @@ def test_a_voter_that_has_not_joined_makes_no_quorum():
     holdings, crash = [("a", 1, 44)], (40, "b", "crashed")
     assert complaints(holdings, crash) == {"disturbed holder", "no holder"}
     assert not complaints(holdings, crash, met_at={"c": inf})
+
+
+def test_two_voters_that_cannot_learn_of_each_other_make_no_quorum():
+    holdings, crash = [("a", 1, 44)], (40, "b", "crashed")
+    no_tcp, strangers = (0, "a", "has streams that hang"), {"ca": inf}
+    assert complaints(holdings, no_tcp, crash) == {"disturbed holder", "no holder"}
+    assert complaints(holdings, crash, met_at=strangers) == {"disturbed holder", "no holder"}
+    assert not complaints(holdings, no_tcp, crash, met_at=strangers)
 
 
 def test_neither_a_witness_nor_a_drained_member_is_expected_to_hold():
