@@ -5,6 +5,7 @@ after the other, repeated until it succeeds.
 """
 
 import math
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -377,7 +378,7 @@ async def run_command(agent: PluginAgent, name: str, command: Command, timeout: 
 async def command_output(agent: PluginAgent, name: str, command: Command, timeout: float) -> bytes:
     """Like `run_command`, but return the end of what it has printed."""
     argv = argv_of(command)
-    shown = command if isinstance(command, str) else " ".join(argv)
+    shown = _without_arguments(command)
     shown = shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}..."
     try:
         result = await agent.run(argv, timeout=timeout, output_max=OUTPUT_MAX)
@@ -389,3 +390,11 @@ async def command_output(agent: PluginAgent, name: str, command: Command, timeou
         agent.logger.error("%s: %s", name, line)
     how = f"not finished after {timeout:g} s" if result.timed_out else result.status_text
     raise HolderError(f"{shown}: {how}")
+
+
+def _without_arguments(command: Command) -> str:
+    """Arguments may hold a token, and an error reaches the log and any member that asks."""
+    words = command.split() if isinstance(command, str) else command
+    if isinstance(command, str) and not re.match(r"\s*[\w./-]+(\s|$)", command):
+        return "its shell command"
+    return f"{words[0]} ..." if len(words) > 1 else words[0]

@@ -177,7 +177,7 @@ def test_a_command_that_fails_is_logged_and_repeated_until_it_succeeds(serf_clus
 @pytest.mark.parametrize(
     ("command", "why"),
     [
-        (["sleep", "600"], "sleep 600: not finished after 0.1 s"),
+        (["sleep", "600"], "sleep ...: not finished after 0.1 s"),
         (["/nowhere"], "/nowhere: No such file or directory"),
     ],
 )
@@ -187,6 +187,25 @@ def test_a_command_that_hangs_or_does_not_exist_is_logged(serf_cluster, command,
         cluster.load("owner", things={"backup": {"gained": command, "timeout": "100ms"}})
         cluster.settle()
     assert f"backup: cannot be taken: {why}; next attempt in 1 s" in cluster.log
+
+
+@pytest.mark.parametrize("key", ["gained", "rank"])
+@pytest.mark.parametrize(
+    ("command", "shown"),
+    [
+        (["false", "--token", "hunter2"], "false ..."),
+        ("/bin/false --token hunter2", "/bin/false ..."),
+        ("TOKEN=hunter2 false", "its shell command"),
+        ("false;TOKEN=hunter2 false", "its shell command"),
+    ],
+)
+def test_a_command_that_fails_is_named_without_its_arguments(serf_cluster, key, command, shown):
+    cluster = serf_cluster(2)
+    with cluster.errors_allowed():
+        cluster.load("owner", on=["n1", "n2"], things={"backup": {"gained": "true", key: command}})
+        cluster.run(15)
+    assert f"{shown}: exit status 1" in cluster.log
+    assert "hunter2" not in cluster.log
 
 
 @pytest.mark.parametrize(
