@@ -139,6 +139,12 @@ class OnceJob:
             self._skip(due, oldest, "catch_up has passed")
         elif due < (known := self._known_since(now)):
             self._skip(due, known, "a member that is away may have run it")
+        elif lease.is_announced_by_another(int(due)):
+            self._skip(due, due, "another holder was about to run it, and may have")
+        elif lease.announced != int(due):
+            # n1 gets its votes, is cut off, and begins. Its watermark never reaches n2.
+            self._asked_at = self._agent.reactor.seconds()
+            lease.announce(int(due))
         else:
             self._asked_at = -math.inf
             self._raise_mark(due, int(due))
@@ -201,6 +207,7 @@ class OnceJob:
         """Whether others have just answered: a holder that is cut off leaves the job to them."""
         if (now := self._agent.reactor.seconds()) > self._asked_at + PUNCTUAL:
             self._asked_at = now
+            self._lease.withdraw_announcement()  # the voters may hear a holder that hears nothing
         return self._lease.is_confirmed(self._asked_at)
 
     def _known_since(self, now: float) -> float:

@@ -77,6 +77,8 @@ class Ballot(Struct, frozen=True):
     waits_for: bytes = b""
     """A member whose request stands with the sender's own voter, which has not heard from it for
     long. Other voters may know that the request has ended."""
+    announced: int = 0
+    """The watermark of work that this session is about to begin, or has begun."""
     standing: Standing | None = None
     """Only for this node's own voter; it is not sent."""
 
@@ -105,6 +107,8 @@ class Vote(Struct, frozen=True):
     ended: tuple[Ended, ...] = ()
     """Other members' last ballots, if they request nothing now. From another node's voter, only
     those of the member that the ballot `waits_for`."""
+    announced: int = 0
+    """The first watermark above `mark` that another session has announced."""
     remaining: float = 0.0
     """Only from this node's own voter: seconds until the requests of all rivals have expired."""
     given_back_by: str = ""
@@ -131,6 +135,7 @@ class _WireVote(Struct, array_like=True):
     settings: bytes = b""
     leftovers: Annotated[tuple[Leftover, ...], Meta(max_length=RIVALS_MAX)] = ()
     ended: Annotated[tuple[Ended, ...], Meta(max_length=RIVALS_MAX)] = ()
+    announced: _Number = 0
 
 
 class _WireBallot(Struct, array_like=True):
@@ -145,6 +150,7 @@ class _WireBallot(Struct, array_like=True):
     chosen_for: Annotated[float, Meta(ge=0)] = 0.0
     ended: Annotated[tuple[Ended, ...], Meta(max_length=RIVALS_MAX)] = ()
     waits_for: bytes = b""
+    announced: _Number = 0
 
 
 def encode_ballot(ballot: Ballot) -> bytes:
@@ -162,7 +168,7 @@ def encode_vote(vote: Vote) -> bytes:
     wire = _WireVote(
         tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder,
         vote.mark_since, vote.role, vote.memory, as_bytes(vote.holder), vote.settings,
-        vote.leftovers, vote.ended,
+        vote.leftovers, vote.ended, vote.announced,
     )  # fmt: skip
     return _VERSION + msgpack.encode(wire)
 
@@ -182,7 +188,7 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     return Vote(
         voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,
         wire.mark_since, role, wire.memory, _name(wire.holder), wire.settings, wire.leftovers,
-        wire.ended,
+        wire.ended, wire.announced,
     )  # fmt: skip
 
 

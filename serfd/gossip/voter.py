@@ -38,6 +38,7 @@ class _Request(NamedTuple):
     is_refused: bool = False
     """Whether it was not kept here. It may stand with other voters, for an unknown time."""
     arrived_at: float = -math.inf
+    announced: int = 0
 
 
 class _Local(NamedTuple):
@@ -245,6 +246,7 @@ class Voter:
         entry.requests[own] = _Request(
             ballot.number, now + duration, ballot.is_holding, has_held, is_question, chosen_until,
             is_refused=ballot.duration > 0 and not duration, arrived_at=now,
+            announced=ballot.announced,
         )  # fmt: skip
 
     def _catch_up(self, now: float, entry: _Entry, ballot: Ballot) -> None:
@@ -253,7 +255,7 @@ class Voter:
             whose = member.decode("utf-8", "surrogateescape"), session
             request = entry.requests.get(whose)
             if request is not None and request.until > now and request.number < number:
-                entry.requests[whose] = _Request(number, now)
+                entry.requests[whose] = _Request(number, now, announced=request.announced)
 
     def _note_mark(self, now: float, entry: _Entry, ballot: Ballot) -> None:
         """Keep the highest watermark that can be right by the clock of the ballot's sender.
@@ -331,6 +333,7 @@ class Voter:
             settings=standing.settings,
             leftovers=tuple(leftovers)[:RIVALS_MAX],
             ended=self._ended(now, entry, member, ballot),
+            announced=_announced(entry, (member, ballot.session)),
             remaining=max(ahead.values(), default=now) - now,
             given_back_by=given_back_by,
             questions=tuple(questions) if member == self._name else (),
@@ -357,6 +360,12 @@ class Voter:
 def _is_in_charge(now: float, entry: _Entry, session: int) -> bool:
     local = entry.local.get(session)
     return local is not None and local.until > now and local.standing.is_in_charge
+
+
+def _announced(entry: _Entry, own: tuple[str, int]) -> int:
+    """An announcement outlasts its request: the work may have begun behind a broken link."""
+    marks = (request.announced for whose, request in entry.requests.items() if whose != own)
+    return min((mark for mark in marks if mark > entry.mark), default=0)
 
 
 def _chosen(now: float, entry: _Entry) -> str:

@@ -212,9 +212,30 @@ class Lease:
         state = self._state
         if not 0 < state.mark <= limit:
             state.mark, state.mark_since = 0, since if mark <= limit else 0
+            state.withdraw_announcement()
         state.mark = max(state.mark, mark if mark <= limit else 0)
         state.mark_max = limit
         self._step()
+
+    def announce(self, mark: int) -> None:
+        """Tell the voters of work that is about to begin; `is_confirmed` says when they know.
+
+        Then raise the watermark to `mark`, and begin. Letting go before that withdraws it.
+        """
+        self._state.announced = mark
+
+    def withdraw_announcement(self) -> None:
+        """Leave the announced work to any holder, unless the watermark has reached it."""
+        self._state.withdraw_announcement()
+
+    @property
+    def announced(self) -> int:
+        """The watermark that this node has announced last; 0 if that is withdrawn."""
+        return self._state.announced
+
+    def is_announced_by_another(self, mark: int) -> bool:
+        """Whether another holder may have begun this work without raising the watermark."""
+        return any(vote.announced == mark for vote in self._state.votes.values())
 
     @property
     def witnesses(self) -> dict[str, float | None]:

@@ -140,7 +140,7 @@ class LeaseState:
         """Until when a stop that has failed counts as running."""
         self.knows_resource = False
         """Whether it has started or stopped the resource, and so knows what runs on its machine."""
-        self.mark = self.mark_since = self.mark_max = 0
+        self.mark = self.mark_since = self.mark_max = self.announced = 0
         """The watermark, as in `Ballot`."""
         # Results.
         self.phase = Phase.IDLE
@@ -218,6 +218,11 @@ class LeaseState:
             self._requested.pop(vote.voter, None)
         if vote.voter in self.view.voters:
             self.heard[vote.voter] = Heard(vote, self._sent[number].at)
+
+    def withdraw_announcement(self) -> None:
+        """Let the next ballot say so if the announced work has not begun."""
+        if self.announced > self.mark:
+            self.announced = 0
 
     def advance(self, now: float) -> None:
         """Make the transitions that are due."""
@@ -439,6 +444,7 @@ class LeaseState:
             self._has_held, self._collisions = True, 0
             self._last_holder, self._given_back_at, self._woke_at = "", -math.inf, -math.inf
             return
+        self.withdraw_announcement()
         if not self._is_requesting():
             self._has_held = False
         self._begin_round()
@@ -682,7 +688,7 @@ class LeaseState:
             self._key, self._session, self._number, duration, self.mark,
             self.mark_max if duration else ANY_MARK, self.phase is Phase.HOLDING, self.mark_since,
             ended=(*self._missed_ends(), *self._ends_of_leftovers())[:RIVALS_MAX],
-            waits_for=self._awaited().encode("utf-8", "surrogateescape"),
+            waits_for=self._awaited().encode("utf-8", "surrogateescape"), announced=self.announced,
         )  # fmt: skip
         others = [name for name in self._receivers() if name != self.name]
         if duration:

@@ -16,6 +16,7 @@ LEASE_FIELDS = {
     "_surveyed_at", "_content", "_asked", "_requested", "_own", "_own_until", "_last_holder",
     "_given_back_at", "_free_since", "_able_since", "_collisions", "_collided_with", "_has_held",
     "_woke_at", "_questions", "_older_questions", "_granted", "knows_resource", "_overdue_at",
+    "announced",
 }  # fmt: skip
 """Those that have been considered here; a test compares them with the class. Some never change in
 the search, or only matter beside older releases, without a majority, or before a member has

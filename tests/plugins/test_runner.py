@@ -4,6 +4,7 @@ import hmac
 import json
 import os
 import subprocess
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from itertools import count, pairwise
 from random import Random
@@ -434,6 +435,39 @@ def test_a_member_that_is_cut_off_leaves_the_turns_to_the_others(serf_cluster, m
         cluster.run(60)
     cluster.run(230 - cluster.now)
     assert [at for at, _ in turns] == list(range(20, 230, 20))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("quorum", [0, "majority of 3"])
+@pytest.mark.parametrize(
+    ("fault", "after", "runs", "missed"),
+    [
+        ("mute", 0.15, 1, 0),  # the voters have confirmed the lease
+        ("mute", 0.35, 1, 1),  # they have the announcement, but never hear of the run
+        ("mute", 0.55, 1, 0),
+        ("deaf", -0.05, 1, 0),
+        ("deaf", 0.25, 1, 0),  # the holder withdraws its announcement
+        ("stop", 0.25, 1, 0),
+        ("fail", 0.35, 0, 1),
+    ],
+)
+def test_an_occurrence_runs_once_or_is_logged_whenever_its_holder_is_lost(
+    serf_cluster, monkeypatch, quorum, fault, after, runs, missed
+):
+    cluster = serf_cluster(3)
+    turns, owner = once(cluster, monkeypatch, quorum=quorum)
+    simulation, others = cluster.simulation, [name for name in cluster.names if name != owner]
+    with simulation.slow(owner, 0.1), ExitStack() as faults:
+        simulation.pass_time(60 + after - cluster.now)
+        if fault == "mute":
+            faults.enter_context(simulation.cut([owner], others))
+        elif fault == "deaf":
+            faults.enter_context(simulation.cut(others, [owner]))
+        else:
+            getattr(cluster, fault)(owner)
+        cluster.run(95 - cluster.now)
+    assert [at for at, _ in turns] == [20, 40, *[60] * runs, 80]
+    assert cluster.log.count("has missed") == missed
 
 
 @pytest.mark.parametrize(("size", "turns_alone"), [(2, 2), (3, 0)])
