@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
 from msgspec import Struct
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.selection import Selection
 from serfd.config.durations import Seconds
@@ -165,8 +165,11 @@ class Holder:
         self._cancel_retry: Callable[[], None] = lambda: None
         self.has_acted = False
         """Whether any step has succeeded."""
+        self._is_abandoned = False
+        """Whether a hook has given up waiting for the current step, which may outlast serfd."""
         if lease is not None:
             lease.set_acted(self, has_acted=False)
+            lease.when_abandoned(self._abandon)
 
     @property
     def state(self) -> str:
@@ -182,8 +185,8 @@ class Holder:
 
     @property
     def stuck_for(self) -> float:
-        """After a release has failed: the seconds for which the resource counts as running."""
-        if not self.error or self._stop_by is None:
+        """Seconds for which the resource counts as running after a failed or abandoned release."""
+        if not (self.error or self._is_abandoned) or self._stop_by is None:
             return 0.0
         return max(0.0, self._stop_by - float(self._agent.reactor.seconds()))
 
@@ -214,7 +217,16 @@ class Holder:
         if self._is_busy:
             done: Deferred[None] = Deferred()
             self._waiting.append(done)
-            await done
+            try:
+                await done
+            except CancelledError:
+                self._abandon()
+                raise
+
+    def _abandon(self) -> None:
+        if self._is_busy:
+            self._is_abandoned = True
+            self._use_lease()
 
     def _has_work(self) -> bool:
         return self._is_wanted is not self.is_held or (self._is_wanted and bool(self._repeated))
@@ -306,7 +318,7 @@ class Holder:
         self._stepped()
 
     def _done(self, result: Any) -> None:
-        self._is_busy = self._is_taking = False
+        self._is_busy = self._is_taking = self._is_abandoned = False
         self._use_lease()
         waiting, self._waiting = self._waiting, []
         for done in waiting:
@@ -362,8 +374,13 @@ class OwnedThings(dict[str, T], Generic[S, T]):
 async def _release(things: Sequence[OwnedThing]) -> None:
     for thing in things:
         await thing.owners.release()
-    for thing in things:
-        await thing.settled()
+    try:
+        for thing in things:
+            await thing.settled()
+    except CancelledError:
+        for thing in things:
+            thing.owners.abandon()
+        raise
 
 
 async def run_command(agent: PluginAgent, name: str, command: Command, timeout: float) -> None:

@@ -69,6 +69,7 @@ class Lease:
         self._work: dict[object, Work] = {}
         self._stuck: dict[object, float] = {}
         self._has_acted: dict[object, bool] = {}
+        self._when_abandoned: list[Callable[[], None]] = []
         self._is_superseded = False
         self._former: dict[str, float] = {}
         """Until when each of the latest former voters was one."""
@@ -124,6 +125,10 @@ class Lease:
         if (work, stuck_until) != (state.work, state.stuck_until):
             state.work, state.stuck_until = work, stuck_until
             self._step()
+
+    def when_abandoned(self, function: Callable[[], None]) -> None:
+        """Call a user's function if the plugin gives up waiting for the resource to stop."""
+        self._when_abandoned.append(function)
 
     def set_acted(self, user: object, *, has_acted: bool) -> None:
         """Report whether a user has ever started or stopped the resource with success.
@@ -322,6 +327,11 @@ class Lease:
         self.voting_since = min(self.voting_since, now) if is_voting else math.inf
         self._decided_by = min(self._decided_by, now + self._term / 2)
         self._step()
+
+    def abandon(self) -> None:
+        """Tell the users that the daemon may end before they have stopped."""
+        for function in self._when_abandoned:
+            function()
 
     def close(self) -> None:
         """Give the lease back when its users have stopped, and follow the resource no longer."""

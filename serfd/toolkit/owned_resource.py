@@ -103,6 +103,8 @@ class OwnedResource:
         )  # fmt: skip
         if settings.follows:
             self._lease.set_leader(settings.follows)
+        self._lease.when_abandoned(self._abandoned)
+        self._is_out_of_time = False
         self._holders: list[Holder] = []
         self._reported: bool | None = None
         self._is_fit: bool | None = None
@@ -204,6 +206,8 @@ class OwnedResource:
         all the same, so n1 must have stopped it by then.
         """
         terms = self._lease.terms
+        if self._is_out_of_time:
+            return -math.inf
         if not terms.quorum:
             return math.inf
         return self._lease.granted_until + (terms.allowance - self._stop_time) / 2
@@ -234,6 +238,12 @@ class OwnedResource:
             return
         for each in (self, *(other for other in resources if other.follows)):
             each._update()
+
+    def _abandoned(self) -> None:
+        """After the hook `stop`, nobody would stop a resource that still awaits a follower."""
+        if self._lease.view.is_closed:
+            self._is_out_of_time = True
+            self._update()
 
     def _update(self) -> None:
         self._groups.step(self._leader()._step)

@@ -189,6 +189,14 @@ class Owners:
         self._update_leases()
         await self._reports.run(lambda: self._agent.as_task(self._report()))
 
+    def abandon(self) -> None:
+        """Note that a hook was cancelled while it waited for its `Holder`s after `release`.
+
+        Other members then wait until each has stopped or has had its `timeout`, even if serfd ends.
+        """
+        for lease in self._leases.values():
+            lease.abandon()
+
     def reserve(self) -> Callable[..., None]:
         """Keep other members from taking what this node holds, for a reload.
 

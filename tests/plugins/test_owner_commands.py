@@ -413,3 +413,16 @@ def test_status_names_a_candidate_that_lacks_the_table(lamps):
     assert problems(cluster, "n1") == [
         "lamp lamp: n3 has its tags, but lacks its table or has other `tags` in it"
     ]
+
+
+def test_a_plugins_own_holder_keeps_the_lease_if_its_stop_outlasts_the_daemon(serf_cluster):
+    cluster = serf_cluster(3, hook_timeout="2s")
+    first, second, _ = cluster.load(Lamp, on=cluster.names, prefer=cluster.names, **MAJORITY)
+    cluster.run(11)
+    first.step, began = lambda _: first.agent.sleep(25), cluster.now
+    with cluster.errors_allowed():
+        cluster.stop("n1")
+    cluster.run(began + 29 - cluster.now)
+    assert second.holder.state == "released"
+    cluster.run(3)
+    assert second.holder.state == "held"

@@ -247,3 +247,42 @@ def test_a_follower_without_a_leader_is_stopped_and_reported(serf_cluster, follo
 def test_settings_that_contradict_each_other_are_refused(serf_cluster, settings, error):
     with pytest.raises(ConfigError, match=error):
         serf_cluster(1).load("owner", things={"a": table("a", **settings)})
+
+
+@pytest.mark.parametrize("how", ["stop", "leave"])
+@pytest.mark.parametrize("slow", [["role"], ["role", "other"], ["address"]])
+def test_a_stop_that_outlasts_the_daemon_counts_as_running_until_its_timeout(cluster, how, slow):
+    programs, patient = Programs(cluster), {"timeout": "90s"}
+    programs.load("addresses", {"address": table("address", follows="role", **patient)})
+    programs.load("roles", {name: table(name, **MAJORITY, **patient) for name in ("role", "other")})
+    cluster.run(15)
+    programs.seconds, began = {f"-{name}@n1": 80 for name in slow}, cluster.now
+    with cluster.errors_allowed():
+        getattr(cluster, how)("n1")
+        cluster.run(began + 89 - cluster.now)
+    starts = {f"+{name}@n2" for name in (*slow, "role")}
+    assert starts.isdisjoint(programs.calls)
+    cluster.run(3)
+    assert starts <= set(programs.calls)
+
+
+@pytest.mark.parametrize("how", ["stop", "leave"])
+def test_a_daemon_that_cannot_wait_for_a_follower_still_stops_the_leader(cluster, how):
+    programs = Programs(cluster)
+    slow = table("address", follows="role", timeout="90s")
+    programs.load("roles", {"role": table("role", **MAJORITY), "address": slow})
+    cluster.run(15)
+    programs.seconds, programs.calls = {"-address": 80}, []
+    with cluster.errors_allowed():
+        getattr(cluster, how)("n1")
+    assert programs.calls == ["-address@n1", "-role@n1"]
+
+
+def test_a_leave_keeps_the_order_while_the_daemon_can_wait(cluster, programs):
+    programs.load("roles", {"role": table("role", **MAJORITY), **ADDRESS})
+    cluster.run(15)
+    programs.seconds, programs.ended = {"-address": 20}, []
+    with cluster.errors_allowed():
+        cluster.leave("n1")
+    cluster.run(1)
+    assert programs.story() == "-address@n1 -role@n1 +role@n2 +address@n2"
