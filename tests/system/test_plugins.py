@@ -191,3 +191,32 @@ def test_new_settings_are_passed_to_the_running_plugin(agents: Agents, tmp_path:
     send_events(agent, "x")
     diary.wait("new event x")
     assert diary.lines().count("start") == 1
+
+
+ENDLESS_STOP = """
+from serfd.hooks import hookimpl
+from twisted.internet.defer import CancelledError
+
+@hookimpl
+def start(agent):
+    agent.logger.warning("started")
+
+@hookimpl
+async def stop(agent):
+    try:
+        await agent.sleep(600)
+    except CancelledError:
+        agent.logger.warning("cancelled")
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_stop_that_takes_too_long_sees_its_cancellation(agents, tmp_path, own_process):
+    (tmp_path / "endless.py").write_text(ENDLESS_STOP)
+    tables = {"endless": {"own_process": own_process, "hook_timeout": "30s"}}
+    config = {"hook_timeout": "2s", "plugin_dirs": [str(tmp_path)], "plugins": tables}
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("endless: started")
+    agent.signal(signal.SIGUSR2)
+    agent.wait_for_log("endless: cancelled")

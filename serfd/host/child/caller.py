@@ -15,6 +15,7 @@ from serfd.host.child.process import ChildProcess
 from serfd.host.child.supervisor import Child
 from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import START, HookCall, HookResult, Outcome, Tally
+from serfd.host.plugin_tasks import CLEANUP_TIME
 from serfd.http.messages import HttpStream
 from serfd.net.ports import Bound, Place, PortOpener
 
@@ -128,10 +129,12 @@ class ChildCaller:
             return succeed(None)
         self._child.may_end = True
         self._exited = exited = Deferred[None]()
+        # A `stop` that has used up all the time must still see its cancellation, as in the daemon.
+        if limit <= 0:
+            self._tell("cancel_all")
         self._tell("release", limit, for_good=True)
-        timer = self._runtime.clock.callLater(
-            min(limit, EXIT_TIME), self._child.kill, "did not stop"
-        )
+        patience = min(max(limit, CLEANUP_TIME), EXIT_TIME)
+        timer = self._runtime.clock.callLater(patience, self._child.kill, "did not stop")
         return exited.addCallback(lambda _: timer.cancel() if timer.active() else None)
 
     # For the child, as are `failed` and `ask_plugin`.
