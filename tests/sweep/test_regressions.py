@@ -14,3 +14,15 @@ def test_the_runs_that_once_failed_pass():
     done = subprocess.run(sweep, capture_output=True, text=True, timeout=900, check=False)
     count = len(list(REGRESSIONS.glob("*.toml")))
     assert done.stdout == f"{count} plans, 0 failed\n", done.stdout + done.stderr
+
+
+@pytest.mark.series
+@pytest.mark.parametrize(
+    "name", ["deaf-holder-hears-again-before-a-turn", "replaced-holder-stays-listed-as-failed"]
+)
+def test_two_holders_of_a_job_cost_no_occurrence(name):
+    """After a fault the audit accepts one that is logged as missed."""
+    sweep = [sys.executable, "-m", "tests.sweep", "--log", f"--plan={REGRESSIONS / name}.toml"]
+    done = subprocess.run(sweep, capture_output=True, text=True, timeout=900, check=True)
+    assert "Running job 'once'" in done.stdout
+    assert "Job 'once' has missed" not in done.stdout
