@@ -79,8 +79,6 @@ class Lease:
         """Is called when a vote has raised the watermark."""
         self._decided_by = math.inf
         self._doubted_at = math.inf
-        self._lapsed_at = -math.inf
-        """When this node last lacked a grant of the past term."""
         self._is_stepping = self._must_step = self._is_urgent = False
         self._timer: IDelayedCall | None = None
         self._unfollow: Callable[[], None] | None = None
@@ -163,17 +161,16 @@ class Lease:
 
         n1 holds and hears nothing, so it is declared failed, and n2 takes over. The requests of n1
         have still arrived, so the voters grant them when it hears again. Until n2 learns that n1 is
-        alive, it takes the same votes for grants of its own. Another voter's word for this counts
-        only at first: if n2 is out of reach, it may not be doing the work either.
+        alive, it takes the same votes for grants of its own. If both announced the work, neither
+        might do it. Only the word of n2 counts: out of reach, it may not be doing the work either.
         """
         state = self._state
         if not self.is_held or state.confirmed_at < since:
             return False
-        is_just_back = self._agent.reactor.seconds() <= self._lapsed_at + self._term
         return bool(state.terms.quorum) or all(
-            not vote.holder or vote.holder in vote.rivals or vote.holder in state.view.failed
+            vote.holder in vote.rivals or vote.holder in state.view.failed
             for vote in state.answering
-            if is_just_back or vote.holder == vote.voter
+            if vote.holder == vote.voter
         )
 
     # Moves.
@@ -396,8 +393,6 @@ class Lease:
         state.advance(reactor.seconds())
         self._ranking.note_phase(reactor.seconds())
         self._note_unleased()
-        if state.confirmed_at < reactor.seconds() - term:
-            self._lapsed_at = reactor.seconds()
         if state.terms.quorum:  # a follower has none until it has found its leader
             self.granted_until = max(self.granted_until, state.expiry)
         if self.holder not in ("", state.name):

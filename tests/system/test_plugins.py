@@ -211,10 +211,9 @@ async def stop(agent):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("own_process", [False, True])
-def test_a_stop_that_takes_too_long_sees_its_cancellation(agents, tmp_path, own_process):
+def test_a_stop_that_takes_too_long_sees_its_cancellation(agents, tmp_path):
     (tmp_path / "endless.py").write_text(ENDLESS_STOP)
-    tables = {"endless": {"own_process": own_process, "hook_timeout": "30s"}}
+    tables = {"endless": {"own_process": Diary.own_process, "hook_timeout": "30s"}}
     config = {"hook_timeout": "2s", "plugin_dirs": [str(tmp_path)], "plugins": tables}
     agent = agents.start("serfd", "n1", config=config)
     agent.wait_for_log("endless: started")
