@@ -35,7 +35,7 @@ RESTORED = 60.0
 SETTLED = 32.0
 """Seconds after which the first reporters rely on each other."""
 ECHO = 5.0
-"""Seconds after its start in which a node that has not joined ignores gossiped events."""
+"""Seconds after its start in which a node without a snapshot ignores gossip until it joins."""
 _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
@@ -261,20 +261,24 @@ class Run:
             ]  # fmt: skip
             return all(knows(one, name, process.started_at) for one in others)
 
-        def had_nobody_to_ask(name, process):
-            """A node that cannot join takes gossiped events for new ones, or it would get none."""
+        def had_nobody_to_ask(name, process, *, rejoins):
+            """Until it has joined, a node takes gossiped events for new ones, to lose none."""
             at, start = heard[process].get(name, inf), process.started_at
             blocks = audit.truth.during(start, start, {Kind.NO_STREAMS})
-            return any(process.key in it.who and start + ECHO <= at < it.until for it in blocks)
+            ends = [it.until for it in blocks if process.key in it.who]
+            return (start if rejoins else start + ECHO) <= at < max([fleet.met_at(process), *ends])
 
         for old, new in combinations(fleet.started, 2):
             if old.key != new.key:
                 continue
-            forgot = self._torn | audit.truth.ailing(old.ended_at, new.started_at, {Kind.LEAVE})
-            has_snapshot = self.plan.snapshots and old.key not in forgot
+            left = audit.truth.ailing(old.ended_at, new.started_at, {Kind.LEAVE})
+            rejoins = self.plan.snapshots and old.key not in left
+            has_snapshot = rejoins and old.key not in self._torn
             for name, at in heard[old].items():
                 is_saved = has_snapshot and at + REACTION < old.ended_at
-                is_due = is_saved or (is_past(name, new) and not had_nobody_to_ask(name, new))
+                is_due = is_saved or (
+                    is_past(name, new) and not had_nobody_to_ask(name, new, rejoins=rejoins)
+                )
                 if judges("events are not handled again", is_due) and name in heard[new]:
                     yield Complaint(new.started_at, f"repeated event: {name} on {new.key}")
 
