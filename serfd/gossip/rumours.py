@@ -178,6 +178,10 @@ class Rumours:
             return  # Most rumours are copies.
         if self.conflicts.take_death_notice(rumour):
             return
+        if self._has_failed(rumour.accuser):
+            # A partition heals just after n1 has declared n2 dead, which is on this node's side.
+            self.suspect(Suspect(*rumour), source)
+            return
         match self._table.dead(rumour, self._context.time.now):
             case Ignored():
                 pass
@@ -228,6 +232,10 @@ class Rumours:
     def spread(self, rumour: Alive | Suspect | Dead, *, handle: Hashable | None = None) -> None:
         """Gossip a rumour."""
         self._outbox.add_rumour(encode(rumour), rumour.node, handle)
+
+    def _has_failed(self, name: str) -> bool:
+        peer = self._table.get(name)
+        return name in self._table.tombstones if peer is None else peer.state is State.DEAD
 
     def _is_let_in(self, rumour: Alive, source: Address) -> bool:
         """Whether the allow list contains a member's new address (spec/gossip 5.8)."""

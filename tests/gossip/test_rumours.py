@@ -183,3 +183,15 @@ def test_invented_members_that_fill_the_table_do_not_keep_a_new_one_out() -> Non
     one.now += 1.0
     one.hear(one.alive("n250"))
     assert one.statuses()["n250"] == one.statuses()["n2"] == "alive"
+
+
+@pytest.mark.parametrize("pause", [0.0, 60.0])
+def test_the_verdict_of_a_member_that_has_failed_is_only_a_suspicion(pause):
+    one = OneNode("n2", "n3", "n4")
+    one.hear(Dead(1, "n3", "n4"))
+    one.run_until(pause, answering=["n2", "n4"])
+    for _ in range(3):
+        one.hear(Dead(1, "n2", "n3"))
+    assert state(one, "n2") is State.SUSPECT
+    one.hear(Dead(1, "n2", "n4"))
+    assert state(one, "n2") is State.DEAD
