@@ -266,7 +266,7 @@ class Run:
             at, start = heard[process].get(name, inf), process.started_at
             blocks = audit.truth.during(start, start, {Kind.NO_STREAMS})
             ends = [it.until for it in blocks if process.key in it.who]
-            return (start if rejoins else start + ECHO) <= at < max([fleet.met_at(process), *ends])
+            return (start if rejoins else start + ECHO) <= at <= max([fleet.met_at(process), *ends])
 
         for old, new in combinations(fleet.started, 2):
             if old.key != new.key:
