@@ -5,16 +5,16 @@ import re
 import signal
 import subprocess
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from tests.system.hosts import Host
+from tests.system.notify_socket import Systemd
 from tests.system.processes import BIN, LIMIT, until, until_is
 
 DOCS = Path(__file__).parents[2] / "docs"
-STAYING = ("serfd ", "python3 -m http.server")
-"""Commands that do not end: each gets a terminal of its own."""
 _COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 _SAVED = re.compile(r"\bas\s+`([^`]+)`:\s*$")
 _ADDED = re.compile(r"\bto\s+the\s+end\s+of\s+`([^`]+)`:\s*$")
@@ -41,7 +41,7 @@ class Reader:
         self.host = host or Host()
         self.folder = folder
         path = f"{BIN}{os.pathsep}{os.environ['PATH']}"
-        self.env = {**os.environ, "HOME": str(folder), "PATH": path}
+        self.env = {**os.environ, "HOME": str(folder), "PATH": path, "PYTHONUNBUFFERED": "1"}
         self._shell = [*self.host.prefix, f"--wd={folder}", "bash", "-e"]
         self._terminals: list[tuple[subprocess.Popen[bytes], Path]] = []
         self._seed = ""
@@ -92,27 +92,43 @@ class Reader:
 
     def type(self, commands: str) -> None:
         """Run commands to their end, which must succeed; or in a new terminal if they stay."""
+        foreground = [line for line in commands.splitlines() if not line.endswith("&")]
+        if any(line.startswith("serfd ") for line in foreground):
+            self._run_serfd(commands)
+            return
+        shell, screen = self._open_terminal(commands, self.env)
+        if any(line.startswith("python3 -m http.server") for line in foreground):
+            until(f"it listens: {commands}", lambda: "Serving HTTP" in screen.read_text())
+        else:
+            assert shell.wait(LIMIT) == 0, f"{commands}\n{screen.read_text()}"
+
+    def _run_serfd(self, commands: str) -> None:
+        """Start serfd and wait until its plugins run, which no line of its log says."""
+        # The test's own folder may be too long for the path of a socket.
+        with TemporaryDirectory() as folder, closing(Systemd(f"{folder}/notify")) as systemd:
+            env = {**self.env, "NOTIFY_SOCKET": systemd.address}
+            shell, screen = self._open_terminal(commands, env)
+
+            def is_ready() -> bool:
+                assert shell.poll() is None, f"{commands}\n{screen.read_text()}"
+                return any("READY=1" in message for message in systemd.messages())
+
+            until(f"it is ready: {commands}", is_ready)
+
+    def _open_terminal(
+        self, commands: str, env: Mapping[str, str]
+    ) -> tuple[subprocess.Popen[bytes], Path]:
         screen = self.folder / f"terminal-{len(self._terminals)}"
         with screen.open("wb") as output:
             shell = subprocess.Popen(
-                self._shell, stdin=subprocess.PIPE, stdout=output, stderr=output, env=self.env,
+                self._shell, stdin=subprocess.PIPE, stdout=output, stderr=output, env=env,
                 start_new_session=True,
             )  # fmt: skip
         self._terminals.append((shell, screen))
         assert shell.stdin is not None
         shell.stdin.write(commands.encode())
         shell.stdin.close()
-        foreground = [line for line in commands.splitlines() if not line.endswith("&")]
-        if not any(line.startswith(STAYING) for line in foreground):
-            assert shell.wait(LIMIT) == 0, f"{commands}\n{screen.read_text()}"
-            return
-
-        def is_running() -> bool:
-            shown = screen.read_text()
-            assert shell.poll() is None, f"{commands}\n{shown}"
-            return "Serf agent starting" in shown or "serfd " not in commands
-
-        until(f"it runs: {commands}", is_running)
+        return shell, screen
 
     def see(self, transcript: str) -> None:
         """Repeat each command of a transcript until its output is as shown.
