@@ -203,10 +203,15 @@ class AgentProcess:
             )  # fmt: skip
 
     def answers(self) -> bool:
-        """Whether the agent answers over RPC. Raises AssertionError if it has exited instead."""
+        """Whether the agent answers over RPC and has called `start` of its plugins.
+
+        Raises AssertionError if it has exited instead.
+        """
         code = self.process.poll()
         assert code is None, f"{self.name} exited with {code} while starting:\n{self.log()}"
-        return bool(self.stats())
+        # RPC is served during the first join already, and the plugins start after that.
+        plugins = self.stats().get("plugins", {})
+        return not any(summary.startswith("loaded") for summary in plugins.values())
 
     def restart(self, bind: str = "") -> None:
         """Start the agent again after its exit, at its old addresses or at a new one."""
