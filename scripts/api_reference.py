@@ -13,9 +13,9 @@ from itertools import zip_longest
 
 import serfd.hooks
 from scripts.reference_pages import prose
-from serfd.agent.registry import Registry
-from serfd.agent.resource_reports import Resource, ResourceList
-from serfd.agent.resources import Resources
+from serfd.agent.resources.reports import Resource, ResourceList
+from serfd.agent.resources.resources import Resources
+from serfd.agent.services.registry import Registry
 from serfd.host import specs
 from serfd.host.plugin_agent import PluginMetrics
 from serfd.net.ports import OpenPort

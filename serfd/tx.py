@@ -10,8 +10,8 @@ from serfd.agent.answers import Answers, as_deferred
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.agent.mailbox import Lost
-from serfd.agent.selection import Selection
-from serfd.agent.watches import Watch
+from serfd.agent.view.selection import Selection
+from serfd.agent.view.watches import Watch
 from serfd.errors import CommandError, ConfigError, JoinFailed, SerfdError
 from serfd.events import (
     Member,

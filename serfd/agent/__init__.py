@@ -1,0 +1,1 @@
+"""The running node, as plugins, clients and applications use it."""

@@ -11,9 +11,9 @@ from twisted.internet.defer import Deferred, gatherResults, succeed
 
 from serfd import __version__
 from serfd.agent.history import History
-from serfd.agent.registry import Registry
 from serfd.agent.running_node import NodeDriver, RunningNode
-from serfd.agent.watches import Watches
+from serfd.agent.services.registry import Registry
+from serfd.agent.view.watches import Watches
 from serfd.config.settings import Config
 from serfd.effects import Address
 from serfd.errors import CommandError, JoinFailed
@@ -21,8 +21,8 @@ from serfd.events import (
     QueryAnswer,
     QueryDone,
 )
+from serfd.gossip.leases.votes import Ballot, Vote, Votes
 from serfd.gossip.questions import DRAIN_TOPIC, Question, Questioner
-from serfd.gossip.votes import Ballot, Vote, Votes
 from serfd.logs.ring import LogRing
 from serfd.net.resolve import resolve
 from serfd.problems import Diagnosis, NodeProblem
@@ -31,9 +31,9 @@ from serfd.serf.query_values import EVERYBODY, QueryParams
 from serfd.telemetry.process_figures import runtime_stats
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
-    from serfd.agent.drains import Drains
-    from serfd.agent.readers import Readers
-    from serfd.agent.resources import Resources
+    from serfd.agent.drain.drains import Drains
+    from serfd.agent.drain.readers import Readers
+    from serfd.agent.resources.resources import Resources
     from serfd.gossip.examiner import Listener, TestPing
     from serfd.gossip.member_table import MemberTable
     from serfd.serf.joins import Joined
@@ -139,15 +139,15 @@ class Agent(RunningNode):
     @cached_property
     def drains(self) -> "Drains":
         """Drains this node's instances, and answers the drains of others."""
-        from serfd.agent.drain_context import DrainContext
-        from serfd.agent.drains import Drains
+        from serfd.agent.drain.context import DrainContext
+        from serfd.agent.drain.drains import Drains
 
         return Drains(DrainContext(self, self.registry, self))
 
     @cached_property
     def readers(self) -> "Readers":
         """What on this node reads services."""
-        from serfd.agent.readers import Readers
+        from serfd.agent.drain.readers import Readers
 
         return Readers(self, self.watches)
 
@@ -236,7 +236,7 @@ class Agent(RunningNode):
     @cached_property
     def resources(self) -> "Resources":
         """What the plugins may hold. A daemon that does not use it does not import it."""
-        from serfd.agent.resources import Resources
+        from serfd.agent.resources.resources import Resources
 
         return Resources(self)
 

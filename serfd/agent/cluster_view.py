@@ -10,10 +10,10 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
 from serfd.agent.answers import Answers, Wait, as_deferred
-from serfd.agent.catalog import Catalog, ServiceRule
-from serfd.agent.registry import Registry
-from serfd.agent.selection import Selection
-from serfd.agent.watches import Watch
+from serfd.agent.services.registry import Registry
+from serfd.agent.view.catalog import Catalog, ServiceRule
+from serfd.agent.view.selection import Selection
+from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.events import Instance, Member, Query, Status, Trust
 from serfd.serf.coordinates import distance
@@ -22,7 +22,7 @@ from serfd.serf.node_view import NodeView
 from serfd.serf.query_values import QueryParams
 
 if TYPE_CHECKING:
-    from serfd.agent.drain_values import DrainState
+    from serfd.agent.drain.values import DrainState
 
 _log = logging.getLogger("serfd.agent")
 

@@ -13,8 +13,8 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
 from serfd import __version__
-from serfd.agent.differences import Difference, differences
 from serfd.agent.running_node import RunningNode
+from serfd.agent.view.differences import Difference, differences
 from serfd.events import Event, MemberEvent, MemberEventKind
 from serfd.problems import HistoryEntry, ProblemSlot, printable, unwritable
 from serfd.storage.open_files import LOOK_INTERVAL

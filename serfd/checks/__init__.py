@@ -1,0 +1,1 @@
+"""Runs health checks, and turns their results into a verdict."""

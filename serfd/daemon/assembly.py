@@ -15,8 +15,8 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Journal
-from serfd.agent.voter_file import VoterFile
 from serfd.config.settings import Config
+from serfd.daemon.voter_file import VoterFile
 from serfd.errors import CommandError
 from serfd.host.guest_loop import GuestLoop
 from serfd.host.host import PluginHost

@@ -1,0 +1,1 @@
+"""Finds other members on the local network with mDNS."""

@@ -1,0 +1,1 @@
+"""Tests the network between this node and other members, and explains what it finds."""

@@ -34,23 +34,23 @@ from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.examiner import Examiner
 from serfd.gossip.exchange import Exchange, Fetch
 from serfd.gossip.exchanges import ExchangeDelegate, Exchanges
-from serfd.gossip.heartbeats import Heartbeats
+from serfd.gossip.heartbeats.heartbeats import Heartbeats
+from serfd.gossip.heartbeats.losses import Losses
+from serfd.gossip.heartbeats.recap import Recap
+from serfd.gossip.heartbeats.watcher import Watcher
 from serfd.gossip.join import JoinRun
-from serfd.gossip.losses import Losses
+from serfd.gossip.leases.votes import Votes
 from serfd.gossip.member_table import TOMBSTONES_MAX, MemberTable
 from serfd.gossip.merges import MergeDelegate, Merges
 from serfd.gossip.outbox import Outbox, OutboxOwner
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import ProbeDelegate, Prober
 from serfd.gossip.questions import Questions
-from serfd.gossip.recap import Recap
 from serfd.gossip.rumours import MemberListener, Rumours
 from serfd.gossip.sender import Sender
 from serfd.gossip.state_requests import StateRequests
 from serfd.gossip.stream_limits import HELD_MAX, HeldBytes
 from serfd.gossip.symptoms import Symptoms
-from serfd.gossip.votes import Votes
-from serfd.gossip.watcher import Watcher
 from serfd.wire import watch_messages
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec

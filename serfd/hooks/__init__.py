@@ -9,14 +9,14 @@ from serfd.address import is_port
 from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
 from serfd.agent.built_in_queries import BUILT_IN_QUERIES
-from serfd.agent.catalog import Catalog, ServiceRule
-from serfd.agent.differences import differences
-from serfd.agent.drain_values import DrainState, MaintenanceChange
-from serfd.agent.node_checks import CheckResult, NodeChecks
-from serfd.agent.provisions import ProvidedInstance
-from serfd.agent.registry import CheckStatus
-from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
-from serfd.agent.watches import Watch
+from serfd.agent.drain.values import DrainState, MaintenanceChange
+from serfd.agent.services.node_checks import CheckResult, NodeChecks
+from serfd.agent.services.provisions import ProvidedInstance
+from serfd.agent.services.registry import CheckStatus
+from serfd.agent.view.catalog import Catalog, ServiceRule
+from serfd.agent.view.differences import differences
+from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
+from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.services import ServiceSettings
 from serfd.config.settings import TlsFiles
@@ -70,14 +70,14 @@ if TYPE_CHECKING:
     from serfd.http.messages import HttpAnswer, HttpPeer, HttpRequest, HttpStream, problem
     from serfd.http.server import HttpLimits, HttpServer, pages
     from serfd.http.unix_client import StreamedResponse, UnixHttp
+    from serfd.ownership.backlog import Backlog
+    from serfd.ownership.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
+    from serfd.ownership.owned_resource import OwnedResource, ResourceSettings
+    from serfd.ownership.owners import Owners, quorum_size
+    from serfd.ownership.rendezvous import Rendezvous
     from serfd.toolkit.backends import Backend, Backends
-    from serfd.toolkit.backlog import Backlog
-    from serfd.toolkit.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
-    from serfd.toolkit.owned_resource import OwnedResource, ResourceSettings
-    from serfd.toolkit.owners import Owners, quorum_size
     from serfd.toolkit.prometheus_targets import prometheus_group, prometheus_instances
     from serfd.toolkit.readiness import why_not_ready
-    from serfd.toolkit.rendezvous import Rendezvous
     from serfd.toolkit.run_queues import QueuedRun, RunLimits, RunQueues
 
 __all__ = [
@@ -203,11 +203,11 @@ _HOMES = {
     "toolkit.prometheus_targets": "prometheus_instances prometheus_group",
     "toolkit.readiness": "why_not_ready",
     "toolkit.backends": "Backends Backend",
-    "toolkit.backlog": "Backlog",
-    "toolkit.rendezvous": "Rendezvous",
-    "toolkit.owners": "Owners quorum_size",
-    "toolkit.owned_resource": "OwnedResource ResourceSettings",
-    "toolkit.holder": "OwnedSettings OwnedThings Holder HolderError run_command",
+    "ownership.backlog": "Backlog",
+    "ownership.rendezvous": "Rendezvous",
+    "ownership.owners": "Owners quorum_size",
+    "ownership.owned_resource": "OwnedResource ResourceSettings",
+    "ownership.holder": "OwnedSettings OwnedThings Holder HolderError run_command",
     "toolkit.run_queues": "RunQueues QueuedRun RunLimits",
 }
 

@@ -15,13 +15,13 @@ from serfd import __version__
 from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
-from serfd.agent.watches import Watch
+from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
 from serfd.events import Event
+from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
-from serfd.gossip.votes import Ballot, Vote
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
 from serfd.http.messages import HttpAnswer, HttpRequest
@@ -34,8 +34,8 @@ from serfd.subprocesses.process import ProcessResult, inherited_environment
 from serfd.telemetry.process_figures import measure_process
 
 if TYPE_CHECKING:
-    from serfd.agent.drain_values import MaintenanceChange
-    from serfd.agent.resources import Resources
+    from serfd.agent.drain.values import MaintenanceChange
+    from serfd.agent.resources.resources import Resources
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.agent.drain_values import MaintenanceChange
+from serfd.agent.drain.values import MaintenanceChange
 from serfd.wire.drain_messages import Apply, Outcome
 
 if TYPE_CHECKING:
-    from serfd.agent.readers import Readers
+    from serfd.agent.drain.readers import Readers
 
 RETRY = 1.0
 """Seconds until a function that has raised an exception is called again."""

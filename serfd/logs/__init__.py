@@ -1,0 +1,1 @@
+"""Formats the log and delivers it to its destinations."""

@@ -1,0 +1,1 @@
+"""Connects the core to Twisted's sockets, timers and threads."""

@@ -1,0 +1,1 @@
+"""Serves Serf's RPC protocol, and serfd's additions to it."""

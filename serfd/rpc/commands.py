@@ -17,9 +17,9 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent, PluginStats
-from serfd.agent.catalog import Catalog
 from serfd.agent.history import READ_DEFAULT
-from serfd.agent.selection import Selection
+from serfd.agent.view.catalog import Catalog
+from serfd.agent.view.selection import Selection
 from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, Status

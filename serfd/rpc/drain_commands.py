@@ -7,7 +7,7 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from serfd.agent.drain_values import DrainState, ShowProgress
+from serfd.agent.drain.values import DrainState, ShowProgress
 from serfd.errors import CommandError, DrainIncomplete, LastInstance
 from serfd.rpc.messages import pack
 

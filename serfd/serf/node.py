@@ -15,9 +15,9 @@ from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify,
 from serfd.errors import CommandError
 from serfd.events import Query, QueryDone, Service, Status
 from serfd.gossip.examiner import Listener, TestPing
+from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.questions import Question, Questioner
-from serfd.gossip.votes import Ballot, Vote
 from serfd.metrics import Metrics
 from serfd.serf.deadlines import AskAgain, Due, HeardOver, PruneDue, QueryOver, SerfContext
 from serfd.serf.joins import Joined

@@ -1,0 +1,1 @@
+"""Runs whole clusters on virtual time, under faults that a seed determines."""

@@ -1,0 +1,1 @@
+"""Keeps files whole and durable."""

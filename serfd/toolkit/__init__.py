@@ -1,0 +1,1 @@
+"""Building blocks for plugins that generate files or run programs."""

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable, Collection, Mapping
 
-from serfd.agent.drain_values import MaintenanceChange
-from serfd.agent.node_health import TAG
-from serfd.agent.selection import Selection
+from serfd.agent.drain.values import MaintenanceChange
+from serfd.agent.services.node_health import TAG
+from serfd.agent.view.selection import Selection
 from serfd.events import SERVICES_TAG
 from serfd.host.plugin_agent import PluginAgent
 

@@ -19,8 +19,8 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.python.failure import Failure
 
-from serfd.agent.selection import NOT_WELL, Selection, lacks_tags
-from serfd.agent.watches import Watch
+from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
+from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent

@@ -4,8 +4,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from serfd.agent.selection import NOT_WELL, Selection
-from serfd.agent.watches import Watch
+from serfd.agent.view.selection import NOT_WELL, Selection
+from serfd.agent.view.watches import Watch
 from serfd.events import Member, Status
 from serfd.host.plugin_agent import PluginAgent
 

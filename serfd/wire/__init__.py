@@ -1,0 +1,1 @@
+"""Converts between messages and the bytes that members exchange."""

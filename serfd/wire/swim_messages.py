@@ -71,7 +71,7 @@ class Ping(NamedTuple):
     source_port: int = 0
     source_node: str = ""
     ballot: bytes = b""
-    """serfd's own field, which other agents ignore: see `serfd.gossip.votes`."""
+    """serfd's own field, which other agents ignore: see `serfd.gossip.leases.votes`."""
     watch: bytes = b""
     """Likewise: see `serfd.wire.watch_messages`."""
     fetch: bytes = b""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from serfd.toolkit.rendezvous import hash_of, rank
+from serfd.ownership.rendezvous import hash_of, rank
 from tests.system.hosts import Host, Switch
 from tests.system.pages import blocks
 from tests.system.processes import SERFD, AgentProcess, until

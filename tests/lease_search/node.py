@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from serfd.gossip.ballots import Ballot
+from serfd.wire.ballots import Ballot
 from tests.lease_search import fingerprint
 from tests.lease_search.bounds import (
     ALLOWANCE,

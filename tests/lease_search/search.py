@@ -10,7 +10,7 @@ from tests.lease_search.bounds import NAMES, START_MAX, TICK
 from tests.lease_search.node import Nodes
 from tests.lease_search.world import Violation, World
 
-MODULES = ("serfd.gossip.voter", "serfd.toolkit.lease_state", "serfd.toolkit.ranking")
+MODULES = ("serfd.gossip.leases.voter", "serfd.ownership.lease_state", "serfd.ownership.ranking")
 SLOW_START = round(START_MAX / TICK)
 PACKETS_MAX = 200
 """In one tick."""

@@ -124,7 +124,7 @@ def test_a_new_table_replaces_the_registered_instance_of_its_id(start):
 
 
 def test_the_page_has_a_valid_example_and_every_key():
-    from serfd.agent.definitions import Definitions
+    from serfd.agent.services.definitions import Definitions
     from serfd.config.load import load
 
     page = (ROOT / "docs/services.md").read_text()

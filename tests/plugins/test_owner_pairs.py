@@ -4,7 +4,7 @@ import pytest
 
 from plugins.runner.jobs import Job
 from serfd.hooks import CommandError, OwnedSettings, Owners
-from tests.plugins.test_owner_commands import (
+from tests.agent.resources.test_owner_commands import (
     RUNNING,
     STARTS,
     Bystander,

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from serfd.agent.agent import Agent
 from serfd.agent.built_in_queries import BuiltInQueries
-from serfd.agent.watches import Watches
+from serfd.agent.view.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.errors import CommandError, ConfigError

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from serfd.config.load import load
 from serfd.errors import ConfigError
 from serfd.events import Status
-from serfd.gossip.losses import FLAP_TIME
-from serfd.gossip.watcher import RESERVED_MAX, WATCHED_MAX, WITNESSED_MAX
+from serfd.gossip.heartbeats.losses import FLAP_TIME
+from serfd.gossip.heartbeats.watcher import RESERVED_MAX, WATCHED_MAX, WITNESSED_MAX
 from serfd.wire.swim_messages import Dead, Ping
 from serfd.wire.watch_messages import Heartbeat, Inquiry, encode
 from tests.one_node import OneNode

@@ -13,12 +13,12 @@ from tempfile import TemporaryDirectory
 
 from serfd.events import UserEvent
 from serfd.logs.formats import details_of
+from serfd.ownership.rendezvous import hash_of, rank
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_machine import EPOCH
-from serfd.toolkit.rendezvous import hash_of, rank
 from tests.sweep import operators
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
-from serfd.agent.catalog import ServiceRule
-from serfd.agent.watches import Watch, Watches
+from serfd.agent.view.catalog import ServiceRule
+from serfd.agent.view.watches import Watch, Watches
 from serfd.events import Member, Trust
 
 

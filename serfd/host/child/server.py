@@ -10,9 +10,9 @@ from typing import Any, cast
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
-from serfd.agent.catalog import ServiceRule
 from serfd.agent.mailbox import Pending
-from serfd.agent.watches import Watches
+from serfd.agent.view.catalog import ServiceRule
+from serfd.agent.view.watches import Watches
 from serfd.config.durations import Seconds
 from serfd.events import Trust
 from serfd.host.building import LoadedPlugin, Prepared, build, first_tags_of, prepare

@@ -11,7 +11,7 @@ import socket
 from twisted.internet.protocol import Factory
 from twisted.protocols.wire import Echo
 
-from serfd.gossip.votes import Ballot
+from serfd.gossip.leases.votes import Ballot
 from serfd.hooks import HttpAnswer, HttpRequest, NodeProblem, Selection, hookimpl
 
 KEY, OTHER_KEY = "A" * 22 + "==", "B" * 21 + "A=="

@@ -1,0 +1,1 @@
+"""Withdraws instances, and waits until every member that reads them has applied the change."""

@@ -1,0 +1,66 @@
+"""`DrainContext`: the node as its drains use it."""
+
+from typing import TYPE_CHECKING, Protocol
+
+from serfd.agent.drain.readers import Readers
+from serfd.agent.running_node import RunningNode
+from serfd.agent.services.definitions import NODE
+from serfd.agent.services.registry import Registry
+from serfd.agent.view.catalog import Catalog
+from serfd.events import Instance
+from serfd.gossip.questions import DRAIN_TOPIC, Question
+from serfd.wire import drain_messages as wire
+from serfd.wire.drain_messages import Counted
+
+if TYPE_CHECKING:
+    from serfd.agent.resources.resources import Resources
+
+
+class AgentParts(Protocol):
+    """The members of `Agent` that drains need besides those of `RunningNode`."""
+
+    @property
+    def readers(self) -> Readers: ...
+
+    @property
+    def resources(self) -> "Resources": ...
+
+    def ask_member(self, plugin: str, question: Question) -> None: ...
+
+    def answer_member(self, question: Question, answer: bytes) -> None: ...
+
+    def record(self, kind: str, text: str, member: str = "") -> None: ...
+
+
+class DrainContext:
+    """What all waits of a node share."""
+
+    def __init__(self, node: RunningNode, registry: Registry, parts: AgentParts) -> None:
+        self.node = node
+        self.registry = registry
+        self.parts = parts
+        self.catalog = Catalog()
+        """Without this node's rules, so that all members count the same instances."""
+        self.claims: dict[int, str] = {}
+        """By wait, the instance that it is about to withdraw: no other drain may count on it."""
+
+    def ask(self, member: str, message: wire.Message) -> None:
+        """Send a question, and with it this node's tags, so that nobody waits for gossip."""
+        self.parts.ask_member(DRAIN_TOPIC, Question(member, wire.encode(message), with_alive=True))
+
+    def count(self, service: str, *, without: int | None = None) -> Counted:
+        """Return this node's healthy instances of a service, except those of one wait."""
+        claims = dict(self.claims)
+        ids = {each.service.id for each in self.own(NODE, service) if each.is_healthy}
+        if without is not None:
+            own = claims.pop(without)
+            ids = set() if own == NODE else ids - {own}
+        claimed = len(ids) if NODE in claims.values() else len(ids.intersection(claims.values()))
+        return Counted(len(ids) - claimed, claimed)
+
+    def own(self, instance: str, service: str = "") -> list[Instance]:
+        """Return one instance of this node or, for the node, all."""
+        me = self.node.member(self.node.name)
+        assert me is not None
+        found = self.catalog.instances([me], service)
+        return [each for each in found if instance in (NODE, each.service.id)]

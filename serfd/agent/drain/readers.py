@@ -1,0 +1,210 @@
+"""`Readers`: what on this node reads services, and how far it has applied the changes of others.
+
+docs/spec/draining.md has the protocol.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from typing import Any, NamedTuple, TypeAlias
+
+from serfd.agent.running_node import RunningNode
+from serfd.agent.services.node_health import MAINTENANCE, TAG
+from serfd.agent.view.catalog import Catalog
+from serfd.agent.view.watches import Watches
+from serfd.checks.verdict import one_line
+from serfd.events import Member, Status, Trust
+from serfd.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
+
+REQUESTS_MAX = 1024
+"""Drains of other members that a reader works for at the same time; further ones wait."""
+SILENCE_MAX = 5.0
+"""Seconds after which a reader stops working for a drain that has not asked again."""
+REVIEW_INTERVAL = 0.1
+"""Seconds between two looks at the requests, while there are any."""
+
+Listener: TypeAlias = Callable[[int, str, Apply | None], object]
+"""Gets the number of a job, a member and its request; the same with None when the job is over."""
+
+
+class _Reader(NamedTuple):
+    plugin: str
+    service: str
+    listener: Listener
+
+
+@dataclass
+class _Job:
+    """The work of one reader for one request."""
+
+    number: int
+    outcome: Outcome = Outcome.PENDING
+    why: str = "applying the change"
+
+
+@dataclass(eq=False)
+class _Request:
+    member: str
+    apply: Apply
+    tell: Callable[[Progress], None]
+    asked_at: float = 0.0
+    told: Progress | None = None
+    jobs: dict[_Reader, _Job] = field(default_factory=dict)
+
+
+class Readers:
+    """Announces what this node reads, and answers the members that wait for it."""
+
+    def __init__(self, node: RunningNode, watches: Watches) -> None:
+        self._node = node
+        self._watches = watches
+        self._declared: dict[str, set[str]] = {}
+        """The services that each plugin reads, also while it does not run: the program that it
+        has configured goes on sending requests."""
+        self._for_clients: set[str] = set()
+        self._attached: dict[_Reader, None] = {}
+        self._requests: dict[tuple[str, Apply], _Request] = {}
+        self._jobs: dict[int, _Job] = {}
+        self._numbers = count()
+        self._timer: Any = None
+
+    # For the plugins' host, and for RPC.
+
+    def declare(self, reads: Mapping[str, Collection[str]]) -> None:
+        """Take the services that each configured plugin reads; an empty name stands for all."""
+        self._declared = {plugin: set(services) for plugin, services in reads.items()}
+        for reader in self._attached:
+            if reader.plugin in self._declared:
+                self._declared[reader.plugin].add(reader.service)
+        self._announce()
+
+    def attach(self, plugin: str, service: str, listener: Listener) -> Callable[[], None]:
+        """Pass the changes of a service, or of all, to `listener`, until the result is called."""
+        self._attached[reader := _Reader(plugin, service.lower(), listener)] = None
+        self._declared.setdefault(plugin, set()).add(reader.service)
+        self._announce()
+        return lambda: self._attached.pop(reader, None)
+
+    def retire(self, plugin: str) -> None:
+        """A running plugin has ended a reader: it reads only what its other readers do."""
+        self._declared[plugin] = {it.service for it in self._attached if it.plugin == plugin}
+        self._announce()
+
+    def report(self, job: int, outcome: Outcome, why: str) -> None:
+        """Take a listener's progress with a job."""
+        if (found := self._jobs.get(job)) is not None:
+            found.outcome, found.why = outcome, one_line(why)
+            self._review_soon(0)
+
+    def read_for_clients(self, service: str) -> None:
+        """A client follows a service: from now on, drains wait until this node has their change."""
+        if self._announced(self._for_clients) != READS_ALL:
+            self._for_clients.add(service.lower())
+            self._announce()
+
+    # For drains.
+
+    def ask(self, member: str, apply: Apply, tell: Callable[[Progress], None]) -> Progress:
+        """Return how far a member's change is applied. `tell` gets each later progress."""
+        request = self._requests.get((member, apply))
+        if request is None:
+            if len(self._requests) >= REQUESTS_MAX:
+                why = "it works for too many other drains"
+                return Progress(apply.wait, apply.incarnation, Outcome.PENDING, why)
+            request = self._requests[member, apply] = _Request(member, apply, tell)
+        request.asked_at = self._node.reactor.seconds()
+        request.told = self._progress(request)
+        self._review_soon(REVIEW_INTERVAL)
+        return request.told
+
+    def stop(self) -> None:
+        """End all work."""
+        self._requests.clear()
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    # Steps.
+
+    def _announced(self, services: set[str]) -> bytes:
+        # Rules make services of tags, which the member that drains cannot know by these names.
+        return READS_ALL if services and self._watches.rules else encode_trailer(services)
+
+    def _announce(self) -> None:
+        services = self._for_clients.union(*self._declared.values())
+        self._node.announce_readers((self._announced(services), READS_ALL))
+
+    def _review_soon(self, delay: float) -> None:
+        if self._timer is None or not self._timer.active():
+            self._timer = self._node.reactor.callLater(delay, self._review)
+        elif delay == 0:
+            self._timer.reset(0)
+
+    def _review(self) -> None:
+        now = self._node.reactor.seconds()
+        for key, request in tuple(self._requests.items()):
+            if now - request.asked_at > SILENCE_MAX:
+                self._end_jobs(self._requests.pop(key), request.jobs)
+            elif (progress := self._progress(request)) != request.told:
+                request.told = progress
+                request.tell(progress)
+        if self._requests:
+            self._review_soon(REVIEW_INTERVAL)
+
+    def _end_jobs(self, request: _Request, readers: Collection[_Reader]) -> None:
+        for reader in tuple(readers):
+            number = request.jobs.pop(reader).number
+            del self._jobs[number]
+            if reader in self._attached:
+                reader.listener(number, request.member, None)
+
+    def _progress(self, request: _Request) -> Progress:
+        """Start the jobs that can start, and return the state of the one that is furthest back."""
+        progress = partial(Progress, request.apply.wait, request.apply.incarnation)
+        trust = self._node.trust
+        if request.told is not None and request.told.outcome is Outcome.APPLIED:
+            return request.told
+        if not trust:
+            # Another member that can ask is about to end the isolation; this node itself is not.
+            is_stuck = request.member == self._node.name and trust in (Trust.ISOLATED, Trust.LEFT)
+            return progress(Outcome.STUCK if is_stuck else Outcome.PENDING, trust.reason)
+        member = self._node.member(request.member)
+        if member is None or not self._has_arrived(member, request.apply):
+            return progress(Outcome.PENDING, "the change has not reached it")
+        services = self._affected(member, request.apply.instance)
+        self._start_jobs(request, services)
+        running = {reader.plugin for reader in self._attached}
+        for plugin, reads in self._declared.items():
+            if plugin not in running and not services.isdisjoint(map(str.lower, reads)):
+                return progress(Outcome.PENDING, f"plugin {plugin} is not running")
+        for outcome in (Outcome.PENDING, Outcome.STUCK):
+            for reader, job in request.jobs.items():
+                if job.outcome is outcome:
+                    return progress(outcome, f"{reader.plugin}: {job.why}")
+        return progress(Outcome.APPLIED)
+
+    def _has_arrived(self, member: Member, apply: Apply) -> bool:
+        # The health alone would not do. n1 is drained, returned and drained again; lb has heard
+        # only of the first drain, confirms, and then lists n1 once more.
+        if self._node.incarnation(member.name) < apply.incarnation:
+            return False
+        if not apply.is_withdrawn:
+            return member.status is Status.ALIVE and not self._node.lacks_services(member.name)
+        if not apply.instance:
+            return member.tags.get(TAG) == MAINTENANCE
+        return all(it.health == MAINTENANCE for it in member.services if it.id == apply.instance)
+
+    def _affected(self, member: Member, instance: str) -> set[str]:
+        """Return the names by which readers are affected, the empty one among them."""
+        if instance:
+            return {"", *(each.name.lower() for each in member.services if each.id == instance)}
+        return {"", *Catalog(self._watches.rules).names_of(member)}
+
+    def _start_jobs(self, request: _Request, services: set[str]) -> None:
+        self._end_jobs(request, request.jobs.keys() - self._attached.keys())
+        for reader in tuple(self._attached):
+            if reader.service in services and reader not in request.jobs:
+                job = request.jobs[reader] = _Job(next(self._numbers))
+                self._jobs[job.number] = job
+                self._watches.update()  # so that a plugin's own process hears of it first
+                reader.listener(job.number, request.member, request.apply)

@@ -1,0 +1,368 @@
+"""`DrainWait`: one drain or return, from its first question to the end of its delay."""
+
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
+from itertools import islice
+from math import inf
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from serfd.agent.drain.context import DrainContext
+from serfd.agent.drain.rounds import BURST_MAX, SILENT, PeerRound, ReaderRound
+from serfd.agent.drain.values import DrainState, ShowProgress, Stage
+from serfd.agent.services.definitions import NODE
+from serfd.agent.services.node_health import TAG
+from serfd.checks.verdict import one_line
+from serfd.errors import CommandError, DrainIncomplete, LastInstance
+from serfd.events import Status, Trust
+from serfd.wire import drain_messages as wire
+from serfd.wire.drain_messages import Apply, Count, Counted, Progress
+
+NAMES_SHOWN_MAX = 20
+"""Members that one line about a drain names; it counts the others."""
+TICK = 0.05
+"""Seconds after which a wait looks around again, if no answer has woken it."""
+PROGRESS_INTERVAL = 0.25
+"""Seconds between two reports of progress within one stage."""
+RECHECK_INTERVAL = 1.0
+"""Seconds between the runs of a failing check while somebody waits for it."""
+
+_log = logging.getLogger("serfd.services")
+
+
+class DrainWait:
+    """One call of `drain` or `undrain`."""
+
+    def __init__(
+        self, context: DrainContext, instance: str, timeout: float, delay: float,
+        progress: ShowProgress | None,
+    ) -> None:  # fmt: skip
+        self._context = context
+        self._node = node = context.node
+        self._registry = context.registry
+        self.instance = instance
+        self.number = node.random.getrandbits(63)
+        self._what = repr(instance) if instance else "this node"
+        self._timeout, self._delay = timeout, delay
+        self._deadline = self._now + timeout
+        self._progress = progress
+        self._shown: DrainState | None = None
+        self._shown_at = self._stage_began = -inf
+        self._stage: Stage | None = None
+        self._peers: dict[str, PeerRound] = {}
+        self._readers = ReaderRound(is_forced=False)
+        self._incarnation: int | None = None
+        """Names the change that the readers are asked about: an instance may return twice."""
+        self._kept: list[str] | None = []
+        """None while the node hands over its resources."""
+        self._handover_delay = "handing over what it holds"
+        self._is_handing_over = False
+        """The handover has the same deadline, and only then says what it lacks."""
+        self._alarm: Any = None
+
+    async def drain(
+        self, reason: str, keep: int, *, force: bool, until_restart: bool
+    ) -> DrainState:
+        """Make sure that others stay, withdraw the instance, and wait for the readers."""
+        # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
+        # it would only hold up the repair.
+        own = self._context.own(self.instance)
+        is_broken = bool(own) and all(each.health == "critical" for each in own)
+        try:
+            self._context.claims[self.number] = self.instance
+            await self._count_peers(keep)
+            stored = self._registry.set_maintenance(
+                self.instance, enable=True, reason=reason, until_restart=until_restart
+            )
+        finally:
+            del self._context.claims[self.number]
+        storing = _outcome_of(stored)
+        handover = self._hand_over() if self.instance == NODE else None
+        try:
+            await self._await_readers(is_withdrawn=True, is_forced=force or is_broken)
+        finally:
+            if handover is not None:
+                handover.cancel()
+        if self._kept and not force:
+            raise DrainIncomplete(f"{'; '.join(self._kept)}. Maintenance stays on")
+        return await self._finish(storing, is_withdrawn=True)
+
+    async def undrain(self, healthy_for: float | None) -> DrainState:
+        """End maintenance when the checks pass afresh, and wait for the readers."""
+        if healthy_for is not None:
+            await self._await_steady_checks(healthy_for)
+            stored = self._registry.set_maintenance(self.instance, enable=False)
+        else:
+            stored = self._registry.end_maintenance_when_passing(self.instance)
+        storing = _outcome_of(stored)
+        while True:
+            await self._await_checks(self._obstacle)
+            if await self._await_readers(is_withdrawn=False, is_forced=False):
+                return await self._finish(storing, is_withdrawn=False)
+
+    def counted(self, member: str, service: str, answer: wire.Message | None) -> None:
+        """Take a peer's answer."""
+        if service in self._peers:
+            self._peers[service].answered(member, answer if isinstance(answer, Counted) else None)
+            self._wake()
+
+    def progressed(self, member: str, progress: Progress) -> None:
+        """Take a reader's progress."""
+        if progress.incarnation == self._incarnation:
+            self._readers.answered(member, progress)
+        if not self._readers.waiting:
+            self._wake()
+
+    # The peers.
+
+    async def _count_peers(self, keep: int) -> None:
+        """Return when `keep` other instances are sure to stay. Raises LastInstance."""
+        node, context = self._node, self._context
+        services = {it.service.name.lower() for it in context.own(self.instance) if it.is_healthy}
+        for service in sorted(services) if keep else ():
+            self._peers[service] = peers = PeerRound(node.name, keep)
+            peers.answered(node.name, context.count(service, without=self.number))
+        version = None
+        while open_rounds := {k: v for k, v in self._peers.items() if not v.is_granted}:
+            waiting = {node.name: node.trust.reason}
+            if node.trust not in (Trust.JOINING, Trust.FETCHING, Trust.RECOVERING):
+                if version != (version := node.members_version):
+                    self._list_instances()
+                waiting = self._ask_peers(open_rounds, keep)
+            if not all(each.is_granted for each in open_rounds.values()):
+                await self._pause("peers", waiting, then="Maintenance has not begun")
+
+    def _list_instances(self) -> None:
+        listed: dict[str, dict[str, int]] = {each: {self._node.name: 0} for each in self._peers}
+        for each in self._context.catalog.instances(self._node.members()):
+            if each.is_healthy and (counts := listed.get(each.service.name.lower())) is not None:
+                counts[each.member.name] = counts.get(each.member.name, 0) + 1
+        for service, peers in self._peers.items():
+            peers.follow(listed[service])
+
+    def _ask_peers(self, rounds: Mapping[str, PeerRound], keep: int) -> dict[str, str]:
+        waiting: dict[str, str] = {}
+        for service, peers in rounds.items():
+            if peers.is_refused:
+                raise LastInstance(self._refusal(service, keep))
+            for member in () if peers.is_granted else peers.to_ask(self._now):
+                self._context.ask(member, Count(self.number, service))
+            waiting |= peers.waiting
+        return waiting
+
+    def _refusal(self, service: str, keep: int) -> str:
+        if keep > 1:
+            return f"without {self._what}, {service} would have fewer than {keep} healthy instances"
+        verb = "is" if self.instance else "has"
+        return f"{self._what} {verb} the last healthy instance of {service}"
+
+    # The checks.
+
+    async def _await_steady_checks(self, seconds: float) -> None:
+        """Return when the checks have passed at the start and the end of that time, and between."""
+        self._registry.recheck(self.instance)
+        while True:
+            await self._await_checks(self._fault)
+            until = self._now + seconds
+            while self._now < until and not self._fault():
+                why = f"its checks must pass for {seconds:g} s"
+                await self._pause("checks", {self._node.name: why}, then=self._meanwhile())
+            if seconds and not self._fault():
+                self._registry.recheck(self.instance)
+                while self._registry.is_rechecking(self.instance):
+                    waiting = {self._node.name: self._fault()}
+                    await self._pause("checks", waiting, then=self._meanwhile())
+            if not self._fault():
+                return
+
+    async def _await_checks(self, fault: Callable[[], str]) -> None:
+        due = self._now + RECHECK_INTERVAL
+        while why := fault():
+            if self._now >= due:
+                due = self._now + RECHECK_INTERVAL
+                self._registry.hurry_checks(self.instance)
+            await self._pause("checks", {self._node.name: why}, then=self._meanwhile())
+
+    def _fault(self) -> str:
+        self._check_exists()
+        return self._registry.check_fault(self.instance)
+
+    def _obstacle(self) -> str:
+        """Return why readers would not use the instance now. Raises CommandError."""
+        fault, registry = self._fault(), self._registry
+        if self.instance in registry.maintenance() and not registry.is_ending(self.instance):
+            raise CommandError(f"the maintenance of {self._what} was begun again meanwhile")
+        if fault:
+            return fault
+        if self.instance != NODE and NODE in registry.maintenance():
+            return "the whole node is in maintenance"
+        if self._node.tags.get(TAG) == "critical":
+            return "the checks of the whole node do not pass"
+        unwell = [it for it in self._context.own(self.instance) if not it.is_healthy]
+        is_late = any(it.service.id not in registry.maintenance() for it in unwell)
+        if is_late or registry.is_ending(self.instance):
+            return "its health is not announced yet"
+        return ""
+
+    def _check_exists(self) -> None:
+        if self.instance != NODE and not self._context.own(self.instance):
+            raise CommandError(f"the instance {self._what} was removed meanwhile")
+
+    def _meanwhile(self) -> str:
+        if self._registry.is_ending(self.instance):
+            return "Maintenance will end when the checks pass"
+        is_on = self.instance in self._registry.maintenance()
+        return "Maintenance stays on" if is_on else "Maintenance has ended"
+
+    # The readers.
+
+    def _hand_over(self) -> Deferred[None]:
+        def done(kept: list[str]) -> None:
+            self._is_handing_over = False
+            if kept and self._now >= self._deadline:
+                self._handover_delay = "; ".join(kept)
+            else:
+                self._kept = kept
+            self._wake()
+
+        self._kept, self._is_handing_over = None, True
+        self._registry.give_up_resources()
+        over = self._context.parts.resources.handed_over(max(0.0, self._deadline - self._now))
+        return over.addErrback(lambda failure: [failure.getErrorMessage()]).addCallback(done)
+
+    async def _await_readers(self, *, is_withdrawn: bool, is_forced: bool) -> bool:
+        """Return True when all have applied the change, False if the instance is unwell again."""
+        node, version = self._node, None
+        self._readers = readers = ReaderRound(is_forced=is_forced)
+        apply = Apply(self.number, node.incarnation(node.name), self.instance, is_withdrawn)
+        self._incarnation = apply.incarnation
+        hashes = wire.hashes_of([each.service.name for each in self._context.own(self.instance)])
+        while self._holds(is_withdrawn=is_withdrawn):
+            if version != (version := node.members_version):
+                readers.follow(self._members(hashes))
+            for member in (asked := readers.to_ask(self._now)):
+                if member == node.name:
+                    self._ask_own_readers(apply)
+                else:
+                    self._context.ask(member, apply)
+            waiting = dict(readers.waiting)
+            if self._kept is None:
+                waiting.setdefault(node.name, self._handover_delay)
+            is_hopeless = is_forced and node.trust in (Trust.ISOLATED, Trust.LEFT)
+            if not (node.trust or is_hopeless):  # it may not know all readers
+                waiting[node.name] = node.trust.reason
+            if not waiting:
+                return True
+            seconds = TICK / 5 if len(asked) == BURST_MAX else TICK
+            await self._pause("readers", waiting, then=self._meanwhile(), seconds=seconds)
+        return False
+
+    def _members(self, hashes: frozenset[bytes]) -> Iterator[tuple[str, Status, bool | None]]:
+        for name, status, meta in self._node.metadata():
+            reads = wire.decode_trailer(meta)
+            if name == self._node.name and reads is None:  # its tags leave no room to say so
+                yield name, status, True
+            else:
+                yield name, status, None if reads is None else not hashes.isdisjoint(reads)
+
+    def _ask_own_readers(self, apply: Apply) -> None:
+        name = self._node.name
+        first = self._context.parts.readers.ask(name, apply, partial(self.progressed, name))
+        self._readers.answered(name, first)
+
+    def _holds(self, *, is_withdrawn: bool) -> bool:
+        """Whether the change that the readers are to apply still holds. Raises CommandError."""
+        if not is_withdrawn:
+            return not self._obstacle()
+        is_gone = self.instance != NODE and not self._context.own(self.instance)
+        is_on = self.instance in self._registry.maintenance()
+        if not is_gone and (not is_on or self._registry.is_ending(self.instance)):
+            raise CommandError(f"the maintenance of {self._what} was ended meanwhile")
+        return True
+
+    async def _finish(self, storing: list[Failure | None], *, is_withdrawn: bool) -> DrainState:
+        until, self._deadline = self._now + self._delay, inf
+        while (left := until - self._now) > 0:
+            await self._pause("delay", {}, seconds=min(left, 5 * TICK))
+            if is_withdrawn:
+                self._holds(is_withdrawn=True)
+        while not storing:
+            await self._pause("delay", {self._node.name: "storing the change"})
+        if storing[0] is not None:
+            storing[0].raiseException()
+        state = self._state("done", {})
+        self._context.parts.record(
+            "maint", f"{self._what} is {'drained' if is_withdrawn else 'back'}"
+        )
+        if self._progress is not None:
+            self._progress(state)
+        return state
+
+    # Waiting.
+
+    @property
+    def _now(self) -> float:
+        now: float = self._node.reactor.seconds()
+        return now
+
+    async def _pause(
+        self, stage: Stage, waiting: Mapping[str, str], *, then: str = "", seconds: float = TICK
+    ) -> None:
+        """Show the progress and wait a moment. `then` ends the error if the time is up."""
+        is_over = self._now >= self._deadline and not self._is_handing_over
+        is_due = self._now >= self._shown_at + PROGRESS_INTERVAL
+        if stage != self._stage:
+            self._stage, self._stage_began = stage, self._now
+            is_due = True
+        if set(waiting.values()) == {SILENT}:  # answers that are on their way are no news
+            is_due = is_due and self._now >= self._stage_began + PROGRESS_INTERVAL
+        if self._progress is not None and (is_over or is_due):
+            before, self._shown = self._shown, self._state(stage, waiting)
+            if self._shown != before:
+                self._shown_at = self._now
+                self._progress(self._shown)
+        if is_over:
+            text = f"after {self._timeout:g} s, still waiting for {_named(waiting)}. {then}"
+            _log.warning("maintenance of %s: %s", self._what, text)
+            raise DrainIncomplete(text)
+        woken: Deferred[None] = Deferred(lambda _: self._alarm.cancel())
+        self._alarm = self._node.reactor.callLater(seconds, woken.callback, None)
+        await woken
+
+    def _wake(self) -> None:
+        if self._alarm is not None and self._alarm.active():
+            self._alarm.reset(0)
+
+    def _state(self, stage: Stage, waiting: Mapping[str, str]) -> DrainState:
+        readers = self._readers
+        if waiting:
+            text = f"waiting for {_named(waiting)}"
+        elif stage == "delay":
+            text = f"waiting {self._delay:g} s more, for requests in flight"
+        else:
+            text = f"confirmed by {_named(readers.confirmed) or 'no reader'}"
+            if readers.unconfirmed:
+                text += f"; {_named(readers.unconfirmed)} cannot confirm"
+        confirmed, kept = tuple(sorted(readers.confirmed)), tuple(self._kept or ())
+        return DrainState(stage, dict(waiting), confirmed, dict(readers.unconfirmed), kept, text)
+
+
+def _named(members: Collection[str]) -> str:
+    """Return `n1, n2 (no answer)`; a mapping has the reasons."""
+    by_reason: dict[str, list[str]] = {}
+    for name in islice(sorted(members), NAMES_SHOWN_MAX):
+        why = f" ({one_line(members[name])})" if isinstance(members, Mapping) else ""
+        by_reason.setdefault(why, []).append(one_line(name))
+    text = ", ".join(", ".join(names) + why for why, names in by_reason.items())
+    more = len(members) - NAMES_SHOWN_MAX
+    return f"{text} and {more} more" if more > 0 else text
+
+
+def _outcome_of(stored: Deferred[None]) -> list[Failure | None]:
+    """Return a list that gets the outcome, so that a slow disk holds up no question."""
+    outcome: list[Failure | None] = []
+    _ = stored.addBoth(outcome.append)
+    return outcome

@@ -1,0 +1,1 @@
+"""This node's own instances of services: their definitions, checks and maintenance."""

@@ -1,0 +1,212 @@
+"""`NodeHealth`: nothing else in serfd writes the tags `health` and `health-NAME`."""
+
+import logging
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+from twisted.python.failure import Failure
+
+from serfd.agent.running_node import RunningNode
+from serfd.agent.services.check_owner import NodeCheckOwner
+from serfd.checks.verdict import Health
+from serfd.errors import NotStored
+
+TAG = "health"
+MAINTENANCE: Final = "maint"
+
+_CHECK_PREFIX = f"{TAG}-"
+_UNWELL = (Health.WARNING.text, Health.CRITICAL.text)
+
+_log = logging.getLogger("serfd.services")
+
+
+class PluginResults(NamedTuple):
+    """What the checks of one plugin have found, and how the plugin wants it announced."""
+
+    worst: Health
+    """Of the checks that have had a result."""
+    is_complete: bool
+    """Whether each check that the plugin started with has had a result."""
+    tagged: Mapping[str, Health]
+    """The checks that get a tag of their own."""
+    hold: float
+    """Seconds between two announcements, unless something has become critical."""
+    owner: NodeCheckOwner
+    """Has the plugin's logger and metrics."""
+    failed: Callable[[str], object]
+    """Tells the plugin why the tags could not be set."""
+
+
+class NodeHealth:
+    """Announces the worst status of the node's checks: those of plugins and the registered ones.
+
+    The tag is left alone during maintenance, and on a node without such checks.
+    """
+
+    def __init__(self, node: RunningNode) -> None:
+        self._node = node
+        self._registered: Health | None = None
+        """The worst status of the checks that programs have registered; None without any."""
+        self._plugins: dict[str, PluginResults] = {}
+        self._listeners: list[Callable[[str], object]] = []
+        self._was_in_maintenance = False
+        self._announced: Mapping[str, str] = {}
+        self._announced_at: float | None = None
+        self._held: Any = None
+        """The timer of an announcement that waits for the end of `hold`."""
+
+    @property
+    def is_in_maintenance(self) -> bool:
+        """Whether anybody has set health=maint."""
+        return self._node.tags.get(TAG) == MAINTENANCE
+
+    @property
+    def status(self) -> Health | None:
+        """The worst status: critical while results are missing, None without any checks."""
+        if all(each.is_complete for each in self._plugins.values()):
+            return self._worst_known()
+        return Health.CRITICAL
+
+    def set_registered(self, status: Health | None) -> None:
+        """Take the worst status of the registered checks."""
+        before, self._registered = self._registered, status
+        if status is not before:
+            for listener in self._listeners:
+                listener(self._registered_text)
+        if status is not None or before is not None:
+            self._review()
+
+    def set_results(self, plugin: str, results: PluginResults) -> None:
+        """Take the latest results of a plugin's checks."""
+        self._plugins[plugin] = results
+        self._was_in_maintenance |= self.is_in_maintenance
+        self._review()
+
+    def forget_results(self, plugin: str) -> None:
+        """A plugin has stopped. The tags stay, because its successor or a restart may follow."""
+        self._plugins.pop(plugin, None)
+        if not self._plugins:
+            self._cancel_held()
+            self._announced_at = None
+
+    def begin_maintenance(self, *, is_lasting: bool = True) -> None:
+        """Set health=maint; unless it `is_lasting`, a tags file does not get it."""
+        self._was_in_maintenance = True
+        was_lasting = TAG not in self._node.unstored_tags
+        self._node.unstored_tags = set() if is_lasting else {TAG}
+        if not self.is_in_maintenance or is_lasting != was_lasting:
+            self._write({TAG: MAINTENANCE}, {})
+
+    def end_maintenance(self) -> None:
+        """Replace health=maint by what the checks say, without waiting for `hold`."""
+        self._node.unstored_tags = set()
+        was_in_maintenance, self._was_in_maintenance = self._was_in_maintenance, False
+        if self.is_in_maintenance or (was_in_maintenance and self.status is not None):
+            self._announced_at = None
+            self._announce()
+
+    def tags_changed(self) -> None:
+        """People can set and delete the tag too: notice the end of maintenance, restore the tag."""
+        if self.is_in_maintenance:
+            self._was_in_maintenance = True
+        elif self._was_in_maintenance:
+            self.end_maintenance()
+        elif TAG not in self._node.tags and self.status is not None:
+            self._announce()
+
+    def leave_tag_to(self, listener: Callable[[str], object]) -> Callable[[], None]:
+        """See `Registry.follow_node_checks`."""
+        self._listeners.append(listener)
+        listener(self._registered_text)
+        return lambda: self._listeners.remove(listener)
+
+    # Steps.
+
+    @property
+    def _registered_text(self) -> str:
+        return "" if self._registered is None else self._registered.text
+
+    def _worst_known(self) -> Health | None:
+        statuses = [each.worst for each in self._plugins.values()]
+        if self._registered is not None:
+            statuses.append(self._registered)
+        return max(statuses, default=None)
+
+    def _review(self) -> None:
+        if (status := self.status) is not None:
+            for each in self._plugins.values():
+                each.owner.gauge("status", status)
+        if not self.is_in_maintenance:
+            self._announce()
+
+    def _announce(self) -> None:
+        """Bring the tags up to date, now or when `hold` is over."""
+        self._cancel_held()
+        before = {tag: value for tag, value in self._node.tags.items() if self._is_own(tag, value)}
+        tags = self._wanted(before)
+        if tags == before:
+            return
+        now = self._node.reactor.seconds()
+        # Tags that were changed by hand come back too, but not immediately: somebody else may be
+        # changing them all the time.
+        is_urgent = tags != self._announced and any(
+            value == Health.CRITICAL.text != before.get(tag) for tag, value in tags.items()
+        )
+        if not is_urgent and self._announced_at is not None:
+            hold = max((each.hold for each in self._plugins.values()), default=0.0)
+            if (wait := self._announced_at + hold - now) > 0:
+                self._held = self._node.reactor.callLater(wait, self._review)
+                return
+        self._announced, self._announced_at = tags, now
+        for each in self._plugins.values():
+            each.owner.logger.info("this node is %s", tags[TAG])
+            each.owner.count("announced")
+        self._write(tags, before)
+
+    def _is_own(self, tag: str, value: str) -> bool:
+        is_of_a_check = tag.startswith(_CHECK_PREFIX) and value in _UNWELL
+        return tag == TAG or (is_of_a_check and bool(self._plugins))
+
+    def _wanted(self, before: Mapping[str, str]) -> Mapping[str, str]:
+        """Return the tags that should replace `before`."""
+        if self._listeners and not self._plugins:
+            # After maintenance the listener sets the tag; without one the node would seem healthy.
+            return {TAG: Health.CRITICAL.text} if self.is_in_maintenance else before
+        if (status := self.status) is None:
+            return {}
+        if all(each.is_complete for each in self._plugins.values()):
+            return self._with_tags_of_checks(status, before)
+        # A reload has replaced the plugin, and its checks have not all run yet: the node keeps its
+        # status until they have, unless one of them fails. After a start the tag is critical.
+        has_status = before.get(TAG) not in (None, MAINTENANCE)
+        if has_status and self._worst_known() is not Health.CRITICAL:
+            return before
+        return {**before, TAG: Health.CRITICAL.text}
+
+    def _with_tags_of_checks(self, status: Health, before: Mapping[str, str]) -> dict[str, str]:
+        """Return the node's tag and those of its checks: the worst first, while there is room."""
+        unwell = {
+            name: health for each in self._plugins.values() for name, health in each.tagged.items()
+        }
+        tags: dict[str, str] = {TAG: status.text}
+        for name in sorted(unwell, key=lambda name: (-unwell[name], name)):
+            more = {**tags, _CHECK_PREFIX + name: unwell[name].text}
+            if self._node.tags_room(more, delete=[*before]) < 0:
+                break
+            tags = more
+        return tags
+
+    def _cancel_held(self) -> None:
+        if self._held is not None and self._held.active():
+            self._held.cancel()
+
+    def _write(self, tags: Mapping[str, str], before: Mapping[str, str]) -> None:
+        _ = self._node.update_tags(tags, delete=[*before]).addErrback(self._not_written)
+
+    def _not_written(self, failure: Failure) -> None:
+        if failure.check(NotStored):
+            return  # the tags are announced, and the file reports its own problem
+        why = failure.getErrorMessage()
+        _log.error("cannot set the tag health: %s", why)
+        for each in self._plugins.values():
+            each.failed(why)

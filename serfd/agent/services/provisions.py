@@ -1,0 +1,181 @@
+"""`Provisions`: the instances that plugins provide, and which of them the node has room for.
+
+They mirror something else, such as the containers of a host, so they are never stored: after a
+restart their plugin provides them again.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from math import inf
+from typing import Any, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from serfd.agent.services.definitions import Definitions, duration_text
+from serfd.checks.verdict import Finding, Health, one_line
+from serfd.config.durations import Seconds
+from serfd.config.load import convert
+from serfd.config.services import ServiceCheck, ServiceSettings
+from serfd.errors import CommandError
+
+
+class ProvidedInstance(msgspec.Struct, frozen=True):
+    """An instance that a plugin passes to `registry.provide`."""
+
+    table: Mapping[str, Any]
+    """The keys of [services.ID], as a program may register them."""
+    status: Literal["passing", "warning", "critical"] | None = None
+    """The plugin's own verdict, which counts as one more check, `PLUGIN:ID`."""
+    note: str = ""
+    """That check's output."""
+
+
+_Key: TypeAlias = tuple[str, str]
+"""The name of a plugin and the id of one of its instances."""
+
+
+class _Entry(NamedTuple):
+    provided: ProvidedInstance
+    definitions: Definitions
+    """The instance with its checks; empty if it is invalid."""
+    fault: str = ""
+
+
+class Provisions:
+    """Decides which provided instances join those of the configuration and of programs."""
+
+    def __init__(self, check_room: Callable[[Definitions], None]) -> None:
+        """`check_room` raises CommandError if the node cannot announce these instances."""
+        self._check_room = check_room
+        self._entries: dict[_Key, _Entry] = {}
+        self._admitted: dict[_Key, Definitions] = {}
+        self._refused: dict[_Key, str] = {}
+        self.definitions = Definitions()
+        """All that were admitted."""
+        self.awaited: dict[str, str] = {}
+        """Instances that were in maintenance before a restart, each with its plugin, until that
+        has provided its instances again."""
+
+    def replace(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> bool:
+        """Take all instances of a plugin; if the result is true, call `admit` next."""
+        entries = {key: each for key, each in self._entries.items() if key[0] != plugin}
+        for instance, provided in instances.items():
+            entry = self._entries.get((plugin, instance))
+            if entry is None or entry.provided != provided:
+                entry = self._validated(plugin, instance, provided)
+            entries[plugin, instance] = entry
+        awaited = {instance: owner for instance, owner in self.awaited.items() if owner != plugin}
+        has_changed = (entries, awaited) != (self._entries, self.awaited)
+        self._entries, self.awaited = entries, awaited
+        return has_changed
+
+    def admit(self, others: Definitions) -> Definitions:
+        """Return `others` together with the provided instances that fit beside them.
+
+        If room is short, those that were admitted before come first, and then the smallest: a new
+        instance with huge tags displaces no other.
+        """
+        if not (self._entries or self._admitted or self._refused):
+            return others
+        self._refused = {key: each.fault for key, each in self._entries.items() if each.fault}
+        valid = {key: each.definitions for key, each in self._entries.items() if not each.fault}
+        keys = sorted(valid, key=lambda key: self._priority(key, valid[key]))
+        keys = self._without_taken_ids(keys, others)
+
+        def lack_of_room(count: int) -> str:
+            try:
+                self._check_room(_united(valid[key] for key in keys[:count]).together_with(others))
+            except CommandError as error:
+                return str(error)
+            return ""
+
+        if lack_of_room(len(keys)):
+            counts = range(1, len(keys) + 1)
+            fitting = bisect_left(counts, x=True, key=lambda count: bool(lack_of_room(count)))
+            self._refused |= dict.fromkeys(keys[fitting:], lack_of_room(fitting + 1))
+            del keys[fitting:]
+        self._admitted = {key: valid[key] for key in keys}
+        self.definitions = _united(self._admitted.values())
+        return self.definitions.together_with(others)
+
+    def refusals(self, plugin: str) -> dict[str, str]:
+        """Return why instances of a plugin were not admitted, by their ids."""
+        return {
+            instance: why for (owner, instance), why in self._refused.items() if owner == plugin
+        }
+
+    def findings(self) -> dict[str, Finding]:
+        """Return the plugins' own verdicts, by the ids of the checks that stand for them."""
+        found = {}
+        for key in self._admitted:
+            provided = self._entries[key].provided
+            if provided.status is not None:
+                health = Health[provided.status.upper()]
+                found[_verdict_id(*key)] = Finding(health, one_line(provided.note))
+        return found
+
+    def plugins(self) -> set[str]:
+        """Return the plugins that provide instances, or are expected to."""
+        return {plugin for plugin, _ in self._entries} | {*self.awaited.values()}
+
+    def owners(self, instances: Container[str]) -> dict[str, str]:
+        """Return the plugin of each of these instances that is provided or awaited."""
+        owners = self.awaited | {instance: plugin for plugin, instance in self._admitted}
+        return {instance: plugin for instance, plugin in owners.items() if instance in instances}
+
+    def refuse_change(self, instances: Iterable[str], checks: Iterable[str]) -> None:
+        """Raise CommandError if one of these ids is a plugin's."""
+        provided = self.definitions
+        checked = {provided.checks[check].instance for check in checks if check in provided.checks}
+        if taken := provided.instances.keys() & {*instances, *checked}:
+            instance = min(taken)
+            plugin = self.owners(taken)[instance]
+            raise CommandError(f"the instance {instance!r} belongs to the plugin {plugin!r}")
+
+    def _validated(self, plugin: str, instance: str, provided: ProvidedInstance) -> _Entry:
+        try:
+            found = Definitions().with_instance(instance, convert(provided.table, ServiceSettings))
+            if any(each.settings.deregister_after for each in found.checks.values()):
+                raise ValueError(
+                    "deregister_after is only for an instance that a program registers"
+                )
+            if provided.status not in (None, *(each.text for each in Health)):
+                raise ValueError(f"status is {provided.status!r}, expected that of a check")
+            if provided.status is not None:
+                verdict = ServiceCheck(ttl=Seconds(inf))
+                found = found.with_checks([(_verdict_id(plugin, instance), instance, verdict)])
+            self._check_room(found)
+        except (ValueError, CommandError) as error:
+            return _Entry(provided, Definitions(), str(error))
+        return _Entry(provided, found)
+
+    def _priority(self, key: _Key, definitions: Definitions) -> tuple[int, _Key]:
+        """The lowest comes first."""
+        before = self._admitted.get(key)
+        if before is not None and before.instances == definitions.instances:
+            return (0 if before.checks == definitions.checks else 1), key
+        return len(msgspec.json.encode(definitions.instances, enc_hook=duration_text)), key
+
+    def _without_taken_ids(self, keys: Sequence[_Key], others: Definitions) -> list[_Key]:
+        instances, checks, free = {*others.instances}, {*others.checks}, []
+        for key in keys:
+            own = self._entries[key].definitions
+            if taken := (own.instances.keys() & instances) or (own.checks.keys() & checks):
+                self._refused[key] = f"the id {min(taken)!r} is already in use on this node"
+            else:
+                instances.update(own.instances)
+                checks.update(own.checks)
+                free.append(key)
+        return free
+
+
+def _verdict_id(plugin: str, instance: str) -> str:
+    return f"{plugin}:{instance}"
+
+
+def _united(parts: Iterable[Definitions]) -> Definitions:
+    parts = list(parts)
+    return Definitions(
+        {instance: each for part in parts for instance, each in part.instances.items()},
+        {check: each for part in parts for check, each in part.checks.items()},
+    )

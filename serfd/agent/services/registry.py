@@ -1,0 +1,535 @@
+"""`Registry`: this node's instances of services and all its checks: it runs and stores them.
+
+`NodeChecks` holds the checks of a plugin, `NodeHealth` writes the tag `health`, and `Maintenance`
+knows what is withdrawn on purpose. Every change is announced first and stored afterwards, so a disk
+that is full or hangs never holds back a withdrawal.
+"""
+
+import logging
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred, gatherResults
+
+from serfd.agent.running_node import RunningNode
+from serfd.agent.services import services_file
+from serfd.agent.services.batched_call import BatchedCall
+from serfd.agent.services.check_owner import NodeCheckOwner, Record
+from serfd.agent.services.definitions import NODE, RATE_MAX, Definitions
+from serfd.agent.services.maintenance import Maintenance
+from serfd.agent.services.node_checks import NodeChecks
+from serfd.agent.services.node_health import MAINTENANCE, TAG, NodeHealth
+from serfd.agent.services.provisions import ProvidedInstance, Provisions
+from serfd.checks.verdict import Health, one_line
+from serfd.config.load import convert
+from serfd.config.services import ServiceCheck, ServiceSettings
+from serfd.errors import CommandError, ConfigError
+from serfd.events import Event, MemberEvent, MemberEventKind, Query, Service
+from serfd.storage.state_file import StateFile
+
+if TYPE_CHECKING:
+    from serfd.agent.services.last_health import LastHealth
+    from serfd.checks.rounds import Rounds
+
+T = TypeVar("T")
+
+_METRICS = {
+    "checks": "services.checks",
+    "failed": "services.failed",
+    "seconds": "services.duration",
+}
+_STATUSES: Mapping[str, Health] = {each.text: each for each in Health}
+
+_log = logging.getLogger("serfd.services")
+
+
+class CheckStatus(Struct, frozen=True):
+    """A check of this node's registry."""
+
+    id: str
+    instance: str
+    """Empty for a check of the whole node."""
+    kind: str
+    """`http`, `ttl` …"""
+    status: str
+    output: str
+    name: str
+    notes: str
+
+
+class Registry:
+    """The instances that the configuration declares, programs register and plugins provide.
+
+    A method that changes something raises ValueError for invalid arguments, LookupError for an
+    unknown id, and CommandError past a limit or for what the configuration declares; then nothing
+    has changed. Otherwise the change holds at once, and the Deferred fires when it is stored. It
+    fails with CommandError if the disk is full or hangs; the change holds all the same.
+    """
+
+    def __init__(self, node: RunningNode, record: Record) -> None:
+        self._node = node
+        self._record = record
+        self._owner = NodeCheckOwner(node, record, _log, _METRICS.__getitem__)
+        self._health = NodeHealth(node)
+        self._maintenance = Maintenance(node, self._health, record, lambda: self._file.save_soon())
+        self._last_health: LastHealth | None = None
+        self._inherited: dict[str, Health | None] = {}
+        """For each check, its status before a restart of serfd."""
+        self._first_review: Any = None
+        """A timer: stored maintenance cannot end before plugins have declared their checks."""
+        self._node_checks: dict[str, NodeChecks] = {}
+        """By plugin."""
+        self._configured = self._registered = self._all = Definitions()
+        self._provisions = Provisions(self._check_room)
+        self._state_dir: Path | None = None
+        self._file = StateFile(None, dict, node.in_thread, node.reactor)
+        self._announcement = BatchedCall(node.reactor, self._publish)
+        self._rounds: Rounds | None = None
+        self._published: Sequence[Service] = []
+        self._statuses: dict[str, Health] = {}
+        """That of each check, as it was published."""
+        self._removals: dict[tuple[str, float], Callable[[], None]] = {}
+        """Functions that cancel a timer, by check and its `deregister_after`."""
+
+    # For programs.
+
+    def register(
+        self,
+        instance: str,
+        table: Mapping[str, Any],
+        *,
+        keep_checks: bool = False,
+        take_ids: bool = False,
+    ) -> Deferred[None]:
+        """Add or replace an instance; `table` has the keys of [services.ID].
+
+        Its maintenance stays, and so does the status of each check that keeps its id. With
+        `keep_checks`, so do the checks that `table` lacks. With `take_ids`, a check's id may be
+        that of another registered instance's check, which it then replaces.
+        """
+        settings = convert(table, ServiceSettings)
+        return self._change(
+            self._registered.with_instance(
+                instance, settings, keep_checks=keep_checks, take_ids=take_ids
+            )
+        )
+
+    def deregister(self, instance: str) -> Deferred[None]:
+        """Remove an instance and its checks, if it exists."""
+        _refuse_configured("instance", {instance}, self._configured.instances)
+        self._provisions.refuse_change({instance}, ())
+        instances = _without(self._registered.instances, instance)
+        return self._change(self._registered._replace(instances=instances))
+
+    def register_check(
+        self, instance: str, table: Mapping[str, Any], *, take_ids: bool = False
+    ) -> Deferred[None]:
+        """Add or replace a check, which needs an `id`; without `instance`, of the whole node.
+
+        `take_ids` is as in `register`.
+        """
+        self.check_exists(instance)
+        self._provisions.refuse_change({instance}, ())
+        check = convert(table, ServiceCheck)
+        return self._change(
+            self._registered.with_checks([(check.id, instance, check)], take_ids=take_ids)
+        )
+
+    def deregister_check(self, check: str) -> Deferred[None]:
+        """Remove a check, if it exists."""
+        _refuse_configured("check", {check}, self._configured.checks)
+        self._provisions.refuse_change((), {check})
+        checks = _without(self._registered.checks, check)
+        return self._change(self._registered._replace(checks=checks))
+
+    def report(self, check: str, status: str = "passing", note: str = "") -> None:
+        """Report the status of a check with a `ttl`; an instance's id stands for its only check."""
+        if status not in _STATUSES:
+            raise ValueError(f"status is {status[:40]!r}, expected {', '.join(_STATUSES)}")
+        name = check if check in self._all.checks else f"service:{check}"
+        if self._rounds is None or name not in self._all.checks:
+            raise LookupError(f"this node has no check {one_line(check)!r}")
+        if not self._rounds.is_reported(name):
+            raise CommandError(f"the check {name!r} has no ttl, so serfd runs it itself")
+        self._rounds.report(name, _STATUSES[status], note)
+        self._announcement.flush()
+
+    def set_maintenance(
+        self, instance: str, *, enable: bool, reason: str = "", until_restart: bool = False
+    ) -> Deferred[None]:
+        """Withdraw an instance or bring it back; without `instance`, the whole node.
+
+        With `until_restart`, maintenance ends when serfd has next started and the checks pass.
+        """
+        self.check_exists(instance)
+        if enable:
+            self._maintenance.begin(instance, reason, until_restart=until_restart)
+        else:
+            self._maintenance.end(instance)
+        self._publish()
+        return self._file.commit()
+
+    def maintenance(self) -> Mapping[str, str]:
+        """Return the reason for each instance in maintenance; the node's id is empty."""
+        return self._maintenance.current()
+
+    def checks(self) -> list[CheckStatus]:
+        """Return all checks with their latest output, sorted by id."""
+        found = []
+        for check, (instance, settings, plan) in sorted(self._all.checks.items()):
+            assert self._rounds is not None
+            verdict, status = self._rounds.verdicts[check], self._statuses[check].text
+            output = "" if verdict.health is None else verdict.latest.note
+            texts = settings.name, settings.notes
+            found.append(CheckStatus(check, instance, plan.kind, status, output, *texts))
+        return found
+
+    def provide(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> dict[str, str]:
+        """Replace all instances of a plugin, given by id; pass `agent.plugin`.
+
+        An instance that is invalid, has the id of another or finds no room is left out, and
+        affects no other; the result has the reason for each. The instances are not stored, and
+        programs cannot change them. They stay until the plugin is removed from the configuration.
+        """
+        if self._provisions.replace(plugin, instances):
+            reasons = dict(self._maintenance.reasons)
+            self._take(self._configured, self._registered)
+            if reasons != self._maintenance.reasons:
+                self._file.save_soon()
+        return self._provisions.refusals(plugin)
+
+    def node_checks(self, plugin: str) -> NodeChecks:
+        """Return the checks by which a plugin sets the tag `health`; pass `agent.plugin`.
+
+        They log and count under the plugin's name, and keep their reports in its `state_dir`.
+        """
+        if plugin not in self._node_checks:
+            logger = logging.getLogger(f"serfd.plugins.{plugin}{self._node.log_suffix}")
+            owner = NodeCheckOwner(
+                self._node, self._record, logger, lambda name: f"plugins.{plugin}.{name}"
+            )
+            self._node_checks[plugin] = NodeChecks(
+                plugin, self._path(plugin), owner, self._health, self._maintenance,
+                self._opened_last_health(), self._review_ending,
+            )  # fmt: skip
+        return self._node_checks[plugin]
+
+    # For the drains.
+
+    def check_exists(self, instance: str) -> None:
+        """Raise LookupError for an unknown id, CommandError if the node's tag finds no room."""
+        if instance == NODE:
+            self._node.check_tags({TAG: Health.CRITICAL.text})
+        elif instance not in self._all.instances:
+            raise LookupError(f"this node has no instance {one_line(instance)!r}")
+
+    def end_maintenance_when_passing(self, instance: str) -> Deferred[None]:
+        """Run the checks afresh, and end maintenance as soon as they pass."""
+        self.recheck(instance)
+        self._maintenance.end_when_passing(instance)
+        self._publish()
+        return self._file.commit()
+
+    def is_ending(self, instance: str) -> bool:
+        """Whether maintenance ends as soon as the checks pass."""
+        return instance in self._maintenance.ending
+
+    def recheck(self, instance: str) -> None:
+        """Run the checks of an instance or of the whole node now; earlier results do not count."""
+        for rounds, check in self._checks_of(instance):
+            rounds.recheck(check)
+
+    def hurry_checks(self, instance: str) -> None:
+        """Run those of these checks now that do not pass."""
+        for rounds, check in self._checks_of(instance):
+            if rounds.fault(check):
+                rounds.hurry(check)
+
+    def is_rechecking(self, instance: str) -> bool:
+        """Whether one of these checks has had no result since `recheck`."""
+        return any(check in rounds.unproven for rounds, check in self._checks_of(instance))
+
+    def check_fault(self, instance: str) -> str:
+        """Return why these checks do not pass; empty if they do."""
+        if instance == NODE:
+            for plugin, checks in self._node_checks.items():
+                if checks.is_awaited:
+                    return f"plugin {plugin} has not started its checks"
+        elif instance not in self._all.instances:
+            return "its plugin has not provided it yet"
+        for rounds, check in self._checks_of(instance):
+            if fault := rounds.fault(check):
+                return fault
+            if rounds is self._rounds and self._status(check) is Health.CRITICAL:
+                return f"check {check!r} has no result yet"
+        return ""
+
+    def give_up_resources(self) -> None:
+        """Hold no resource until the node's maintenance ends, also after a restart."""
+        self._maintenance.set_drained(is_drained=True)
+        self._file.save_soon()
+
+    def follow_drained(self, listener: Callable[[bool], None]) -> None:
+        """Tell `listener` when the node must give up its resources, and when it may have them."""
+        self._maintenance.drained_changed = lambda: listener(self._maintenance.is_drained)
+
+    # For the daemon, and for plugins written for 0.3.0.
+
+    def follow_node_checks(self, listener: Callable[[str], object]) -> Callable[[], None]:
+        """Leave the tag `health` to a plugin that writes it itself, until the result is called.
+
+        `listener` gets the worst status of the node's registered checks; empty without any.
+        """
+        return self._health.leave_tag_to(listener)
+
+    def keep_providers(self, plugins: Container[str]) -> None:
+        """Withdraw the instances of all plugins but these."""
+        for plugin in sorted(self._provisions.plugins()):
+            if plugin not in plugins:
+                self.provide(plugin, {})
+        for plugin, checks in self._node_checks.items():
+            if plugin not in plugins:
+                checks.removed()
+        self._review_ending()
+
+    def start(self, tables: Mapping[str, ServiceSettings], state_dir: str) -> None:
+        """Publish these instances, and those stored in `state_dir`. Raises ConfigError."""
+        self._state_dir = Path(state_dir) if state_dir else None
+        self._file = StateFile(
+            self._path(services_file.FILE),
+            self._stored,
+            self._node.in_thread,
+            self._node.reactor,
+        )
+        self._file.problem.connect(self._node.report_problem)
+        if (stored := self._file.load(services_file.from_json)) is not None:
+            self._registered, maintenance, self._provisions.awaited = stored
+            self._maintenance.resume(maintenance)
+        if self._maintenance.ending:
+            self._first_review = self._node.reactor.callLater(0, self._publish)
+        self.prepare(tables)()
+        _ = self._node.subscribe(self._happened)
+        self._node.built_in_queries.add("_checks", self._answer)
+
+    def prepare(self, tables: Mapping[str, ServiceSettings]) -> Callable[[], None]:
+        """Check these instances, and return a function that declares them. Raises ConfigError."""
+        try:
+            configured = Definitions.configured(tables)
+            self._check_room(self._registered.beside(configured).together_with(configured))
+        except ValueError as error:
+            raise ConfigError(str(error)) from None
+        except CommandError as error:
+            count = len(self._registered.instances)
+            others = f" and the {count} registered instances in services.json" if count else ""
+            raise ConfigError(f"[services]{others}: {error}") from None
+        return partial(self._declare, configured)
+
+    def stop(self) -> Deferred[Any]:
+        """End all checks; fires when their reports are stored."""
+        self._announcement.flush()
+        if self._first_review is not None and self._first_review.active():
+            self._first_review.cancel()
+        while self._removals:
+            self._removals.popitem()[1]()
+        stopped = [checks.stop() for checks in self._node_checks.values()]
+        if self._rounds is not None:
+            stopped.append(self._rounds.stop())
+        if self._last_health is not None:
+            stopped.append(self._last_health.stop())
+        return gatherResults([self._file.stop(), *stopped])
+
+    # Steps.
+
+    def _path(self, name: str) -> Path | None:
+        return None if self._state_dir is None else self._state_dir / name
+
+    def _opened_last_health(self) -> "LastHealth":
+        if self._last_health is None:
+            from serfd.agent.services.last_health import FILE, LastHealth
+
+            self._last_health = LastHealth(self._node, self._path(FILE))
+        return self._last_health
+
+    def _stored(self) -> Any:
+        plugins = self._provisions.owners(self._maintenance.reasons)
+        return services_file.as_json(self._registered, self._maintenance.stored(), plugins)
+
+    def _checks_of(self, instance: str) -> Iterator[tuple["Rounds", str]]:
+        """Yield an instance's checks; for the node, all but those of instances that stay away."""
+        away = self._maintenance.reasons.keys() - self._maintenance.ending - {NODE}
+        for check, each in self._all.checks.items():
+            if each.instance == instance or (instance == NODE and each.instance not in away):
+                assert self._rounds is not None
+                yield self._rounds, check
+        for checks in self._node_checks.values() if instance == NODE else ():
+            if (rounds := checks.rounds) is not None:
+                yield from ((rounds, check) for check in rounds.verdicts)
+
+    def _check_room(self, wanted: Definitions) -> None:
+        statuses = dict.fromkeys(wanted.checks, Health.CRITICAL)
+        self._node.check_services(_services(wanted, statuses, ()))
+
+    def _declare(self, configured: Definitions) -> None:
+        if self._rounds is not None:
+            self._rounds.reread_authorities()
+        for checks in self._node_checks.values():
+            checks.reread_authorities()
+        # Programs may have come and gone since `prepare`, while a reload waited for its plugins.
+        registered = self._registered.beside(configured)
+        try:
+            self._check_room(registered.together_with(configured))
+        except CommandError as error:
+            _log.error("[services] is not reloaded, because programs registered more: %s", error)
+            return
+        before = self._registered, dict(self._maintenance.reasons)
+        self._take(configured, registered)
+        if before != (self._registered, self._maintenance.reasons):
+            self._file.save_soon()
+
+    def _change(self, registered: Definitions) -> Deferred[None]:
+        configured = self._configured
+        _refuse_configured("instance", {*registered.instances}, configured.instances)
+        _refuse_configured("check", {*registered.checks}, configured.checks)
+        self._provisions.refuse_change(registered.instances, registered.checks)
+        registered = registered.beside(configured)
+        provided = self._provisions.definitions
+        self._check_room(registered.together_with(configured).together_with(provided))
+        self._take(configured, registered)
+        return self._file.commit()
+
+    def _take(self, configured: Definitions, registered: Definitions) -> None:
+        for instance in sorted(registered.instances.keys() ^ self._registered.instances.keys()):
+            what = "registered" if instance in registered.instances else "deregistered"
+            _log.info("instance %r is %s", instance, what)
+        self._configured, self._registered = configured, registered
+        self._all = self._provisions.admit(registered.together_with(configured))
+        self._maintenance.keep_only({*self._all.instances, *self._provisions.awaited})
+        self._inherited = {
+            check: self._inherited[check] if check in self._inherited else self._inherit(check)
+            for check in self._all.checks
+        }
+        if self._rounds is None and self._all.checks:
+            file = self._path("service-reports.json")
+            self._rounds = self._owner.rounds(self._checked, rate=RATE_MAX, file=file)
+        if self._rounds is not None:
+            self._rounds.run({check: each.plan for check, each in self._all.checks.items()})
+            for check, finding in self._provisions.findings().items():
+                self._rounds.decide(check, finding)
+        self._publish()
+
+    def _inherit(self, check: str) -> Health | None:
+        earlier = self._opened_last_health().take(check)
+        return earlier if self._all.checks[check].plan.check.ttl is None else None
+
+    def _status(self, check: str) -> Health:
+        assert self._rounds is not None
+        if (health := self._rounds.verdicts[check].health) is not None:
+            return health
+        settings, inherited = self._all.checks[check].settings, self._inherited[check]
+        if settings.sets_status or inherited is None:
+            return _STATUSES[settings.status]
+        return inherited
+
+    def _checked(self, check: str) -> None:
+        if self._status(check) is not self._statuses.get(check) or self._maintenance.ending:
+            self._announcement.request()
+
+    def _review_ending(self) -> None:
+        if self._maintenance.ending:
+            self._announcement.request()
+
+    def _end_due_maintenance(self) -> None:
+        if self._first_review is not None and self._first_review.active():
+            return
+        for instance in sorted(self._maintenance.ending, reverse=True):  # the node last
+            if instance in self._maintenance.ending and not self.check_fault(instance):
+                self._maintenance.end(instance)
+                self._file.save_soon()
+
+    def _publish(self) -> None:
+        checks = self._all.checks
+        self._statuses = statuses = {check: self._status(check) for check in checks}
+        if self._last_health is not None:
+            self._last_health.note_checks(statuses)
+        of_node = [statuses[check] for check, each in checks.items() if each.instance == NODE]
+        self._health.set_registered(max(of_node, default=None))
+        self._plan_removals()
+        self._end_due_maintenance()
+        services = _services(self._all, statuses, self._maintenance.reasons)
+        if services != self._published:
+            self._published = services
+            self._node.publish_services(services)
+
+    def _plan_removals(self) -> None:
+        due: set[tuple[str, float]] = {
+            (check, each.settings.deregister_after)
+            for check, each in self._all.checks.items()
+            if each.settings.deregister_after and self._statuses[check] is Health.CRITICAL
+        }
+        for key in self._removals.keys() - due:
+            self._removals.pop(key)()
+        for check, after in sorted(due - self._removals.keys()):
+            self._removals[check, after] = self._owner.later(after, self._remove, check, after)
+
+    def _remove(self, check: str, after: float) -> None:
+        _log.warning("check %r has been critical for %g s: removing its instance", check, after)
+        _ = self.deregister(self._all.checks[check].instance).addErrback(_logged_already)
+
+    def _answer(self, query: Query) -> bytes:
+        """Answer `_checks` with the checks that do not pass; the payload may name an instance."""
+        wanted = query.payload.decode(errors="replace")
+        statuses = {
+            check: status
+            for check, status in self._statuses.items()
+            if not wanted or self._all.checks[check].instance in (wanted, NODE)
+        }
+        summary = "{}" if self._rounds is None else self._rounds.summary(statuses)
+        return summary.encode()
+
+    def _happened(self, event: Event) -> None:
+        """Follow the tag `health`, which people can change too."""
+        if (
+            isinstance(event, MemberEvent)
+            and event.kind is MemberEventKind.UPDATE
+            and any(member.name == self._node.name for member in event.members)
+        ):
+            has_plugin = any(checks.is_running for checks in self._node_checks.values())
+            self._maintenance.follow_tag(remember=has_plugin)
+            self._health.tags_changed()
+
+
+def _services(
+    defined: Definitions, statuses: Mapping[str, Health], in_maintenance: Container[str]
+) -> list[Service]:
+    """Return the instances as the catalog has them, sorted so that equal hosts are equal."""
+    checks: dict[str, list[str]] = {}
+    for check in sorted(defined.checks):
+        checks.setdefault(defined.checks[check].instance, []).append(check)
+    services = []
+    for instance, each in sorted(defined.instances.items()):
+        own = tuple(checks.get(instance, ()))
+        worst = max([statuses[check] for check in own], default=Health.PASSING)
+        services.append(
+            Service(
+                id=instance, name=each.name, port=each.port, address=each.address, tags=each.tags,
+                meta=each.meta, weight=each.weight, warning_weight=each.warning_weight, checks=own,
+                health=MAINTENANCE if instance in in_maintenance else worst.text,
+            )
+        )  # fmt: skip
+    return services
+
+
+def _without(values: Mapping[str, T], key: str) -> dict[str, T]:
+    return {k: v for k, v in values.items() if k != key}
+
+
+def _refuse_configured(kind: str, ids: set[str], configured: Mapping[str, object]) -> None:
+    if taken := ids & configured.keys():
+        raise CommandError(f"the {kind} {min(taken)!r} is in serfd's configuration: edit it there")
+
+
+def _logged_already(failure: Any) -> None:
+    failure.trap(CommandError)

@@ -1,0 +1,121 @@
+"""`Catalog`: the services of members, both those they declare and those that their tags imply."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from serfd.address import is_port, ports_in
+from serfd.agent.view.selection import Selection
+from serfd.events import SERVICES_TAG, Instance, Member, Service, Status
+
+KEPT_MAX = 8192
+"""The most sets of tags whose services are cached."""
+
+
+class ServiceRule(NamedTuple):
+    """How tags make a service."""
+
+    name: str = ""
+    """The service of the members with `tags`; empty: the value of a member's `name_tag`."""
+    tags: tuple[tuple[str, str], ...] = ()
+    name_tag: str = "role"
+    port: int = 0
+    """0: one instance for each port in `port_tag`."""
+    port_tag: str = "port"
+    weight_tag: str = ""
+
+    def services(self, name: str, tags: Mapping[str, str]) -> list[Service]:
+        """Return the instances on a member with these tags."""
+        ports = [self.port] if self.port else ports_in(tags.get(self.port_tag, "")) or [0]
+        weight = tags.get(self.weight_tag, "")
+        used = (self.name_tag, self.port_tag, "health", SERVICES_TAG)
+        words = tuple(f"{k}={value}" if value else k for k, value in tags.items() if k not in used)
+        return [
+            Service(
+                id=name if port == ports[0] else f"{name}:{port}", name=name, port=port, tags=words,
+                weight=int(weight) if weight == "0" or is_port(weight) else 1,
+            )
+            for port in ports
+        ]  # fmt: skip
+
+
+class Catalog:
+    """Immutable. Case is ignored in the names of services.
+
+    For each name, a member's own declaration comes first, then the first rule with that name, then
+    the first `name_tag` with that value.
+    """
+
+    LISTED = Selection(statuses=(Status.ALIVE, Status.FAILED))
+    """The members in the catalog: one that fails is critical, one that leaves is gone."""
+
+    def __init__(self, rules: Sequence[ServiceRule] = (), failing: Collection[str] = ()) -> None:
+        """The critical instances of the services in `failing` are served as a last resort."""
+        self._failing = failing
+        self.named = {rule.name.lower(): rule for rule in reversed(rules) if rule.name}
+        """The rules that have a name, by that name in lower case."""
+        self._tables = [(rule, Selection(tags=rule.tags)) for rule in self.named.values()]
+        self._by_tag = [rule for rule in dict.fromkeys(rules) if not rule.name] or [ServiceRule()]
+        self._implied = lru_cache(KEPT_MAX)(self._imply)
+
+    def services_of(self, member: Member, name: str = "") -> Sequence[Service]:
+        """Return a member's services: all, or those of one name."""
+        found: Sequence[Service] = self._implied(tuple(member.tags.items()))
+        if not found:
+            found = member.services
+        elif member.services:
+            taken = {each.name.lower() for each in member.services}
+            found = (*member.services, *(it for it in found if it.name.lower() not in taken))
+        if self._failing and member.status is Status.ALIVE:
+            found = self._with_last_resorts(member, found)
+        return [each for each in found if each.name.lower() == name.lower()] if name else found
+
+    def as_served(self, member: Member, name: str = "") -> Member:
+        """Return the member as a selection of healthy ones should see it.
+
+        If it is critical but a last resort for this service, its tag `health` is a warning. Without
+        `name`, any service counts, unless its tags imply one that has healthy instances elsewhere.
+        """
+        if not self._failing or member.tags.get("health") != "critical":
+            return member
+        implied = () if name else self._implied(tuple(member.tags.items()))
+        is_needed = any(each.is_last_resort for each in self.services_of(member, name))
+        if is_needed and all(each.name.lower() in self._failing for each in implied):
+            return replace(member, tags={**member.tags, "health": "warning"})
+        return member
+
+    def names_of(self, member: Member) -> set[str]:
+        """Return the names of a member's services in lower case."""
+        return {each.name.lower() for each in self.services_of(member)}
+
+    def instances(self, members: Iterable[Member], name: str = "") -> list[Instance]:
+        """Return the instances on these members, whatever their health."""
+        return [Instance(it, each) for it in members for each in self.services_of(it, name)]
+
+    def _with_last_resorts(self, member: Member, found: Sequence[Service]) -> Sequence[Service]:
+        node = member.tags.get("health")
+        if node == "maint" or not any(each.name.lower() in self._failing for each in found):
+            return found
+        marked = []
+        for each in found:
+            if each.health != "maint" and each.name.lower() in self._failing:
+                marked.append(replace(each, is_last_resort=True))
+            elif each.health != "maint" and node == "critical":
+                # A file may select this member for the failing service, and list all of its own.
+                marked.append(replace(each, health="critical"))
+            else:
+                marked.append(each)
+        return marked
+
+    def _imply(self, pairs: tuple[tuple[str, str], ...]) -> tuple[Service, ...]:
+        tags = dict(pairs)
+        found = [(rule, rule.name) for rule, wanted in self._tables if wanted.has_tags(tags)]
+        taken = {"", *self.named}
+        for rule in self._by_tag:
+            for tag, name in pairs:
+                if tag.lower() == rule.name_tag.lower() and name.lower() not in taken:
+                    taken.add(name.lower())
+                    found.append((rule, name))
+        return tuple(each for rule, name in found for each in rule.services(name, tags))

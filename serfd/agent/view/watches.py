@@ -1,0 +1,268 @@
+"""`Watch`: selected members, kept up to date at a cost that depends only on what changes."""
+
+import logging
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.view.catalog import ServiceRule
+from serfd.events import Member
+
+if TYPE_CHECKING:
+    from serfd.agent.view.failing_services import FailingServices
+
+INDEXES_MAX = 8
+"""Results of `grouped` that one watch keeps up to date."""
+
+Changes: TypeAlias = dict[str, tuple[Member | None, Member | None]]
+"""By name, a member before and after; None while it is not selected."""
+Keys: TypeAlias = Callable[[Member], Iterable[Hashable]]
+Groups: TypeAlias = dict[Any, dict[str, Member]]
+
+
+class MemberSource(Protocol):
+    """The node, or a copy of its members."""
+
+    def members(self) -> list[Member]:
+        """Return all members."""
+
+    def member(self, name: str) -> Member | None:
+        """Return one member."""
+
+    def take_changed(self, notify: Callable[[], None]) -> Iterable[str]:
+        """Return the names changed since the last call, and call `notify` when there are more."""
+
+
+class Watches:
+    """Passes each change of a member to the open watches of one node."""
+
+    def __init__(self, source: MemberSource, trust: Callable[[], object]) -> None:
+        """`update` must be called when the result of `trust` has changed."""
+        self.source = source
+        self.trust = trust
+        self.open: dict[Watch, None] = {}
+        self._trust: object = None
+        self._everybody: dict[str, Member] | None = None
+        self.rules: tuple[ServiceRule, ...] = ()
+        """Those of all plugins."""
+        self.serves_when_all_fail = False
+        """That setting; `reloaded` applies a change."""
+        self._failing: FailingServices | None = None
+        self.failing: frozenset[str] = frozenset()
+        """With that setting, the services without a healthy instance, in the last trusted view."""
+
+    def everybody(self) -> Mapping[str, Member]:
+        """Return all members as of the last `update`; the watches share these values."""
+        if self._everybody is None:
+            self._everybody = {each.name: each for each in self.source.members()}
+        return self._everybody
+
+    def reloaded(self, rules: tuple[ServiceRule, ...]) -> None:
+        """The configuration was read again: wake all watches."""
+        if are_new := rules != self.rules:
+            self.rules, self._trust = rules, None
+        if self._failing is not None or self.serves_when_all_fail:
+            self._failing = self._trust = None
+        for watch in self.open:
+            watch.wake(select_again=are_new)
+        if self.open or self.serves_when_all_fail or self.failing:
+            self.update()
+
+    def update(self) -> None:
+        """Bring all open watches up to date."""
+        names, trust = self.source.take_changed(self.update), self.trust()
+        if names or trust != self._trust:
+            self._trust = trust
+            changed = {name: self.source.member(name) for name in names}
+            if self._everybody is not None:
+                for name, member in changed.items():
+                    if self._failing is not None:
+                        self._failing.replace(self._everybody.get(name), member)
+                    if member is None:
+                        self._everybody.pop(name, None)
+                    else:
+                        self._everybody[name] = member
+            if self.serves_when_all_fail or self.failing:
+                self._review_failing(is_trusted=bool(trust))
+            for watch in tuple(self.open):
+                try:
+                    watch.apply(changed, trust)
+                except Exception:  # in a plugin's own function, which must not affect the others
+                    logging.getLogger("serfd.agent").exception("A selection failed, closing it")
+                    watch.stop()
+
+    def _review_failing(self, *, is_trusted: bool) -> None:
+        """This comes before the watches get a change, so that no reader finds a service empty."""
+        if self.serves_when_all_fail and self._failing is None:
+            from serfd.agent.view.failing_services import FailingServices
+
+            self._failing = FailingServices(self.rules, self.everybody().values())
+        names = set() if self._failing is None else self._failing.names
+        if names != self.failing and (is_trusted or not self.serves_when_all_fail):
+            self.failing = frozenset(names)
+            for watch in self.open:
+                watch.wake(select_again=True)
+
+
+class Watch:
+    """The members of a selection. Every read is current; see `ClusterView.watch`."""
+
+    def __init__(
+        self, watches: Watches, selection: Callable[[Member], bool], *, trusted: bool
+    ) -> None:
+        self._watches = watches
+        self._selection = selection
+        self._needs_trust = trusted
+        self._trust: object = None
+        self._was_trusted = False
+        self._is_behind = True
+        """Whether all members must be read again."""
+        self._missed: dict[str, Member | None] = {}
+        """The changes that wait until the view is trusted again."""
+        self._by_name: dict[str, Member] = {}
+        self._sorted: tuple[Member, ...] | None = None
+        self._changes: Changes | None = None
+        self._groups: dict[Keys, Groups] = {}
+        self._version = 0
+        self._notify: Callable[[], Deferred[Any]] | None = None
+        self._is_notifying = self._is_due = False
+        self.close: Callable[[], None] = self.stop
+        """Ends the calls of `on_change`."""
+
+    @property
+    def by_name(self) -> Mapping[str, Member]:
+        """The selected members, in no order. The mapping changes with them."""
+        self._update()
+        return self._by_name
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        """The selected members, sorted by name."""
+        by_name = self.by_name
+        if self._sorted is None:
+            self._sorted = tuple(map(by_name.__getitem__, sorted(by_name)))
+        return self._sorted
+
+    @property
+    def version(self) -> int:
+        """A number that grows whenever `members` changes."""
+        self._update()
+        return self._version
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether `members` is a trusted list: the current one, or the last."""
+        self._update()
+        return bool(self._trust) or (self._was_trusted and self._needs_trust)
+
+    def changes(self) -> Changes:
+        """Return what has changed since the last call; at the first call, all members."""
+        by_name = self.by_name
+        changes, self._changes = self._changes, {}
+        return {name: (None, by_name[name]) for name in by_name} if changes is None else changes
+
+    def grouped(self, keys_of: Keys) -> Mapping[Any, Mapping[str, Member]]:
+        """Return the members under each of their keys. The index is kept for the same function."""
+        by_name = self.by_name
+        if keys_of not in self._groups:
+            groups: Groups = {}
+            for member in by_name.values():
+                _regroup(groups, keys_of, None, member)
+            if len(self._groups) >= INDEXES_MAX:
+                del self._groups[next(iter(self._groups))]
+            self._groups[keys_of] = groups
+        return self._groups[keys_of]
+
+    # For the agent.
+
+    def wake(self, *, select_again: bool) -> None:
+        """Call `on_change`, though no member has changed."""
+        self._is_behind |= select_again
+        self._changed()
+
+    def start(self, notify: "Callable[[], Deferred[Any]] | None") -> Callable[[], None]:
+        """Follow the members, and return `stop`. `notify` runs `on_change` a moment later."""
+        self._update()
+        self._watches.open[self] = None
+        self._notify = notify
+        self._changed()
+        return self.stop
+
+    def stop(self) -> None:
+        """Stop following; from now on each read looks at all members."""
+        self._watches.open.pop(self, None)
+        self._notify = None
+
+    def take_due(self) -> bool:
+        """Return whether `on_change` is to be called now."""
+        is_due, self._is_due = self._is_due, False
+        return is_due and self._notify is not None
+
+    def apply(self, changed: Mapping[str, Member | None], trust: object) -> None:
+        """Take over changed members, unless the last trusted list must be kept."""
+        if trust != self._trust and self._needs_trust:
+            self._changed()
+        self._trust = trust
+        self._was_trusted |= bool(trust)
+        if self._needs_trust and self._was_trusted and not trust:
+            for name, member in changed.items():
+                self._missed[name] = member
+                if member is None and name not in self._by_name:
+                    del self._missed[name]
+            return
+        if self._missed:
+            changed, self._missed = {**self._missed, **changed}, {}
+        if self._is_behind:
+            self._is_behind = False
+            selected = filter(self._selection, self._watches.everybody().values())
+            changed = dict.fromkeys(self._by_name) | {each.name: each for each in selected}
+        version = self._version
+        for name, member in changed.items():
+            new = member if member is not None and self._selection(member) else None
+            if (old := self._by_name.get(name)) != new:
+                self._replace(name, old, new)
+        if self._version != version:
+            self._changed()
+
+    def _update(self) -> None:
+        self._watches.update()
+        if self not in self._watches.open:
+            self._is_behind = True
+            self.apply({}, self._watches.trust())
+
+    def _replace(self, name: str, old: Member | None, new: Member | None) -> None:
+        if new is None:
+            del self._by_name[name]
+        else:
+            self._by_name[name] = new
+        self._version += 1
+        self._sorted = None
+        for keys_of, groups in self._groups.items():
+            _regroup(groups, keys_of, old, new)
+        if self._changes is not None:
+            first, _ = self._changes.pop(name, (old, None))
+            if first != new:
+                self._changes[name] = first, new
+
+    def _changed(self) -> None:
+        self._is_due = True
+        if self._notify is not None and not self._is_notifying:
+            self._is_notifying = True
+            _ = self._notify().addCallback(self._notified)
+
+    def _notified(self, _: object) -> None:
+        self._is_notifying = False
+        if self._is_due:
+            self._changed()
+
+
+def _regroup(groups: Groups, keys_of: Keys, old: Member | None, new: Member | None) -> None:
+    if old is not None:
+        for key in set(keys_of(old)):
+            del groups[key][old.name]
+            if not groups[key]:
+                del groups[key]
+    if new is not None:
+        for key in keys_of(new):
+            groups.setdefault(key, {})[new.name] = new

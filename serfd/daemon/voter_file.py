@@ -1,0 +1,100 @@
+"""`VoterFile`: carries this node's votes on leases across an orderly restart.
+
+A voter that may have forgotten a request cannot help anybody to a lease until that request has
+expired (docs/spec/leases.md). The file exists only while the daemon is stopped, so a crash leaves
+none behind that lacks the latest votes.
+"""
+
+import logging
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from twisted.internet.task import deferLater
+
+from serfd.agent import history
+from serfd.agent.agent import Agent
+from serfd.gossip.leases.voter import Memory
+from serfd.storage.atomic_file import sync_directory
+from serfd.storage.state_file import StateFile
+
+FILE = "votes.json"
+HANDOVER_MAX = 0.5
+"""Seconds for which a daemon that has given back a lease stays to vote on a successor."""
+
+_POLL_INTERVAL = 0.01
+
+_log = logging.getLogger("serfd.agent")
+
+
+class _Stored(msgspec.Struct):
+    node: bytes
+    uptime: float
+    """When the daemon stopped, in seconds since the machine had booted."""
+    date: float
+    """The same in seconds since 1970."""
+    history: list[tuple[int, int]]
+    """The inodes and times of change of the history's files. Every release writes the history, so
+    they differ if 0.3.0, which ignores this file, has voted since; or if this is a backup."""
+    memory: Memory
+
+
+class VoterFile:
+    """Without a `state_dir`, it stores nothing."""
+
+    def __init__(self, agent: Agent, state_dir: str) -> None:
+        self._agent = agent
+        self._votes = agent.votes
+        self._path = Path(state_dir) / FILE if state_dir else None
+        self._name = agent.name.encode("utf-8", "surrogateescape")
+
+    def resume(self) -> None:
+        """Read the file and delete it. Call it before the node and its history start."""
+        agent, path = self._agent, self._path
+        file = StateFile(path, dict, agent.in_thread, agent.reactor)
+        stored = file.load(partial(msgspec.convert, type=_Stored))
+        if stored is None or path is None:
+            return
+        try:
+            path.unlink()
+            sync_directory(str(path))  # or a power cut could bring it back
+        except OSError as error:
+            _log.warning("Ignoring %s, which cannot be deleted: %s", path, error.strerror)
+            return
+        if stored.node == self._name and stored.history == _history_files(path.parent):
+            now = agent.reactor.seconds()
+            # It may be too short, but not too long. After a reboot, it is at least the uptime.
+            downtime = now - stored.uptime if now >= stored.uptime else now
+            downtime = max(0.0, min(downtime, agent.wall_clock() - stored.date))
+            self._votes.voter.resume(now, stored.memory, downtime)
+
+    async def see_off(self) -> None:
+        """After the plugins have stopped: wait until others hold what they have given back."""
+        reactor: Any = self._agent.reactor
+        while self._agent.table.anyone_else:
+            if reactor.seconds() >= self._votes.voter.given_back_at + HANDOVER_MAX:
+                return
+            await deferLater(reactor, _POLL_INTERVAL, lambda: None)
+
+    async def store(self) -> None:
+        """Vote no more, and write the file. Call it after the history has stopped."""
+        agent, now = self._agent, self._agent.reactor.seconds()
+        memory = self._votes.stop(now)
+        if self._path is None or not len(self._votes.voter):
+            return
+        files = _history_files(self._path.parent)
+        stored = _Stored(self._name, now, agent.wall_clock(), files, memory)
+        file = StateFile(self._path, lambda: stored, agent.in_thread, agent.reactor)
+        await file.stop()  # so that a failure is not retried
+        await file.save()
+
+
+def _history_files(folder: Path) -> list[tuple[int, int]]:
+    found = []
+    for path in sorted(folder.glob(f"{history.FILE}*")):
+        with suppress(OSError):
+            status = path.stat()
+            found.append((status.st_ino, status.st_ctime_ns))
+    return found

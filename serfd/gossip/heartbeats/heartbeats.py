@@ -1,0 +1,326 @@
+"""`fail_after` on the member that has it: it finds watchers and reserves, and sends heartbeats.
+
+The member chooses, so nobody has to agree on a list, and nodes that cannot watch are never chosen.
+Heartbeats cost half the packets of pings with acks; `watcher` has the other side.
+"""
+
+import math
+from itertools import count
+
+from serfd.bounded import BoundedMap
+from serfd.gossip.deadlines import Due, GossipContext
+from serfd.gossip.heartbeats.losses import FLAP_TIME, Losses
+from serfd.gossip.heartbeats.spread import ROUND_TRIP_NOISE, Place, spread
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer, State
+from serfd.gossip.prober import Prober
+from serfd.gossip.sender import Sender
+from serfd.limits import Backoff
+from serfd.wire.watch_messages import Heartbeat, Offer
+
+WATCHERS = 3
+WATCHERS_MIN = 2
+"""With fewer, there is no early verdict. Only so many need heartbeats."""
+VOLUNTEERS_MAX = 14
+"""Watchers and reserves of one member. If half the cluster dies, one member in 16,000 loses all."""
+INTERVAL = 0.28
+"""Share of `fail_after` between two heartbeats."""
+ROUND_TRIP_SHARE = 0.1
+"""Share of `fail_after`. A node whose answers take longer would delay the verdict as a watcher."""
+OFFER_BEATS = 16
+"""Heartbeats after which a watcher must renew its offer."""
+REMINDER_BEATS = 12
+"""Heartbeats between two reminders, each to the next reserve or to a random member."""
+UNANSWERED_MAX = 6
+"""Requests for an offer after which a watcher or reserve is replaced."""
+INVITED_MAX = 16
+"""Members that are invited at a time."""
+INVITATION_BEATS = Backoff(first=1, longest=64)
+"""Heartbeats between two invitations, while there are too few watchers."""
+GROWTH = 1 / 8
+"""Share by which the number of members must change to be worth new invitations."""
+WAVE_PAUSE = 2.0
+"""Multiples of `fail_after` after the last loss of a wave in which only watchers are sought."""
+CALL_TIME = 30.0
+"""Seconds for which a watcher or reserve that has failed still gets a message now and then."""
+FAREWELLS = 3
+"""Copies of the last message to each watcher and reserve, which cannot be repeated later."""
+
+_INVITATION = Heartbeat(0, wants_offer=True)
+_FAREWELL = Heartbeat(0, wants_offer=False)
+
+
+class _Volunteer(Place):
+    """A member that has offered to watch this node."""
+
+    can_reserve = False
+    """False for 0.3.0, which is of use only while it gets heartbeats."""
+    ask_at = math.inf
+    """The number of the heartbeat from which on it is asked to renew its offer."""
+    asked_at = 0.0
+    unanswered = 0
+    message = b""
+    """Its ordinary heartbeat, encoded; empty if it gets none."""
+
+
+class Heartbeats:
+    """This node's watchers and reserves."""
+
+    def __init__(
+        self,
+        context: GossipContext,
+        table: MemberTable,
+        *,
+        prober: Prober,
+        sender: Sender,
+        losses: Losses,
+        zone: str,
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._prober = prober
+        self._sender = sender
+        self._losses = losses
+        self._here = Place(table.local, zone, round_trip=0.0)
+        self.fail_after = 0.0
+        self.watchers: list[Peer] = []
+        self._volunteers: dict[Peer, _Volunteer] = {}
+        """The watchers, and the reserves from which the next watchers are chosen."""
+        self._invited: BoundedMap[Peer, float] = context.sizes.mapping(
+            "invited members", INVITED_MAX
+        )
+        self._failed: BoundedMap[Peer, None] = context.sizes.mapping(
+            "failed watchers and reserves", VOLUNTEERS_MAX
+        )
+        self._beats = 0
+        self._reminders = count()
+        self._invite_at = 0
+        self._invitations = 0
+        """Invitations since a member last accepted."""
+        self._present = 0
+        """The number of members at the last invitation."""
+        self._table_version = -1
+        self._must_choose = False
+        self._refused_until = -math.inf
+        self._logged = ""
+
+    def start(self, fail_after: float) -> None:
+        """Have this node declared failed within that many seconds of silence."""
+        self.fail_after = fail_after
+        self._logged = self.fallback
+        self._context.timers.set(Due.HEARTBEAT, self._context.time.now)
+
+    def stop(self) -> None:
+        """This process ends on purpose, so its silence will not be a failure."""
+        self._context.timers.cancel(Due.HEARTBEAT)
+        for peer in list(self._volunteers) * FAREWELLS:
+            self._prober.send_watch(_FAREWELL, peer)
+        self.watchers, self._volunteers = [], {}
+        self._invited.clear()
+
+    @property
+    def is_flapping(self) -> bool:
+        """Whether this node lacks watchers because they refuse one that fails so often."""
+        return len(self.watchers) < WATCHERS_MIN and self._context.time.now < self._refused_until
+
+    @property
+    def fallback(self) -> str:
+        """Why ordinary detection applies instead; empty if `fail_after` is in effect."""
+        if len(self.watchers) >= WATCHERS_MIN:
+            return ""
+        return "this node keeps failing and coming back" if self.is_flapping else "too few watchers"
+
+    def due(self) -> None:
+        """Send the heartbeats, and replace watchers and reserves that are gone."""
+        self._context.timers.set(Due.HEARTBEAT, self._context.time.now + INTERVAL * self.fail_after)
+        self._beats += 1
+        if self._table.version != self._table_version:
+            self._follow_members()
+        if self._must_choose:
+            self._choose()
+        self._send_heartbeats()
+        if self._beats % REMINDER_BEATS == 0:
+            self._remind()
+        if self._failed:
+            self._call_failed()
+        if len(self.watchers) < WATCHERS and self._beats >= self._invite_at:
+            self._invite_many()
+        if (fallback := self.fallback) != self._logged:
+            self._logged = fallback
+            if fallback:
+                self._context.log.warning("fail_after is not in effect: %s", fallback)
+            else:
+                self._context.log.info("fail_after is in effect")
+
+    def offered(self, peer: Peer, offer: Offer) -> None:
+        """A member is able to watch this node, or refuses to."""
+        now = self._context.time.now
+        volunteer, invited_at = self._volunteers.get(peer), self._invited.pop(peer, None)
+        if volunteer is None and invited_at is None:
+            return
+        if offer.flapping_ms:
+            # Only its own view: behind a flapping uplink, n4 sees n1 fail, but n2 and n3 do not.
+            self._refused_until = now + min(offer.flapping_ms / 1000, FLAP_TIME)
+            self._drop(peer)
+        elif volunteer is not None:
+            self._renew(volunteer, offer)
+        elif invited_at is not None:
+            self._accept(_Volunteer(peer, offer.zone, now - invited_at), offer)
+
+    # Watchers and reserves.
+
+    def _accept(self, volunteer: _Volunteer, offer: Offer) -> None:
+        volunteer.can_reserve = offer.can_reserve
+        volunteers = self._volunteers
+        volunteers[volunteer.peer] = volunteer
+        if len(volunteers) > VOLUNTEERS_MAX:
+            older = [peer for peer, each in volunteers.items() if not each.can_reserve]
+            spare = [peer for peer in self._spread(len(volunteers)) if peer not in self.watchers]
+            if spare[-1] is volunteer.peer and not (volunteer.can_reserve and older):
+                del volunteers[volunteer.peer]
+                return
+            worst = next((peer for peer in reversed(spare) if peer in older), spare[-1])
+            self._prober.send_watch(_FAREWELL, worst)
+            del volunteers[worst]
+            if worst is volunteer.peer:
+                return
+        self._invite_at, self._invitations = self._beats + 1, 0
+        self._must_choose = True
+        if volunteer.can_reserve:
+            self._prober.send_watch(self._reminder(wants_offer=False), volunteer.peer)
+        if len(self.watchers) < WATCHERS_MIN <= len(volunteers):  # only a heartbeat starts them
+            self._choose()
+            self._send_heartbeats()
+
+    def _renew(self, volunteer: _Volunteer, offer: Offer) -> None:
+        if volunteer.unanswered:
+            took = self._context.time.now - volunteer.asked_at
+            self._must_choose |= took < volunteer.round_trip - ROUND_TRIP_NOISE / 2
+            volunteer.round_trip = min(volunteer.round_trip, took)
+        self._must_choose |= (volunteer.zone, volunteer.can_reserve) != (
+            offer.zone,
+            offer.can_reserve,
+        )
+        volunteer.zone, volunteer.can_reserve = offer.zone, offer.can_reserve
+        volunteer.unanswered = 0
+        volunteer.ask_at = self._beats + OFFER_BEATS if volunteer.message else math.inf
+
+    def _drop(self, peer: Peer) -> None:
+        if self._volunteers.pop(peer, None) is not None:
+            self._must_choose = True
+            if peer in self.watchers:
+                self._choose()
+
+    def _follow_members(self) -> None:
+        self._table_version = self._table.version
+        for peer in [peer for peer in self._volunteers if not peer.is_present]:
+            self._failed[peer] = None
+            self._drop(peer)
+        is_wave = self._context.time.now < self._losses.wave_at + WAVE_PAUSE * self.fail_after
+        if is_wave and len(self.watchers) == WATCHERS:
+            # All survivors would invite at once, while they are busiest and many invited are dead.
+            self._table_version = -1  # to look again at the next heartbeat
+            return
+        change = abs(self._table.present - self._present)
+        if change > GROWTH * self._present or (change and len(self.watchers) < WATCHERS):
+            self._invite_many()
+
+    def _spread(self, number: int) -> list[Peer]:
+        """Return the best volunteers. Of equal ones, watchers keep their place."""
+        volunteers = self._volunteers
+        order = [peer for peer in self.watchers if peer in volunteers]
+        order += [peer for peer in volunteers if peer not in order]
+        unreliable = {
+            peer
+            for peer, volunteer in volunteers.items()
+            if volunteer.round_trip > ROUND_TRIP_SHARE * self.fail_after
+            or self._losses.flapping_for(peer.name)
+        }
+        places = [volunteers[peer] for peer in order]
+        return spread(self._here, places, number, last_resort=unreliable)
+
+    def _choose(self) -> None:
+        """Choose the watchers, and prepare the heartbeats of those that need them."""
+        self._must_choose = False
+        self.watchers = watchers = self._spread(WATCHERS)
+        # A watcher of 0.3.0 neither pings on request nor waits rightly for one that does.
+        are_new = all(self._volunteers[peer].can_reserve for peer in watchers)
+        beaten = watchers[:WATCHERS_MIN] if are_new else watchers
+        for peer, volunteer in self._volunteers.items():
+            if peer in beaten:
+                if not volunteer.message:
+                    volunteer.ask_at = self._beats  # It may have no room any more.
+                beat = self._heartbeat(peer, wants_offer=False)
+                volunteer.message = self._prober.watch_message(beat, peer)
+            elif volunteer.message:
+                volunteer.message, volunteer.ask_at = b"", self._beats
+
+    # Messages.
+
+    def _send_heartbeats(self) -> None:
+        gone = []
+        for peer, volunteer in self._volunteers.items():
+            if self._beats < volunteer.ask_at:
+                if volunteer.message:
+                    self._sender.send((volunteer.message,), peer.address)
+            elif volunteer.unanswered < UNANSWERED_MAX:
+                self._ask(volunteer)
+            else:
+                gone.append(peer)
+        for peer in gone:
+            self._prober.send_watch(_FAREWELL, peer)
+            self._drop(peer)
+
+    def _ask(self, volunteer: _Volunteer) -> None:
+        if not volunteer.unanswered:
+            volunteer.asked_at = self._context.time.now
+        volunteer.unanswered += 1
+        if volunteer.message:
+            beat = self._heartbeat(volunteer.peer, wants_offer=True)
+        else:
+            beat = self._reminder(wants_offer=True)
+        self._prober.send_watch(beat, volunteer.peer)
+
+    def _heartbeat(self, to: Peer, *, wants_offer: bool) -> Heartbeat:
+        second, third, *_ = *(peer.name for peer in self.watchers if peer is not to), "", ""
+        return Heartbeat(round(1000 * self.fail_after), wants_offer, second, third)
+
+    def _reminder(self, *, wants_offer: bool) -> Heartbeat:
+        return Heartbeat(0, wants_offer, reserve_ms=round(1000 * self.fail_after))
+
+    def _remind(self) -> None:
+        """Remind the next reserve. After all of them, try a member that may be a better one."""
+        reserves = [each for each in self._volunteers.values() if not each.message]
+        turn = next(self._reminders) % (VOLUNTEERS_MAX - WATCHERS_MIN + 1)
+        if turn < len(reserves):
+            reserves[turn].ask_at = self._beats
+        else:
+            self._invite(1)
+
+    def _call_failed(self) -> None:
+        """Call on the next of those that have failed lately, and invite it if it is back.
+
+        If only the link between two sites was down, n1 and n4 now list each other as failed, and
+        neither probes the other. When n4 gets any heartbeat, it tells n1, and n1 refutes.
+        """
+        peer, _ = self._failed.popitem(last=False)
+        if peer.is_present:
+            self._send_invitation(peer)
+        elif peer.state is State.DEAD and self._context.time.now < peer.changed_at + CALL_TIME:
+            self._failed[peer] = None
+            self._prober.send_watch(_FAREWELL, peer)
+
+    def _invite_many(self) -> None:
+        self._present = self._table.present
+        self._invitations += 1
+        self._invite_at = self._beats + int(INVITATION_BEATS.pause(self._invitations))
+        self._invite(INVITED_MAX)
+
+    def _invite(self, number: int) -> None:
+        for peer in self._table.choose_alive(number, self._context.rng):
+            self._send_invitation(peer)
+
+    def _send_invitation(self, peer: Peer) -> None:
+        if peer not in self._volunteers:
+            self._invited.renew(peer, self._context.time.now)
+            self._prober.send_watch(_INVITATION, peer)

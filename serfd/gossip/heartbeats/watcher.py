@@ -1,0 +1,266 @@
+"""`fail_after` on other nodes: when a member is silent, they ping it, ask each other, and decide.
+
+`monitor` has the timetable and weighs the evidence; spec/heartbeats has the whole protocol.
+"""
+
+import math
+
+from serfd.bounded import BoundedMap
+from serfd.config.settings import FAIL_AFTER_MAX, FAIL_AFTER_MIN
+from serfd.gossip.acks import AwaitedAcks
+from serfd.gossip.deadlines import GossipContext
+from serfd.gossip.heartbeats.headcount import Headcount
+from serfd.gossip.heartbeats.losses import Losses
+from serfd.gossip.heartbeats.monitor import (
+    GIVE_UP,
+    HEADCOUNT_AFTER,
+    INQUIRY_AFTER,
+    OVERDUE,
+    PING_INTERVAL,
+    VERDICT_AFTER,
+    Evidence,
+    Monitor,
+    Role,
+)
+from serfd.gossip.heartbeats.recap import Recap
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer, State
+from serfd.gossip.prober import Prober
+from serfd.gossip.rumours import Rumours
+from serfd.wire.swim_messages import Ack, Dead
+from serfd.wire.watch_messages import Heartbeat, Inquiry, Offer, Silence
+
+WATCHED_MAX = 16
+"""Members whose heartbeats one node takes."""
+RESERVED_MAX = 64
+"""Members for which one node is a reserve."""
+WITNESSED_MAX = 32
+"""Other members that one node pings at a time because it was asked to."""
+RESERVE_TIME = 150
+"""Multiples of `fail_after` for which a reserve remembers a member: over three of its reminders."""
+WITNESSES = 2
+"""Nodes whose answers are sought if the other watchers do not answer."""
+
+_LIMITS = {Role.WATCHER: WATCHED_MAX, Role.RESERVE: RESERVED_MAX, Role.WITNESS: WITNESSED_MAX}
+
+
+class Watcher:
+    """Monitors members as their watcher, reserve or witness."""
+
+    def __init__(
+        self,
+        context: GossipContext,
+        table: MemberTable,
+        *,
+        acks: AwaitedAcks,
+        prober: Prober,
+        rumours: Rumours,
+        losses: Losses,
+        recap: Recap,
+        zone: str,
+    ) -> None:
+        self._context = context
+        self._table = table
+        self._acks = acks
+        self._prober = prober
+        self._rumours = rumours
+        self._losses = losses
+        self._recap = recap
+        self._zone = zone
+        limit = sum(_LIMITS.values())
+        self._monitors: BoundedMap[str, Monitor] = context.sizes.mapping("watched members", limit)
+        self._pings = acks.open_pings("pinged watched members", limit, self._acked)
+        self._headcount = Headcount(context, table, acks=acks, prober=prober)
+
+    # What this node learns of members.
+
+    def member_failed(self, name: str) -> None:
+        """A member has failed, by any node's verdict."""
+        self._losses.failed(name)
+        if (peer := self._table.get(name)) is not None and self._monitors:
+            self._recap.add(peer, is_wave=self._notice_wave(peer))
+
+    def member_suspected(self, name: str) -> None:
+        """A member is said to be silent."""
+        peer = self._table.get(name)
+        if peer is not None and peer.state is State.SUSPECT and self._monitors:
+            self._notice_wave(peer)
+
+    def heartbeat(self, peer: Peer, beat: Heartbeat) -> None:
+        """A member is alive, and says whether and how it wants to be monitored."""
+        monitor = self._monitors.get(peer.name)
+        if monitor is not None and monitor.is_repeated(peer, beat):
+            self._await_heartbeat(monitor)
+            return
+        self._end(peer.name)
+        if peer.state is State.DEAD:
+            self._prober.ping_suspect(self._acks.new_seq(), peer)  # so that it refutes
+        role = Role.RESERVE if beat.reserve_ms else Role.WATCHER
+        if not peer.is_present or not self._has_room(role):
+            return
+        fail_after = (beat.reserve_ms or beat.fail_after_ms) / 1000
+        flapping = self._losses.flapping_for(peer.name)
+        if beat.wants_offer or (flapping and fail_after):
+            offer = Offer(math.ceil(1000 * flapping), can_reserve=True, zone=self._zone)
+            self._prober.send_watch(offer, peer)
+        if not flapping and FAIL_AFTER_MIN <= fail_after <= FAIL_AFTER_MAX:
+            self._begin(Monitor(peer, role, fail_after), beat)
+
+    def due(self, name: str) -> None:
+        """It is time to ping a member, or to forget it."""
+        monitor, now = self._monitors[name], self._context.time.now
+        if not monitor.peer.is_present or now > monitor.pings_until:
+            self._rest(monitor)
+            return
+        monitor.evidence = evidence = monitor.current_evidence(now) or Evidence(now)
+        if monitor.seq is None:
+            monitor.seq = self._pings.open(monitor)
+        self._prober.ping(monitor.seq, name, monitor.peer.address)
+        evidence.pings += 1
+        if monitor.may_accuse:
+            self._inquire(monitor, evidence)
+        self._wait(monitor, now + PING_INTERVAL * monitor.fail_after)
+
+    # What nodes ask each other.
+
+    def inquired(self, other: Peer, seq: int, inquiry: Inquiry) -> None:
+        """Another node asks for how long a member has been silent here."""
+        now, fail_after = self._context.time.now, inquiry.fail_after_ms / 1000
+        monitor, peer = self._monitors.get(inquiry.node), self._table.get(inquiry.node)
+        if peer is None or peer is self._table.local or not peer.is_present:
+            return
+        if monitor is None:
+            if not (
+                FAIL_AFTER_MIN <= fail_after <= FAIL_AFTER_MAX and self._has_room(Role.WITNESS)
+            ):
+                return
+            self._monitors[peer.name] = monitor = Monitor(peer, Role.WITNESS, fail_after)
+        if monitor.role is not Role.WATCHER:
+            self._check(monitor, max(now, monitor.heard_at + OVERDUE * monitor.fail_after))
+        self._prober.send_watch(monitor.silence(now), other, seq)
+
+    def answered(self, other: Peer, seq: int, silence: Silence) -> None:
+        """Another node has answered: declare the member failed if both have waited enough."""
+        monitor, now = self._monitors.get(silence.node), self._context.time.now
+        if monitor is None or not monitor.peer.is_present:
+            return
+        evidence = monitor.current_evidence(now)
+        if evidence is None or seq not in evidence.inquiries:
+            return
+        self._prober.answered(other)
+        if evidence.add(other, seq, silence, now) < VERDICT_AFTER * monitor.fail_after:
+            return
+        if monitor.has_all_colleagues(evidence) or self._headcount.is_enough(since=evidence.since):
+            peer, local = monitor.peer, self._table.local
+            self._context.log.member(
+                "failed",
+                "Marking %s as failed, fail_after reached (%s agrees)",
+                peer.name,
+                other.name,
+            )
+            self._rest(monitor)
+            verdict = Dead(peer.incarnation, peer.name, local.name)
+            self._rumours.dead(verdict, local.address, (local.name, other.name))
+
+    # Steps.
+
+    def _notice_wave(self, lost: Peer) -> bool:
+        """Return whether a loss is part of a wave, in which others may die with their watchers.
+
+        Then this node checks the members whose reserve it is, each at most once in `fail_after`.
+        """
+        if not self._losses.lost(lost):
+            return False
+        now, reserve = self._context.time.now, Role.RESERVE
+        for monitor in self._monitors.values():
+            if not monitor.may_accuse and monitor.role is reserve and monitor.peer.is_present:
+                self._check(monitor, max(now, monitor.heard_at + monitor.fail_after))
+                monitor.may_accuse = True
+        return True
+
+    def _has_room(self, role: Role) -> bool:
+        if len(self._monitors) < _LIMITS[role]:
+            return True
+        return sum(monitor.role is role for monitor in self._monitors.values()) < _LIMITS[role]
+
+    def _begin(self, monitor: Monitor, beat: Heartbeat) -> None:
+        if monitor.role is Role.RESERVE:
+            self._monitors[monitor.peer.name] = monitor
+            monitor.kept_until = self._context.time.now + RESERVE_TIME * monitor.fail_after
+            self._rest(monitor)
+            return
+        names = [name for name in (beat.second, beat.third) if name]
+        named = map(self._table.get, names)
+        monitor.colleagues = [one for one in named if one and one is not self._table.local]
+        if monitor.colleagues:
+            self._monitors[monitor.peer.name] = monitor
+            if not beat.wants_offer and len(monitor.colleagues) == len(names):
+                monitor.beat = beat  # A copy of it will change nothing but the time.
+            self._await_heartbeat(monitor)
+
+    def _await_heartbeat(self, monitor: Monitor) -> None:
+        monitor.heard_at = now = self._context.time.now
+        monitor.pings_until = now + GIVE_UP * monitor.fail_after
+        self._wait(monitor, now + OVERDUE * monitor.fail_after)
+
+    def _check(self, monitor: Monitor, at: float) -> None:
+        """Let a reserve or a witness ping from then on, until the member answers."""
+        monitor.pings_until = at + GIVE_UP * monitor.fail_after
+        if monitor.evidence is None and at < monitor.due:
+            self._wait(monitor, at)
+
+    def _inquire(self, monitor: Monitor, evidence: Evidence) -> None:
+        silent = (self._context.time.now - evidence.since) / monitor.fail_after
+        asked = dict.fromkeys(monitor.colleagues)
+        seq = self._acks.new_seq()
+        if silent >= INQUIRY_AFTER:
+            evidence.inquiries.append(seq)
+        elif evidence.pings != 2:  # The second ping comes with one that only sets the third going.
+            return
+        if silent >= HEADCOUNT_AFTER and not monitor.has_all_colleagues(evidence):
+            self._headcount.take(since=evidence.since, again_after=monitor.fail_after)
+            asked |= evidence.witnesses
+            asked |= dict.fromkeys(self._further_witnesses(monitor, evidence))
+        inquiry = Inquiry(monitor.peer.name, round(1000 * monitor.fail_after))
+        for other in asked:
+            self._prober.send_watch(inquiry, other, seq)
+
+    def _further_witnesses(self, monitor: Monitor, evidence: Evidence) -> list[Peer]:
+        """Draw new ones each time, because Serf and older releases do not answer."""
+        if not self._headcount.is_enough(since=evidence.since):
+            return []
+        others = [
+            peer
+            for peer in self._headcount.answered
+            if peer is not monitor.peer and peer not in evidence.witnesses
+        ]
+        missing = max(0, WITNESSES - len(evidence.witnesses))
+        return self._context.rng.sample(others, min(missing, len(others)))
+
+    def _acked(self, monitor: Monitor, _: Ack) -> None:
+        monitor.heard_at = now = self._context.time.now
+        if monitor.role is Role.WATCHER:
+            monitor.evidence = None
+            self._wait(monitor, now + OVERDUE * monitor.fail_after)
+        else:
+            monitor.kept_until = max(monitor.kept_until, now + monitor.fail_after)  # to object
+            self._rest(monitor)
+
+    def _rest(self, monitor: Monitor) -> None:
+        """Stop pinging, and forget the member unless it must be kept."""
+        if self._context.time.now >= monitor.kept_until:
+            self._end(monitor.peer.name)
+            return
+        self._pings.close(monitor.seq)
+        monitor.seq, monitor.evidence, monitor.may_accuse = None, None, False
+        monitor.pings_until = -math.inf
+        self._wait(monitor, monitor.kept_until)
+
+    def _wait(self, monitor: Monitor, due: float) -> None:
+        monitor.due = due
+        self._context.timers.set(monitor.timer, due)
+
+    def _end(self, name: str) -> None:
+        if (monitor := self._monitors.pop(name, None)) is not None:
+            self._pings.close(monitor.seq)
+            self._context.timers.cancel(monitor.timer)

@@ -1,0 +1,378 @@
+"""`Voter`: what one node remembers about leases, and how it answers ballots.
+
+For each key it keeps the members' requests in the order of their arrival, and answers a ballot with
+the members whose requests come first. `serfd.ownership.lease_state` draws the conclusions.
+"""
+
+import math
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from serfd.wire.ballots import ANY_MARK, RIVALS_MAX, Ballot, Ended, Role, Standing, Vote
+
+KEYS_MAX = 1024
+"""Keys on which a node votes. While all have requests, it drops ballots for further ones."""
+REQUESTS_MAX = 16
+"""Requests for one key that a node remembers."""
+DURATION_MAX = 86_400.0
+"""Seconds for which a request stands at most."""
+
+_NO_STANDING = Standing(Role.STRANGER, b"", 0.0)
+
+
+class TableFullError(Exception):
+    """A voter cannot record a ballot without forgetting a request that still stands."""
+
+
+class _Request(NamedTuple):
+    number: int
+    until: float
+    is_holding: bool = False
+    has_held: bool = False
+    """Whether the member has held at any time since the request began."""
+    is_question: bool = False
+    """Whether the ballot neither made a request nor ended one; `until` is then its arrival."""
+    chosen_until: float = -math.inf
+    is_refused: bool = False
+    """Whether it was not kept here. It may stand with other voters, for an unknown time."""
+    arrived_at: float = -math.inf
+    announced: int = 0
+
+
+class _Local(NamedTuple):
+    """The last ballot of a lease on the voter's own node."""
+
+    ballot: Ballot
+    standing: Standing
+    until: float
+
+
+class _Discarded(NamedTuple):
+    """A watermark that was too high for a ballot, and when that ballot arrived."""
+
+    mark: int
+    mark_since: int
+    at: float
+
+
+class _Entry(Struct):
+    requests: dict[tuple[str, int], _Request] = {}
+    """By member and session, oldest first; also those that have ended, for their numbers."""
+    local: dict[int, _Local] = {}
+    """By session. There are two while a reload replaces a lease."""
+    mark: int = 0
+    mark_since: int = 0
+    discarded: _Discarded | None = None
+    knows_holder: bool = False
+    given_back_at: float = -math.inf
+    """When this node gave the lease back, unless somebody has held it since."""
+
+
+class RememberedRequest(Struct):
+    """The last ballot of a session when the voter stopped; its request may have ended."""
+
+    member: bytes
+    session: int
+    number: int
+    remaining: Annotated[float, Meta(ge=0, le=DURATION_MAX)]
+
+
+class RememberedKey(Struct):
+    """What the voter knew about one key."""
+
+    key: bytes
+    knows_holder: bool
+    requests: Annotated[list[RememberedRequest], Meta(max_length=REQUESTS_MAX)]
+
+
+class Memory(Struct):
+    """What a voter takes across an orderly restart."""
+
+    seconds: Annotated[float, Meta(ge=0)]
+    """How far it reaches back."""
+    keys: Annotated[list[RememberedKey], Meta(max_length=KEYS_MAX)]
+
+
+class Voter:
+    """Has no clock and sends nothing."""
+
+    def __init__(self, name: str, now: float) -> None:
+        self._name = name
+        self._started = now
+        self._remembers_since = now
+        self._entries: dict[bytes, _Entry] = {}
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def vote(self, now: float, member: str, ballot: Ballot) -> tuple[Vote | None, list[Vote]]:
+        """Record a ballot. Raises TableFullError.
+
+        Returns the answer, or None if the ballot is outdated; and new votes for the leases of this
+        node that wait for the resource, so that they need not ask to learn of a change. News that a
+        member is chosen also goes to a holder; it has the number 0, and is no vote on any ballot.
+        When a session of this node takes charge, those that still have a request get a vote too.
+        """
+        entry = self._entry(now, ballot.key)
+        before = self._last_request(now, entry, member, ballot.session)
+        if ballot.number < before.number:
+            return None, []
+        has_held = before.has_held and before.until > now
+        self._catch_up(now, entry, ballot)
+        self._record(now, entry, member, ballot, before)
+        self._note_mark(now, entry, ballot)
+        is_given_back = has_held and not ballot.duration
+        if ballot.is_holding:
+            entry.knows_holder, entry.given_back_at = True, -math.inf
+        news = []
+        if member == self._name:
+            was_in_charge = _is_in_charge(now, entry, ballot.session)
+            self._note_standing(now, entry, ballot)
+            if is_given_back:
+                entry.given_back_at = now
+            if _is_in_charge(now, entry, ballot.session) and not was_in_charge:
+                news = [
+                    self._answer(now, entry, self._name, local.ballot)
+                    for session, local in entry.local.items()
+                    if session != ballot.session and local.ballot.duration
+                ]
+        elif ballot.duration or before.until > now:
+            given_back_by = member if is_given_back else ""
+            news = [
+                self._answer(now, entry, self._name, local.ballot, given_back_by)
+                for local in entry.local.values()
+                if local.until > now and not local.ballot.duration
+            ]
+        elif ballot.chosen_for or before.chosen_until > now:
+            news = [
+                Vote(self._name, Ballot(ballot.key, session, 0, 0.0), chosen=_chosen(now, entry))
+                for session, local in entry.local.items()
+                if local.until > now
+            ]
+        return self._answer(now, entry, member, ballot), news
+
+    def vetted(self, now: float, ballot: Ballot) -> Ballot:
+        """Return a ballot of this node as it may be sent: it ends no session that is still alive.
+
+        n1 is reloaded. The new lease has started the resource, but the old one keeps its request
+        for a program that has not ended. Only n1's own voter hears from both without fail.
+        """
+        if not ballot.ended or (entry := self._entries.get(ballot.key)) is None:
+            return ballot
+        name = self._name.encode("utf-8", "surrogateescape")
+        alive = {(name, session) for session, local in entry.local.items() if local.until > now}
+        return replace(ballot, ended=tuple(each for each in ballot.ended if each[:2] not in alive))
+
+    @property
+    def given_back_at(self) -> float:
+        """When this node last gave back a lease that nobody has taken since."""
+        return max((entry.given_back_at for entry in self._entries.values()), default=-math.inf)
+
+    def memory(self, now: float) -> Memory:
+        """Return what to `resume` with. It is complete only if no further ballot is answered."""
+        keys = []
+        for key, entry in self._entries.items():
+            requests = [
+                RememberedRequest(
+                    member.encode("utf-8", "surrogateescape"), session, request.number,
+                    min(max(0.0, request.until - now), DURATION_MAX),
+                )
+                for (member, session), request in entry.requests.items()
+                if self._is_remembered(now, member, request)
+            ]  # fmt: skip
+            if requests or entry.knows_holder:
+                keys.append(RememberedKey(key, entry.knows_holder, requests))
+        return Memory(now - self._remembers_since, keys)
+
+    def resume(self, now: float, memory: Memory, downtime: float) -> None:
+        """Before the first ballot: go on from a stop that was at least `downtime` seconds ago."""
+        stopped_at = now - downtime
+        self._remembers_since = stopped_at - memory.seconds
+        for each in memory.keys:
+            entry = self._entries[each.key] = _Entry(knows_holder=each.knows_holder)
+            for request in each.requests:
+                member = request.member.decode("utf-8", "surrogateescape")
+                until = stopped_at + request.remaining
+                entry.requests[member, request.session] = _Request(
+                    request.number, until, arrived_at=stopped_at
+                )
+
+    def _is_remembered(self, now: float, member: str, request: _Request) -> bool:
+        if member == self._name:  # its bids end with its process
+            return request.until > now and request.has_held
+        # n1 stops while n2 is starting. n2 later gives the lease back and leaves. When n1 returns
+        # with that request, only this voter can tell it that the request has ended.
+        return not request.is_refused
+
+    def _entry(self, now: float, key: bytes) -> _Entry:
+        entries = self._entries
+        if key not in entries and len(entries) >= KEYS_MAX:
+            oldest = next(iter(entries))
+            entry = entries.pop(oldest)
+            if any(request.until > now for request in entry.requests.values()):
+                entries[oldest] = entry  # the next ballot tries another one
+                raise TableFullError(f"this node votes on {KEYS_MAX} leases already")
+        entries[key] = entries.pop(key, _Entry())
+        return entries[key]
+
+    def _last_request(self, now: float, entry: _Entry, member: str, session: int) -> _Request:
+        """Return a session's last request; if there is none, make room for its first."""
+        requests = entry.requests
+        if (member, session) not in requests and len(requests) >= REQUESTS_MAX:
+            first = min(requests, key=lambda each: requests[each].until)
+            if requests[first].until > now:
+                raise TableFullError(f"its lease has {REQUESTS_MAX} requests already")
+            del requests[first]
+        return requests.get((member, session), _Request(0, -math.inf))
+
+    def _record(
+        self, now: float, entry: _Entry, member: str, ballot: Ballot, before: _Request
+    ) -> None:
+        own, duration = (member, ballot.session), min(ballot.duration, DURATION_MAX)
+        is_renewal = before.until > now and duration > 0
+        if not is_renewal:
+            entry.requests.pop(own, None)  # it loses its place
+            # n2 bids while n1 holds, is refused, and crashes. If its request stood in line, it
+            # would keep n3 waiting when n1 gives the lease back.
+            if not ballot.is_holding and self._ahead(now, entry, own):
+                duration = 0.0
+        has_held = ballot.is_holding or (is_renewal and before.has_held)
+        is_question = not ballot.duration and before.until <= now
+        chosen_until = (
+            now + min(ballot.chosen_for, DURATION_MAX) if ballot.chosen_for else -math.inf
+        )
+        entry.requests[own] = _Request(
+            ballot.number, now + duration, ballot.is_holding, has_held, is_question, chosen_until,
+            is_refused=ballot.duration > 0 and not duration, arrived_at=now,
+            announced=ballot.announced,
+        )  # fmt: skip
+
+    def _catch_up(self, now: float, entry: _Entry, ballot: Ballot) -> None:
+        """End the requests that would be over if their members' later ballots had arrived here."""
+        for member, session, number in ballot.ended:
+            whose = member.decode("utf-8", "surrogateescape"), session
+            request = entry.requests.get(whose)
+            if request is not None and request.until > now and request.number < number:
+                entry.requests[whose] = _Request(number, now, announced=request.announced)
+
+    def _note_mark(self, now: float, entry: _Entry, ballot: Ballot) -> None:
+        """Keep the highest watermark that can be right by the clock of the ballot's sender.
+
+        n1 runs the job of 3:00, its clock is set back to 1:00, and its ballot discards the
+        watermark. Either of the two times may be wrong. If n2 takes over, or n1's clock is
+        corrected, a ballot shows that it was 3:00 after all, and the watermark counts again. It
+        does not if n1's clock merely goes on until 3:00: then the job is due.
+        """
+        if (old := entry.discarded) is not None and ballot.mark_max < ANY_MARK:
+            mark_max_then = ballot.mark_max - (now - old.at)
+            if entry.mark < old.mark <= mark_max_then:
+                entry.mark, entry.mark_since, entry.discarded = old.mark, old.mark_since, None
+        if entry.mark > ballot.mark_max:
+            entry.discarded = _Discarded(entry.mark, entry.mark_since, now)
+        if not ballot.mark <= entry.mark <= ballot.mark_max:
+            entry.mark, entry.mark_since = ballot.mark, min(ballot.mark_since, ballot.mark)
+
+    def _note_standing(self, now: float, entry: _Entry, ballot: Ballot) -> None:
+        if (standing := ballot.standing) is not None:
+            entry.local = {
+                session: local
+                for session, local in entry.local.items()
+                if local.until > now and (self._name, session) in entry.requests
+            }
+            entry.local[ballot.session] = _Local(ballot, standing, now + standing.lasts)
+
+    def _ahead(self, now: float, entry: _Entry, own: tuple[str, int]) -> dict[str, float]:
+        """Return the other members whose requests come before a session's, and when these end."""
+        ahead: dict[str, float] = {}
+        for (member, session), request in entry.requests.items():
+            if (member, session) == own and request.until > now:
+                break
+            if request.until > now and member != own[0]:
+                ahead[member] = max(request.until, ahead.get(member, now))
+        return ahead
+
+    def _answer(
+        self, now: float, entry: _Entry, member: str, ballot: Ballot, given_back_by: str = ""
+    ) -> Vote:
+        ahead = self._ahead(now, entry, (member, ballot.session))
+        holders = (
+            name
+            for (name, _), request in entry.requests.items()
+            if request.is_holding and request.until > now and name != member
+        )
+        questions = (
+            (name, now - request.until)
+            for (name, _), request in entry.requests.items()
+            if request.is_question and name != member
+        )
+        arrivals = (
+            it.arrived_at
+            for (name, _), it in entry.requests.items()
+            if name in ahead and it.until > now
+        )
+        leftovers = (
+            (session, request.number)
+            for (name, session), request in entry.requests.items()
+            if name == member and session != ballot.session and request.until > now
+        )
+        standings = [local.standing for local in entry.local.values() if local.until > now]
+        standing = max(reversed(standings), key=lambda each: each.role, default=_NO_STANDING)
+        return Vote(
+            voter=self._name,
+            ballot=ballot,
+            rivals=tuple(ahead)[:RIVALS_MAX],
+            mark=entry.mark,
+            uptime=now - self._started,
+            knows_holder=entry.knows_holder,
+            mark_since=entry.mark_since,
+            role=standing.role,
+            memory=now - self._remembers_since,
+            holder=next(holders, ""),
+            settings=standing.settings,
+            leftovers=tuple(leftovers)[:RIVALS_MAX],
+            ended=self._ended(now, entry, member, ballot),
+            announced=_announced(entry, (member, ballot.session)),
+            remaining=max(ahead.values(), default=now) - now,
+            given_back_by=given_back_by,
+            questions=tuple(questions) if member == self._name else (),
+            chosen=_chosen(now, entry) if member == self._name else "",
+            silence=now - max(arrivals, default=now) if member == self._name else 0.0,
+            is_superseded=member == self._name
+            and any(_is_in_charge(now, entry, it) for it in entry.local if it != ballot.session),
+        )
+
+    def _ended(self, now: float, entry: _Entry, member: str, ballot: Ballot) -> tuple[Ended, ...]:
+        """Return the ballots that request nothing now, as far as this member is to hear of them."""
+        if member != self._name and not ballot.waits_for:
+            return ()
+        ended = tuple(
+            (name.encode("utf-8", "surrogateescape"), session, request.number)
+            for (name, session), request in entry.requests.items()
+            if request.until <= now and not request.is_refused and name not in (member, self._name)
+        )
+        if member == self._name:
+            return ended
+        return tuple(each for each in ended if each[0] == ballot.waits_for)[-RIVALS_MAX:]
+
+
+def _is_in_charge(now: float, entry: _Entry, session: int) -> bool:
+    local = entry.local.get(session)
+    return local is not None and local.until > now and local.standing.is_in_charge
+
+
+def _announced(entry: _Entry, own: tuple[str, int]) -> int:
+    """An announcement outlasts its request: the work may have begun behind a broken link."""
+    marks = (request.announced for whose, request in entry.requests.items() if whose != own)
+    return min((mark for mark in marks if mark > entry.mark), default=0)
+
+
+def _chosen(now: float, entry: _Entry) -> str:
+    """Return the chosen member. One that does not hold yet was chosen later than one that does."""
+    chosen = (
+        (request.is_holding, member)
+        for (member, _), request in entry.requests.items()
+        if request.chosen_until > now
+    )
+    return min(chosen, default=(False, ""))[1]

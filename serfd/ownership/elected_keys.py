@@ -1,0 +1,82 @@
+"""`ElectedKeys`: keeps the daemon informed about keys without a lease, which membership assigns."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
+
+from serfd.agent.resources.reports import HELD, RELEASED, Report
+from serfd.agent.resources.resources import Order
+from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.candidates import DRAINED, UNFIT
+
+TAGS_SPARED = 64
+"""Bytes of this node's tags that a drain leaves for other uses, such as the tag `health`."""
+
+_NO_LEASE = "it has no lease, because its `Owners` have no quorum"
+
+
+class _Key(NamedTuple):
+    session: int
+    unfollow: Callable[[], None]
+    owner: str
+    since: float | None
+
+
+class ElectedKeys:
+    """Such a key cannot be moved. A drain gives it up by the tag `unfit-KEY`."""
+
+    def __init__(self, agent: PluginAgent, scope: bytes, changed: Callable[[], None]) -> None:
+        """`changed` is called when a drain has begun or ended."""
+        self._agent, self._scope, self._changed = agent, scope, changed
+        self._keys: dict[str, _Key] = {}
+        self._is_drained = False
+
+    def update(self, owners: Mapping[str, str] | None = None) -> None:
+        """Report the keys that the plugin has dealt with, and their owners; by default the same."""
+        agent = self._agent
+        if owners is None:
+            owners = {name: key.owner for name, key in self._keys.items()}
+        for name in self._keys.keys() - owners.keys():
+            self._keys.pop(name).unfollow()
+        for name, owner in owners.items():
+            if (key := self._keys.get(name)) is None:
+                session = agent.random.getrandbits(48)
+                key = _Key(session, agent.resources.follow(session, self._ordered), "", None)
+                if agent.resources.is_drained:
+                    self._ordered(Order(is_drained=True))
+            if owner != key.owner:
+                is_seen = name in self._keys or owner == agent.name
+                key = key._replace(owner=owner, since=agent.reactor.seconds() if is_seen else None)
+            self._keys[name] = key
+        tags = self.unfit_tags()
+        for name, key in self._keys.items():
+            is_mine = key.owner == agent.name
+            report = Report(
+                agent.plugin, name, self._scope, HELD if is_mine else RELEASED, key.owner,
+                key.since, hindrance=_NO_LEASE,
+                kept_because=self._why_kept(name, tags) if is_mine and self._is_drained else "",
+            )  # fmt: skip
+            agent.resources.report(key.session, report)
+
+    @property
+    def names(self) -> Iterable[str]:
+        """The keys."""
+        return self._keys.keys()
+
+    def unfit_tags(self) -> dict[str, str]:
+        """Return the tags of a drained node, as far as there is room; first for its own keys."""
+        agent, tags = self._agent, dict[str, str]()
+        names = sorted(self._keys, key=lambda name: self._keys[name].owner != agent.name)
+        for tag in (UNFIT + name for name in names if self._is_drained):
+            if tag in agent.tags or agent.tags_room({**tags, tag: DRAINED}) >= TAGS_SPARED:
+                tags[tag] = DRAINED
+        return tags
+
+    def _ordered(self, order: Order) -> None:
+        if order.is_drained is not self._is_drained:
+            self._is_drained = order.is_drained
+            self._changed()
+
+    def _why_kept(self, name: str, tags: Mapping[str, str]) -> str:
+        if UNFIT + name not in tags:
+            return f"its tags have no room for {UNFIT}{name}"
+        return "it has no other candidate" if UNFIT + name in self._agent.tags else ""

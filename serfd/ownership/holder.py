@@ -1,0 +1,417 @@
+"""`Holder`: what one node does when it becomes the owner of something, and when it no longer is.
+
+`Owners` decides which member owns a resource. A `Holder` carries that out on this node: one step
+after the other, repeated until it succeeds.
+"""
+
+import math
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Generic, Protocol, TypeVar
+
+from msgspec import Struct
+from twisted.internet.defer import CancelledError, Deferred
+
+from serfd.agent.view.selection import Selection
+from serfd.config.durations import Seconds
+from serfd.host.plugin_agent import PluginAgent
+from serfd.limits import Backoff
+from serfd.ownership.lease import Lease
+from serfd.ownership.owners import ALLOWANCE, TERM, Owners, check_lease, check_voters
+from serfd.problems import NodeProblem, ProblemSlot
+from serfd.subprocesses.command import Command, argv_of
+from serfd.subprocesses.process import last_lines
+from serfd.toolkit.common_settings import common_settings
+
+RETRY_MIN = 1.0
+"""Seconds to wait after a failure; twice as long after each further one."""
+RETRY_MAX = 60.0
+"""The longest pause, in seconds."""
+TIMEOUT = 30.0
+"""Seconds that a program may take by default."""
+OUTPUT_MAX = 2048
+"""Bytes of the end of a failed command's output, for each of stdout and stderr, that are logged."""
+SHOWN_MAX = 100
+"""Characters of a command that the log shows."""
+
+
+class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The settings of a resource that belongs to one member, common to all plugins."""
+
+    gained: Command = ()
+    """A program to run when this node becomes the owner, and again until it succeeds."""
+
+    lost: Command = ()
+    """A program to run when this node is no longer the owner, and again until it succeeds."""
+
+    timeout: Seconds = Seconds(TIMEOUT)
+    """A program that takes longer has failed. While `lost` fails, the others wait this long."""
+
+    tags: dict[str, str] = {}
+    """Only members with these tags: a regular expression for each whole value."""
+
+    settle: Seconds = Seconds(10.0)
+    """A member that has joined replaces the owner only after this long."""
+
+    quorum: int | str = 0
+    """The votes that an owner needs: a number, or `"majority of 5"`."""
+
+    prefer: tuple[str, ...] = ()
+    """The names of members that are the owner while they are there, best one first."""
+
+    sticky: bool = False
+    """It does not move back to a member that returns."""
+
+    lease: Seconds = Seconds(TERM)
+    """With `quorum`: the owner lets go when no quorum has answered it for this long."""
+
+    allowance: Seconds = Seconds(ALLOWANCE)
+    """With `quorum`: how long the others then wait for it to stop."""
+
+    witnesses: tuple[str, ...] = ()
+    """The names of members that count for `quorum` and never own it. They need no settings."""
+
+    alone_after: Seconds = Seconds(0.0)
+    """Without `quorum`: a node that meets nobody for this long after its start acts alone."""
+
+    def __post_init__(self) -> None:
+        """Check the values that types cannot describe."""
+        if self.timeout <= 0:
+            raise ValueError("timeout must be longer than 0")
+        if self.settle < 0:
+            raise ValueError("settle must not be negative")
+        common = _common(self)
+        check_voters(self.quorum, common.witnesses, common.alone_after, self.prefer)
+        check_lease(common.lease, common.allowance)
+        Selection(tags=self.tags)
+
+    def owners(self, agent: PluginAgent) -> Owners:
+        """Return who owns the resource."""
+        common = _common(self)
+        return Owners(
+            agent, tags=self.tags, settle=self.settle, quorum=self.quorum, prefer=self.prefer,
+            sticky=self.sticky, lease=common.lease, allowance=common.allowance,
+            witnesses=common.witnesses, alone_after=common.alone_after,
+        )  # fmt: skip
+
+
+def _common(settings: OwnedSettings) -> OwnedSettings:
+    """Return the settings, with defaults for those whose names a subclass uses itself."""
+    if type(settings) is OwnedSettings:
+        return settings
+    return common_settings(settings, OwnedSettings(), shared=())
+
+
+class HolderError(Exception):
+    """A resource cannot be taken or released now; the message, which is logged, says why."""
+
+
+class Holder:
+    """Takes and releases one resource. Never does both at the same time."""
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        name: str,
+        *,
+        take: Callable[[], Awaitable[object]],
+        release: Callable[[], Awaitable[object]],
+        changed: Callable[[], object] = lambda: None,
+        retry_max: float = RETRY_MAX,
+        lease: Lease | None = None,
+        timeout: float = TIMEOUT,
+        stepped: Callable[[], object] = lambda: None,
+    ) -> None:
+        """Create it in the plugin's `__init__` or later.
+
+        Args:
+            agent: the plugin's agent.
+            name: what the log calls the resource.
+            take: takes the resource. It may raise HolderError, and must do no harm if this node has
+                the resource already.
+            release: releases it in the same way. It is called at the start too, because this node
+                may have ended while it had the resource.
+            changed: is called when `is_held` has changed.
+            retry_max: the longest pause after a failure, in seconds.
+            lease: is kept until `release` has ended, so that the next owner starts only then.
+            timeout: seconds for which the lease is kept while `release` fails.
+            stepped: is called when a step has begun or ended.
+        """
+        self._stepped = stepped
+        self._repeated: Callable[[], Awaitable[object]] | None = None
+        """The step that is to be taken although the resource is held."""
+        self._timeout = timeout
+        self._stop_by: float | None = None
+        """Until when the resource counts as running, once its release has begun."""
+        self._problem = ProblemSlot(agent.report_problem)
+        self._lease = lease
+        self._agent = agent
+        self._name = name
+        self._steps = {True: take, False: release}
+        self._changed = changed
+        self._is_wanted = False
+        self.is_held: bool | None = None
+        """Whether this node has the resource; None before the first step, and during one."""
+        self.error = ""
+        """Why the last step failed; empty after a success."""
+        self._was_taken = False
+        self._is_busy = self._is_taking = False
+        self._waiting: list[Deferred[None]] = []
+        self._backoff = Backoff(first=RETRY_MIN, longest=retry_max)
+        self._failures = 0
+        """How often the current step has failed."""
+        self._logged_at = -math.inf
+        """When the last failure was logged."""
+        self._cancel_retry: Callable[[], None] = lambda: None
+        self.has_acted = False
+        """Whether any step has succeeded."""
+        self._is_abandoned = False
+        """Whether a hook has given up waiting for the current step, which may outlast serfd."""
+        if lease is not None:
+            lease.set_acted(self, has_acted=False)
+            lease.when_abandoned(self._abandon)
+
+    @property
+    def state(self) -> str:
+        """`held`, `released`, `taking` or `releasing`."""
+        if self.is_held is None:
+            return "taking" if self._is_wanted else "releasing"
+        return "held" if self.is_held else "released"
+
+    @property
+    def is_running(self) -> bool:
+        """Whether this node has the resource, or a step is in progress."""
+        return self._is_busy or bool(self.is_held)
+
+    @property
+    def stuck_for(self) -> float:
+        """Seconds for which the resource counts as running after a failed or abandoned release."""
+        if not (self.error or self._is_abandoned) or self._stop_by is None:
+            return 0.0
+        return max(0.0, self._stop_by - float(self._agent.reactor.seconds()))
+
+    def want(self, *, is_wanted: bool) -> None:
+        """Take the resource, or release it, as soon as the step in progress has ended."""
+        if is_wanted is not self._is_wanted:
+            self._failures = 0
+        elif self.error:
+            return  # the next attempt is planned
+        self._is_wanted = is_wanted
+        if self._is_busy:
+            self._use_lease()
+        self._start()
+
+    def gone(self) -> None:
+        """Note that this node has lost the resource by itself; take it again if it is wanted."""
+        if self.is_held:
+            self._set(is_held=False)
+            self._start()
+
+    def repeat(self, step: Callable[[], Awaitable[object]]) -> None:
+        """While the resource is held, take a further step, and again until it succeeds."""
+        self._repeated = step
+        self._start()
+
+    async def settled(self) -> None:
+        """Wait until no step is in progress. If the last one has failed, it is repeated later."""
+        if self._is_busy:
+            done: Deferred[None] = Deferred()
+            self._waiting.append(done)
+            try:
+                await done
+            except CancelledError:
+                self._abandon()
+                raise
+
+    def _abandon(self) -> None:
+        if self._is_busy:
+            self._is_abandoned = True
+            self._use_lease()
+
+    def _has_work(self) -> bool:
+        return self._is_wanted is not self.is_held or (self._is_wanted and bool(self._repeated))
+
+    def _start(self) -> None:
+        self._cancel_retry()
+        if not self._is_busy and self._has_work():
+            self._is_busy = True
+            # Not in a hook: a step may take longer than a hook may, and must not be cut off.
+            _ = self._agent.as_task(self._work()).addBoth(self._done)
+
+    def _retry(self) -> None:
+        # A reload replaces the resource while `lost` fails, and the new `Holder` takes it again. If
+        # this one went on, its `lost` would stop what the new one has started.
+        if self._lease is not None and self._lease.is_replaced:
+            self._set_problem("")
+        else:
+            self._start()
+
+    async def _work(self) -> None:
+        while self._has_work():
+            goal = self._is_wanted
+            # A step that begins now makes up for a repetition that was asked for before.
+            repeated, self._repeated = self._repeated if goal and self.is_held else None, None
+            self._was_taken |= goal
+            self._is_taking = goal
+            if goal:
+                self._stop_by = None
+            elif self._was_taken and self._stop_by is None:
+                self._stop_by = self._agent.reactor.seconds() + self._timeout
+            if repeated is None:
+                self._set(is_held=None)
+            self._use_lease()
+            try:
+                await (repeated or self._steps[goal])()
+            except Exception as error:  # noqa: BLE001 - logged; the step is repeated
+                if repeated is not None:
+                    self._repeated = repeated
+                self._failures += 1
+                pause = self._backoff.pause(self._failures)
+                self._failed(error, pause, goal=goal)
+                if goal is self._is_wanted:
+                    self._cancel_retry = self._agent.later(pause, self._retry)
+                    return
+                self._failures = 0
+            else:
+                self.error, self._stop_by = "", None
+                self._set_problem("")
+                self._failures = 0
+                if self._was_taken:
+                    text = f"{self._name}: {'taken' if goal else 'released'}"
+                    self._agent.logger.info("%s", text)
+                    self._agent.record("owner", text)
+                self._was_taken, self.has_acted = goal, True
+                self._set(is_held=goal)
+
+    def _set(self, *, is_held: bool | None) -> None:
+        if is_held is not self.is_held:
+            self.is_held = is_held
+            self._changed()
+
+    def _failed(self, error: Exception, pause: float, *, goal: bool) -> None:
+        before, self.error = self.error, str(error) or type(error).__name__
+        what = f"{self._name}: cannot be {'taken' if goal else 'released'}: {self.error}"
+        details = {} if isinstance(error, HolderError) else {"details": error}
+        next_one = f"; next attempt in {pause:g} s" if goal is self._is_wanted else ""
+        self._agent.failed(what)
+        self._set_problem(what)
+        # With a short `retry_max`, the same failure is logged once a minute only.
+        now = self._agent.reactor.seconds()
+        if self.error != before or pause < self._backoff.longest or now > self._logged_at + 59:
+            self._logged_at = now
+            self._agent.logger.error("%s%s", what, next_one, extra=details)
+
+    def _set_problem(self, what: str) -> None:
+        remedy = "remove the cause, which the log shows; serfd keeps trying"
+        cause = f"{self._agent.plugin} {what}"
+        self._problem.set(NodeProblem("owner", cause, remedy) if what else None)
+        if self._lease is not None:
+            self._lease.set_error(self, self.error if what else "")
+
+    def _use_lease(self) -> None:
+        if self._lease is not None:
+            is_starting = self._is_taking or (self._is_wanted and not self.is_held)
+            self._lease.use(
+                self, is_running=self.is_running, is_starting=is_starting, stuck_for=self.stuck_for
+            )
+            self._lease.set_acted(self, has_acted=self.has_acted)
+        self._stepped()
+
+    def _done(self, result: Any) -> None:
+        self._is_busy = self._is_taking = self._is_abandoned = False
+        self._use_lease()
+        waiting, self._waiting = self._waiting, []
+        for done in waiting:
+            if not done.called:  # the hook that waited was cancelled
+                done.callback(None)
+
+
+class OwnedThing(Protocol):
+    """What `OwnedThings` needs of each resource."""
+
+    owners: Owners
+
+    @property
+    def settings(self) -> OwnedSettings:
+        """Its settings."""
+
+    async def settled(self) -> None:
+        """Wait until no step is in progress."""
+
+
+T = TypeVar("T", bound=OwnedThing)
+S = TypeVar("S", bound=OwnedSettings)
+
+
+class OwnedThings(dict[str, T], Generic[S, T]):
+    """All resources of a plugin, by name."""
+
+    def __init__(self, make: Callable[[str, S], T], settings: Mapping[str, S]) -> None:
+        """`make(name, settings)` returns a resource that follows its owners from then on."""
+        super().__init__({name: make(name, each) for name, each in settings.items()})
+        self._make = make
+
+    async def release(self) -> None:
+        """Release everything; for the hooks `leaving` and `stop`."""
+        await _release(list(self.values()))
+
+    async def reload(self, settings: Mapping[str, S]) -> None:
+        """Release the resources whose settings have changed, and take them with the new ones."""
+        old = {name: each for name, each in self.items() if settings.get(name) != each.settings}
+        reserved = {name: each.owners.reserve() for name, each in old.items() if name in settings}
+        try:
+            await _release(list(old.values()))
+        finally:  # even if a program takes longer than the hook may
+            for name, each in old.items():
+                each.owners.close()
+                del self[name]
+            for name in settings.keys() - self.keys():
+                self[name] = self._make(name, settings[name])
+            for name, end in reserved.items():
+                end(self[name].owners)
+
+
+async def _release(things: Sequence[OwnedThing]) -> None:
+    for thing in things:
+        await thing.owners.release()
+    try:
+        for thing in things:
+            await thing.settled()
+    except CancelledError:
+        for thing in things:
+            thing.owners.abandon()
+        raise
+
+
+async def run_command(agent: PluginAgent, name: str, command: Command, timeout: float) -> None:
+    """Run a command for a resource, if there is one.
+
+    If it fails, log the end of its output and raise HolderError.
+    """
+    if command:
+        await command_output(agent, name, command, timeout)
+
+
+async def command_output(agent: PluginAgent, name: str, command: Command, timeout: float) -> bytes:
+    """Like `run_command`, but return the end of what it has printed."""
+    argv = argv_of(command)
+    shown = _without_arguments(command)
+    shown = shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}..."
+    try:
+        result = await agent.run(argv, timeout=timeout, output_max=OUTPUT_MAX)
+    except OSError as error:
+        raise HolderError(f"{shown}: {error.strerror}") from None
+    if result.status == 0 and not result.timed_out:
+        return result.stdout
+    for line in last_lines(result.stdout + result.stderr):
+        agent.logger.error("%s: %s", name, line)
+    how = f"not finished after {timeout:g} s" if result.timed_out else result.status_text
+    raise HolderError(f"{shown}: {how}")
+
+
+def _without_arguments(command: Command) -> str:
+    """Arguments may hold a token, and an error reaches the log and any member that asks."""
+    words = command.split() if isinstance(command, str) else command
+    if isinstance(command, str) and not re.match(r"\s*[\w./-]+(\s|$)", command):
+        return "its shell command"
+    return f"{words[0]} ..." if len(words) > 1 else words[0]

@@ -1,0 +1,194 @@
+"""What `serfctl status` says about a resource: no holder, quorum or witness; other settings."""
+
+import math
+from collections.abc import Collection, Mapping
+from hashlib import sha256
+
+from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.lease_state import LeaseState, Phase
+from serfd.problems import NodeProblem, ProblemSlot
+from serfd.wire.ballots import Role
+
+SHARED_SETTINGS = (
+    "tags",
+    "quorum",
+    "prefer",
+    "sticky",
+    "settle",
+    "lease",
+    "allowance",
+    "timeout",
+    "witnesses",
+    "rank",
+    "follows",
+)
+"""Those in a digest, in its order; a later release may append further ones."""
+GRACE = 2.0
+"""Seconds that a failover may take beyond `lease` and `allowance`."""
+PLUGINS_START = 30.0
+"""Seconds after a daemon's start from which a resource that it does not know is missing there."""
+
+_DIGEST_SIZE = 2
+"""Bytes for each setting."""
+
+
+def settings_digest(settings: Mapping[str, object]) -> bytes:
+    """Return a few bytes from which another member can tell which settings differ from its own."""
+    hashes = (sha256(ascii(settings[name]).encode()).digest() for name in SHARED_SETTINGS)
+    return b"".join(each[:_DIGEST_SIZE] for each in hashes)
+
+
+class LeaseProblems:
+    """Keeps the problems of one resource up to date, and logs each when it appears."""
+
+    def __init__(self, agent: PluginAgent, name: str, witnesses: Collection[str] = ()) -> None:
+        self._agent = agent
+        self._name = name
+        self._outage = ProblemSlot(agent.report_problem)
+        self._settings = ProblemSlot(agent.report_problem)
+        self._witness = ProblemSlot(agent.report_problem)
+        self._witnesses = sorted(witnesses)
+        self._too_old: set[str] = set()
+        """The witnesses that know no ballots."""
+        self._unheld_since = self._unwitnessed_since = math.inf
+        self.outage = ""
+        """Why the resource has no holder, once that is a problem."""
+        self.is_drained = False
+        self.leader = ""
+        """The leader of the resource's group, if it follows another one."""
+
+    def update(self, now: float, state: LeaseState) -> float:
+        """Look at the state; return when to do so again even if nothing happens."""
+        self._set(self._settings, self._differing_settings(state))
+        return min(self._update_outage(now, state), self._update_witness(now, state))
+
+    def note_witness(self, name: str, *, can_vote: bool) -> None:
+        """A witness has answered."""
+        if can_vote:
+            self._too_old.discard(name)
+        else:
+            self._too_old.add(name)
+
+    def _update_outage(self, now: float, state: LeaseState) -> float:
+        # A follower has no candidate while its leader has no holder, which the leader reports.
+        is_waiting = bool(self.leader) and not state.view.ranking
+        if is_waiting or not (_lacks_holder(state) or self._is_held_by_stranger(state)):
+            self._unheld_since, self.outage = math.inf, ""
+            self._set(self._outage, None)
+            return math.inf
+        self._unheld_since = min(self._unheld_since, now)
+        due = self._unheld_since + state.terms.memory + GRACE
+        if now < due:
+            return due
+        self._set(self._outage, self._why_unheld(state))
+        return math.inf
+
+    def _update_witness(self, now: float, state: LeaseState) -> float:
+        """Without its witness a pair works, but only until one of the two fails."""
+        is_asking = state.phase in (Phase.LOOKING, Phase.HOLDING) and state.view.has_joined
+        answering = {vote.voter for vote in state.answering} if self._witnesses else ()
+        silent = [name for name in self._witnesses if name not in answering]
+        if not (is_asking and silent):
+            self._unwitnessed_since = math.inf
+            self._set(self._witness, None)
+            return math.inf
+        self._unwitnessed_since = min(self._unwitnessed_since, now)
+        if now < (due := self._unwitnessed_since + state.terms.term + GRACE):
+            return due
+        if silent[0] not in state.view.voters:
+            why, remedy = "is no member", "start it, or correct `witnesses`"
+        elif silent[0] in self._too_old:
+            why, remedy = "cannot vote", "run serfd 0.3.0 or newer on it"
+        else:
+            why, remedy = "does not answer", "start it, or check that UDP reaches it"
+        cause = f"{self._agent.plugin} {self._name}: the witness {silent[0]} {why}"
+        self._set(self._witness, NodeProblem("quorum", cause, remedy))
+        return math.inf
+
+    def _is_held_by_stranger(self, state: LeaseState) -> bool:
+        """Two pairs have a resource of the same name, and the same witness, which grants one."""
+        return bool(self._witnesses and state.holder) and state.holder not in state.view.voters
+
+    def _set(self, slot: ProblemSlot, problem: NodeProblem | None) -> None:
+        if problem is not None and slot.current is None:
+            self._agent.logger.warning("%s", problem.cause)
+        slot.set(problem)
+
+    def _why_unheld(self, state: LeaseState) -> NodeProblem:
+        view, quorum = state.view, state.terms.quorum
+        answering = sorted(vote.voter for vote in state.answering)
+        kind = "owner"
+        if self._is_held_by_stranger(state):
+            why = f"a voter has granted it to {state.holder}, which is no candidate"
+            remedy = "resources that have a witness in common need different names"
+        elif not view.has_joined and quorum < 2:
+            why = f"{state.name} has not met its cluster since it started"
+            remedy = "start another member, or let the setting `alone_after` end the wait"
+        elif state.phase is Phase.LOOKING and len(answering) < quorum:
+            kind = "quorum"
+            verb = "answers" if len(answering) == 1 else "answer"
+            why = f"its quorum is {quorum}, and of its voters only {', '.join(answering)} {verb}"
+            remedy = "start the other voters, or check that UDP reaches them: run serfctl doctor"
+        elif self.leader and not state.rivals:
+            why = f"it follows {self.leader}, and {view.ranking[0]} has not started it"
+            remedy = f"check that {view.ranking[0]} has its table, and see serfctl status there"
+        elif not view.ranking and not self.is_drained:
+            why = "no living member has its tags"
+            remedy = "check the members' tags, health and maintenance: serfctl members shows them"
+        elif not state.rivals and (unwilling := _unwilling(state, is_drained=self.is_drained)):
+            why = f"no candidate takes it; drained or stopping: {', '.join(unwilling)}"
+            remedy = "end the maintenance of one of them: serfctl maint -disable"
+        elif state.rivals:
+            why = f"{state.rivals[0]} may still be starting or stopping it"
+            remedy = f"look at the log of {state.rivals[0]}; the wait ends after `timeout`"
+        else:
+            why = "a voter that does not answer may hold it, or no candidate takes it"
+            remedy = f"check that {', '.join(view.voters)} are running and have the same table"
+        self.outage = why
+        cause = f"{self._agent.plugin} {self._name} has no holder: {why}"
+        return NodeProblem(kind, cause, remedy)
+
+    def _differing_settings(self, state: LeaseState) -> NodeProblem | None:
+        own = state.terms.digest
+        for name in state.view.voters if state.is_involved() else ():
+            if (heard := state.heard.get(name)) is None:
+                continue
+            # A standby asks too rarely: it would warn long after the table was added.
+            is_sure = state.phase is Phase.HOLDING and (heard.vote.uptime or 0.0) > PLUGINS_START
+            if differing := _differences(own, heard.vote.settings):
+                why = f"has other settings: {differing}"
+            elif heard.vote.role is Role.STRANGER and is_sure and name in state.view.ranking:
+                why = "has its tags, but lacks its table or has other `tags` in it"
+            else:
+                continue
+            cause = f"{self._agent.plugin} {self._name}: {name} {why}"
+            remedy = "give all candidates the same table, and reload them"
+            return NodeProblem("settings", cause, remedy, nodes=(state.name, name))
+        return None
+
+
+def _lacks_holder(state: LeaseState) -> bool:
+    if state.view.is_closed or state.holder:
+        return False
+    if state.phase is Phase.IDLE:  # its voters know more, if there are any
+        return state.view.has_joined and not state.view.ranking
+    return not state.unleased_holder
+
+
+def _unwilling(state: LeaseState, *, is_drained: bool) -> list[str]:
+    """Return the candidates, if all of them say that they only vote."""
+    votes, names = state.votes, state.view.ranking
+    if any(name not in votes or votes[name].role is not Role.VOTER for name in names):
+        return []
+    return sorted({*names, state.name} if is_drained else names)
+
+
+def _differences(own: bytes, other: bytes) -> str:
+    if own == other:
+        return ""
+    starts = range(0, min(len(own), len(other)), _DIGEST_SIZE)
+    return ", ".join(
+        name
+        for name, at in zip(SHARED_SETTINGS, starts, strict=False)
+        if own[at : at + _DIGEST_SIZE] != other[at : at + _DIGEST_SIZE]
+    )

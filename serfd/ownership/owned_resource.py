@@ -1,0 +1,380 @@
+"""`OwnedResource`: says when this node should run a resource, which may be part of a group.
+
+A group is a *leader* and the resources that follow it, directly or through others. Each has a lease
+of its own, so a member that knows nothing of the group is still excluded from each part. A follower
+has the leader's voters, and its only candidate is the member on which what it follows has started.
+"""
+
+import math
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import cast
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from serfd.config.durations import Seconds
+from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.groups import Groups, NoLeaderError, groups_of
+from serfd.ownership.holder import RETRY_MAX, Holder, OwnedSettings, run_command
+from serfd.ownership.lease_state import STEPS, View
+from serfd.ownership.scores import Scores
+from serfd.ownership.splits import Splits
+from serfd.problems import NodeProblem, ProblemSlot
+from serfd.subprocesses.command import Command
+
+LEADER_GRACE = 1.0
+"""Seconds for which a leader may be missing, as at a start or reload, before that is a problem."""
+
+_OWN_KEYS = ("gained", "lost", "timeout", "follows", "repeat_gained")
+"""The settings that a follower does not take from its leader."""
+
+
+class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
+    """The settings of an `OwnedResource`."""
+
+    follows: str = ""
+    """Another resource. This one runs on the same member, starts after it and stops before it."""
+
+    rank: Command = ()
+    """A program that prints a number. At a failover, the candidate with the highest takes over."""
+
+    rank_timeout: Seconds = Seconds(2.0)
+    """A candidate whose `rank` takes longer has no number, and comes last."""
+
+    repeat_gained: bool = False
+    """Without `quorum`: the owner that remains after a partition runs `gained` again."""
+
+    def __post_init__(self) -> None:
+        """Check the values that types cannot describe."""
+        super().__post_init__()
+        if self.rank_timeout <= 0:
+            raise ValueError("rank_timeout must be longer than 0")
+        if self.repeat_gained and not self.gained:
+            raise ValueError("repeat_gained is set, but gained is missing")
+        if self.repeat_gained and self.quorum:
+            raise ValueError("repeat_gained cannot be set together with quorum")
+        for key in ResourceSettings.__struct_fields__ if self.follows else ():
+            if key not in _OWN_KEYS and getattr(self, key) != getattr(ResourceSettings(), key):
+                raise ValueError(
+                    f"{key} cannot be set together with follows: the group has that of its leader"
+                )
+
+
+class OwnedResource:
+    """The lease of one resource, and what decides between winning it and running the resource."""
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        name: str,
+        settings: ResourceSettings,
+        changed: Callable[[], object],
+        *,
+        start_max: float,
+        needs_allowance: bool = True,
+        stop_time: float = 0.0,
+    ) -> None:
+        """Create it in the plugin's `__init__` or later, and then its `holder`.
+
+        Args:
+            agent: the plugin's agent.
+            name: the resource's name.
+            settings: its table.
+            changed: is called when `is_wanted` has changed, and once at the start.
+            start_max: the seconds that starting the resource may take.
+            needs_allowance: whether its stop may take the time that `allowance` says.
+            stop_time: the seconds that its stop may take besides.
+        """
+        self._agent, self._settings, self._changed = agent, settings, changed
+        self.plugin, self.name, self.follows = agent.plugin, name, settings.follows
+        self._stop_time = stop_time
+        if not settings.follows:
+            allowance = Seconds(stop_time + (settings.allowance if needs_allowance else 0.0))
+            # With `rank`, a member that returns must not get the resource by its place alone.
+            is_sticky = settings.sticky or bool(settings.rank)
+            settings = replace(settings, allowance=allowance, sticky=is_sticky)
+        self.owners = settings.owners(agent)
+        """Says who has the resource; `OwnedThings` releases and closes it."""
+        self._lease = self.owners.group_lease(
+            name, self._lease_changed, self._view_changed, start_max=start_max,
+            is_ranked=bool(settings.rank), follows=settings.follows,
+        )  # fmt: skip
+        if settings.follows:
+            self._lease.set_leader(settings.follows)
+        self._lease.when_abandoned(self._abandoned)
+        self._is_out_of_time = False
+        self._holders: list[Holder] = []
+        self._reported: bool | None = None
+        self._is_fit: bool | None = None
+        self._has_told_fitness = False
+        self._groups = cast("Groups[OwnedResource]", groups_of(agent))
+        self._followed: OwnedResource | None = None
+        self._followers: list[OwnedResource] = []
+        self._problem = ProblemSlot(agent.report_problem)
+        self._cancel_problem: Callable[[], None] | None = None
+        self._deadline: IDelayedCall | None = None
+        self._waiting: list[Deferred[None]] = []
+        self._splits: Splits | None = None
+        self._scores: Scores | None = None
+        if settings.rank:
+            self._scores = Scores(
+                agent, name, self._lease, program=settings.rank, timeout=settings.rank_timeout,
+                decided=self._update,
+            )  # fmt: skip
+
+    def holder(
+        self,
+        name: str,
+        *,
+        take: Callable[[], Awaitable[object]],
+        release: Callable[[], Awaitable[object]],
+        changed: Callable[[], object] = lambda: None,
+        retry_max: float = RETRY_MAX,
+    ) -> Holder:
+        """Return a new `Holder` under the lease. The resource has started when all of them hold.
+
+        With `repeat_gained`, the last of them runs `gained` again.
+        """
+        holder = Holder(
+            self._agent, name, take=take, release=release, changed=changed, retry_max=retry_max,
+            lease=self._lease, timeout=self._settings.timeout, stepped=self._update,
+        )  # fmt: skip
+        self._holders.append(holder)
+        return holder
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether this node should run the resource now."""
+        return self._may_run() or self._awaits_followers()
+
+    def set_fit(self, *, is_fit: bool) -> None:
+        """Say whether this node can serve the resource; if not, its whole group moves away."""
+        if is_fit is not self._is_fit:
+            self._is_fit = is_fit
+            self._update()
+
+    async def settled(self) -> None:
+        """Wait until the followers have let the resource stop, and no step is in progress."""
+        if self._reported and not self._may_run():
+            self._waiting.append(stopping := Deferred[None]())
+            await stopping
+        for holder in self._holders:
+            await holder.settled()
+
+    # What is known.
+
+    def _leader(self) -> "OwnedResource":
+        return self if self._followed is None else self._followed._leader()
+
+    def _may_run(self) -> bool:
+        is_next = not self.follows or self._is_next()
+        return self._lease.is_held and is_next and not self._is_held_back()
+
+    def _is_held_back(self) -> bool:
+        """Whether the resource must not start yet, although this node may hold the lease.
+
+        A reload replaces a leader, and gives up waiting for a slow follower. The old leader has yet
+        to run `lost`, which would stop what the new one has started.
+        """
+        is_comparing = self._scores is not None and self._scores.is_comparing
+        return is_comparing or (self.plugin, self.name) in map(_key, self._groups.stopping)
+
+    def _is_next(self) -> bool:
+        """Whether what this resource follows has started here, and is not about to stop."""
+        return self._followed is not None and self._followed._has_started()
+
+    def _has_started(self) -> bool:
+        return self._may_run() and all(holder.is_held for holder in self._holders)
+
+    def _is_running(self) -> bool:
+        is_own = bool(self._reported) or any(holder.is_running for holder in self._holders)
+        return is_own or self._has_running_follower()
+
+    def _has_running_follower(self) -> bool:
+        return any(each._is_running() for each in self._followers)
+
+    def _awaits_followers(self) -> bool:
+        is_in_time = self._agent.reactor.seconds() < self._waits_until()
+        return bool(self._reported) and is_in_time and self._has_running_follower()
+
+    def _waits_until(self) -> float:
+        """Return when Exclusion matters more than the order in which a group stops.
+
+        n1 is cut off, and the `lost` of a follower hangs. n2 starts the leader after `allowance`
+        all the same, so n1 must have stopped it by then.
+        """
+        terms = self._lease.terms
+        if self._is_out_of_time:
+            return -math.inf
+        if not terms.quorum:
+            return math.inf
+        return self._lease.granted_until + (terms.allowance - self._stop_time) / 2
+
+    def _parts(self) -> "list[OwnedResource]":
+        return [self, *(part for each in self._followers for part in each._parts())]
+
+    # Inputs.
+
+    def _lease_changed(self) -> None:
+        if self._scores is not None:
+            self._scores.lease_changed()
+        if self._lease.is_held:  # before the next ballot, which would shorten the request
+            self._lease.use(self, is_running=True, is_starting=True)
+        self._update()
+
+    def _view_changed(self) -> None:
+        resources = self._groups.resources
+        if self.owners.is_closed and self in resources:
+            resources.remove(self)
+            self._groups.stopping.append(self)
+            if self._scores is not None:
+                self._scores.close()
+        elif not self.owners.is_closed and self not in resources:
+            resources.append(self)
+        else:
+            self._update()
+            return
+        for each in (self, *(other for other in resources if other.follows)):
+            each._update()
+
+    def _abandoned(self) -> None:
+        """After the hook `stop`, nobody would stop a resource that still awaits a follower."""
+        if self._lease.view.is_closed:
+            self._is_out_of_time = True
+            self._update()
+
+    def _update(self) -> None:
+        self._groups.step(self._leader()._step)
+
+    # Steps.
+
+    def _step(self) -> None:
+        """Tell the followers' leases who may hold them; then act, the followers first."""
+        if self.follows:
+            self._find_followed()
+            self._lease.follow(self._view())
+        for follower in list(self._followers):
+            follower._step()
+        self._report()
+        self._use_lease()
+        self._plan_deadline()
+        self._tell_fitness()
+        if self in self._groups.stopping and not self._is_running():
+            self._groups.stopping.remove(self)
+            for successor in self._groups.resources:
+                if _key(successor) == _key(self):
+                    successor._update()
+
+    def _find_followed(self) -> None:
+        before, found, error = self._followed, None, ""
+        if not self.owners.is_closed:
+            try:
+                found = self._groups.followed_by(self)
+            except NoLeaderError as why:
+                error = str(why)
+        self._note_problem(error)
+        if found is before or (before is not None and self._is_running()):
+            return
+        self._followed = found
+        if before is not None:
+            before._followers.remove(self)
+            before._update()
+        if found is not None:
+            found._followers.append(self)
+            found._update()
+
+    def _note_problem(self, error: str) -> None:
+        def report() -> None:
+            try:
+                self._groups.followed_by(self)
+            except NoLeaderError as why:
+                cause = f"{self.plugin} {self.name} cannot start: {why}"
+                self._agent.logger.error("%s", cause)
+                self._problem.set(NodeProblem("settings", cause, "correct `follows`, and reload"))
+
+        if error and self._cancel_problem is None:
+            self._cancel_problem = self._agent.later(LEADER_GRACE, report)
+        elif not error and self._cancel_problem is not None:
+            self._cancel_problem()
+            self._cancel_problem = None
+            self._problem.set(None)
+
+    def _view(self) -> View:
+        """Return a follower's voters and its one candidate; give its lease the group's terms."""
+        leader, lease, me = self._leader(), self._lease, self._agent.name
+        if leader.follows:
+            view, candidate = lease.view, ""
+        else:
+            lease.adopt_terms(leader._lease, leader._settings.allowance + self._stop_time)
+            holder = leader._lease.holder
+            view = leader._lease.view._replace(elected=leader.owners.elected(self.name))
+            may_hold = self._is_next() and not self.owners.is_released
+            candidate = me if may_hold else ("" if holder == me else holder)
+        return view._replace(
+            ranking=(candidate,) if candidate else (),
+            unfit=(),
+            chosen="",
+            is_closed=self.owners.is_closed,
+        )
+
+    def _report(self) -> None:
+        is_wanted = self.is_wanted
+        # At the start, what may still run here is not stopped only to be started again.
+        is_open = self._reported is None and (self._lease.is_undecided or self._is_held_back())
+        if is_wanted is self._reported or is_open:
+            return
+        self._reported, self._splits = is_wanted, None
+        self._changed()
+        if is_wanted and self._settings.repeat_gained and not self._lease.terms.quorum:
+            self._splits = Splits(self._agent.reactor.seconds(), self._lease.view.voters)
+            self._look_for_split(self._splits)
+        waiting, self._waiting = self._waiting, []
+        for each in waiting:
+            if not each.called:  # the hook that waited was cancelled
+                each.callback(None)
+
+    def _use_lease(self) -> None:
+        """Keep the lease while the candidates are compared, and while a follower may run."""
+        is_about_to_start = self._lease.is_held and not self._reported
+        followers = [holder for part in self._parts()[1:] for holder in part._holders]
+        self._lease.use(
+            self, is_running=self._has_running_follower(), is_starting=is_about_to_start,
+            stuck_for=max((holder.stuck_for for holder in followers), default=0.0),
+        )  # fmt: skip
+        has_acted = bool(self._holders) and all(holder.has_acted for holder in followers)
+        self._lease.set_acted(self, has_acted=has_acted)
+
+    def _plan_deadline(self) -> None:
+        # Not a timer of the plugin: those end before the hook `stop`.
+        reactor = self._agent.reactor
+        if self._deadline is not None and self._deadline.active():
+            self._deadline.cancel()
+        if self._reported and not self._may_run() and self._waits_until() < math.inf:
+            # A little later, so that rounding cannot make the timer early.
+            delay = max(0.0, self._waits_until() - reactor.seconds()) + 1e-6
+            self._deadline = reactor.callLater(delay, self._update)
+
+    def _tell_fitness(self) -> None:
+        """The leader's tag speaks for the group."""
+        known = [part._is_fit for part in self._parts() if part._is_fit is not None]
+        if known or self._has_told_fitness:
+            self._has_told_fitness = True
+            self.owners.set_fit(self.name, is_fit=bool(self.follows) or all(known))
+
+    def _look_for_split(self, splits: Splits) -> None:
+        if splits is not self._splits:
+            return
+        agent, settings, term = self._agent, self._settings, self._lease.terms.term
+        if splits.has_healed(
+            agent.reactor.seconds(), self._lease.view.voters, self._lease.heard, term
+        ):
+            agent.logger.info("%s: another member may have had it; repeating gained", self.name)
+            gained = partial(run_command, agent, self.name, settings.gained, settings.timeout)
+            self._holders[-1].repeat(gained)
+        agent.later(term / STEPS, self._look_for_split, splits)
+
+
+def _key(resource: OwnedResource) -> tuple[str, str]:
+    return resource.plugin, resource.name

@@ -1,0 +1,521 @@
+"""`Owners`: the members agree on an owner for each resource.
+
+For a key with a `Lease`, the lease decides, and `Candidates` only says who goes first. Any other
+key belongs to the member that `Candidates` elects, so members that see different clusters disagree.
+"""
+
+import math
+import re
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
+
+from twisted.internet.defer import DeferredLock
+
+from serfd.errors import CommandError, NotStored
+from serfd.events import Member, Status, Trust
+from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.candidates import DRAINED, STICKY, UNFIT, Candidates, key_text
+from serfd.ownership.elected_keys import ElectedKeys
+from serfd.ownership.lease import Lease
+from serfd.ownership.lease_problems import settings_digest
+from serfd.ownership.lease_state import MARGIN, Terms
+from serfd.ownership.rendezvous import hash_of
+
+LEASES_MAX = 64
+"""The most keys for which `mine` takes a lease by itself."""
+TERM, TERM_MIN, TERM_MAX = 4.0, 0.5, 3600.0
+"""Seconds for which a lease holds."""
+ALLOWANCE = 3.0
+"""Seconds in which a holder that has lost its lease must have stopped."""
+STICKY_MAX = 32
+"""The most keys that are sticky on one node; a node's tags have room for about that many."""
+RESERVED = 1.5
+"""Seconds in which new `Owners` have taken what those before them reserved."""
+BURST = 0.05
+"""Seconds in which several changes of members count as one."""
+
+
+class Owners:
+    """Knows which member currently owns something."""
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        *,
+        tags: Mapping[str, str] = {},
+        settle: float = 10.0,
+        quorum: int | str = 0,
+        prefer: Sequence[str] = (),
+        sticky: bool = False,
+        lease: float = TERM,
+        allowance: float = ALLOWANCE,
+        witnesses: Collection[str] = (),
+        alone_after: float = 0.0,
+    ) -> None:
+        """Create it in the plugin's `__init__` or `start`. Raises ValueError for invalid arguments.
+
+        Args:
+            agent: the plugin's agent.
+            tags: only members with matching tags own anything; the same patterns as in `members`.
+            settle: seconds for which a member must have been there before it replaces an owner.
+            quorum: a node that fewer such members answer owns nothing: a number, or
+                `"majority of 5"`; 0: each side of a partition has its own owners.
+            prefer: the names of members that own everything while they are there, best one first.
+            sticky: keys do not move back to a member that returns. Their owner has a tag for
+                each, `own-KEY`.
+            lease: seconds after which a holder lets go if no quorum has answered it.
+            allowance: seconds that the others then wait for it to stop.
+            witnesses: the names of members that count for `quorum` and never own anything. They
+                need neither the plugin nor the tags.
+            alone_after: without a quorum, seconds after its start from which a node that has met
+                nobody acts alone; 0: never.
+        """
+        if settle < 0:
+            raise ValueError(f"settle is {settle:g}, expected 0 or more seconds")
+        check_lease(lease, allowance)
+        size = quorum_size(quorum)
+        check_voters(quorum, witnesses, alone_after, prefer)
+        members = _voter_count(quorum)
+        memory = MARGIN * lease + allowance
+        self._agent = agent
+        self._terms = Terms(size, lease, allowance, 0.0, memory, members, sticky)
+        self._settings = {
+            "tags": sorted(tags.items()), "quorum": (size, members), "prefer": list(prefer),
+            "sticky": sticky, "settle": float(settle), "lease": float(lease),
+            "allowance": float(allowance), "witnesses": sorted(set(witnesses)),
+            "rank": False, "follows": "",
+        }  # fmt: skip
+        self._witnesses = frozenset(witnesses)
+        self._alone_after = alone_after
+        self._scope = ascii((sorted(tags.items()), list(prefer)))
+        """Keeps apart the keys of two `Owners` in one plugin."""
+        self._candidates_max = 2 * size - 1 if isinstance(quorum, str) else math.inf
+        """With more candidates, the quorum is not the majority that it is meant to be."""
+        self._leases: dict[str, Lease] = {}
+        self._own_leases: list[Lease] = []
+        """The leases that `mine` took, whose work the functions of `on_change` do."""
+        self._has_unleased_keys = False
+        """Whether the plugin has asked for the owner of a key that has no lease."""
+        self._asked: dict[str, str] = {}
+        """Such keys that the functions of `on_change` have asked `mine` for, with their owners."""
+        self._elected = ElectedKeys(agent, hash_of(self._scope).to_bytes(8), partial(self._plan, 0))
+        self._last_owner: dict[str, str] = {}
+        """For each leased key, the last owner other than this node."""
+        self._recorded: dict[str, str] = {}
+        """For each leased key, the owner that the history names."""
+        self._is_fit: dict[str, bool] = {}
+        self._sticky_keys: dict[str, None] = {}
+        """The keys asked for so far, if they are sticky."""
+        self._refused: set[str] = set()
+        """The tags that this node could not set."""
+        self._is_stopped = self._has_acted_alone = False
+        self._view_changed: Callable[[], None] = lambda: None
+        self._functions: list[Callable[[], object]] = []
+        self._seen: object = None
+        """What the owners depended on at the last report."""
+        self._due = math.inf
+        self._cancel: Callable[[], None] = lambda: None
+        self._reports = DeferredLock()
+        """Held while the functions are called."""
+        self._candidates = Candidates(
+            agent, self._members_changed, tags=tags, settle=settle, quorum=size, members=members,
+            prefer=prefer, is_sticky=sticky, witnesses=witnesses,
+        )  # fmt: skip
+        self._end = agent.at_stop(self._stop)
+
+    def owner(self, key: str | bytes, *, besides: Collection[str] = ()) -> Member | None:
+        """Return the member that owns something; None if this node sees no quorum.
+
+        While a lease is passed on, that is the member that will probably get it. `besides`: the
+        names of members that cannot own it.
+        """
+        self._note_sticky(key_text(key))
+        if (lease := self._leases.get(key_text(key))) is not None:
+            for name in lease.holder, lease.first_candidate:
+                if name not in besides and (member := self._candidates.member(name)):
+                    return member
+            if self._settings["follows"]:
+                return None
+        self._has_unleased_keys |= lease is None or bool(besides)
+        return self._candidates.member(self._candidates.elected(key, besides))
+
+    def mine(self, key: str | bytes) -> bool:
+        """Whether this node owns something.
+
+        A node that is still joining owns nothing. With a quorum, a key that a function of
+        `on_change` asks for is owned only under a lease.
+        """
+        name, quorum = key_text(key), self._terms.quorum
+        is_new = name not in self._leases and len(self._leases) < LEASES_MAX
+        if is_new and quorum and self._reports.locked and not self._is_stopped:
+            changed = partial(self._own_lease_changed, name)
+            lease = self._add_lease(name, self._scope, changed, self._agent.hook_timeout)
+            self._own_leases.append(lease)
+        if name in self._leases:
+            return self._leases[name].is_held
+        self._has_unleased_keys = True
+        if self._reports.locked and len(self._asked) < LEASES_MAX:
+            self._asked[name] = self._elected_here(key)
+        return self._is_elected(key) and (quorum < 2 or bool(self._agent.trust))
+
+    def lease(self, key: str, changed: Callable[[], object], *, start_max: float = 0.0) -> Lease:
+        """Own a key only under a lease; `changed()` is called when its `is_held` has changed.
+
+        `start_max`: the seconds that starting the resource may take.
+        """
+        return self._add_lease(key, "", changed, start_max)
+
+    def set_fit(self, key: str, *, is_fit: bool) -> None:
+        """Announce whether this node can serve a key; if not, it owns it only if nobody can."""
+        if self._is_fit.get(key) is not is_fit:
+            self._is_fit[key] = is_fit
+            self._plan(0)
+
+    def on_change(self, function: Callable[[], object]) -> None:
+        """Call a function whenever owners may have changed, and once after the plugin's start.
+
+        It is called like a hook, at the same time as other hooks, but not again before it has
+        ended.
+        """
+        self._functions.append(function)
+        self._plan(0)
+
+    async def release(self) -> None:
+        """Give up everything, because this node is leaving; for the hook `leaving`.
+
+        Returns when the functions passed to `on_change` have ended.
+        """
+        self._candidates.release()
+        self._update_leases()
+        await self._reports.run(lambda: self._agent.as_task(self._report()))
+
+    def abandon(self) -> None:
+        """Note that a hook was cancelled while it waited for its `Holder`s after `release`.
+
+        Other members then wait until each has stopped or has had its `timeout`, even if serfd ends.
+        """
+        for lease in self._leases.values():
+            lease.abandon()
+
+    def reserve(self) -> Callable[..., None]:
+        """Keep other members from taking what this node holds, for a reload.
+
+        Call it before `release`, and the result when new `Owners` for the same keys exist. If
+        the result is given those `Owners`, each reservation ends as soon as they hold the key or
+        do not want it.
+        """
+        agent, user = self._agent, object()
+        held = {key: lease for key, lease in self._leases.items() if lease.is_held}
+
+        def use(*, is_running: bool) -> None:
+            for lease in held.values():
+                lease.use(user, is_running=is_running)
+
+        for lease in self._leases.values():
+            lease.is_replaced = True
+        use(is_running=True)
+        # A node that stops during the reload takes nothing again.
+        end = agent.at_stop(partial(use, is_running=False))
+
+        def end_soon(successor: Owners | None = None) -> None:
+            for key, new in successor._leases.items() if successor else ():
+                if key in held:
+                    new.end_reservation = partial(held[key].use, user, is_running=False)
+            agent.later(RESERVED, end)
+
+        return end_soon
+
+    @property
+    def acts_alone(self) -> bool:
+        """Whether this node has met nobody since its start, and `alone_after` has passed."""
+        agent = self._agent
+        if not (self._alone_after and agent.awaits_others and agent.uptime >= self._alone_after):
+            return False
+        # Once it has begun, it goes on while the first member that it meets is still joining.
+        if not self._has_acted_alone and agent.status_counts()[Status.ALIVE] == 1:
+            self._has_acted_alone = True
+            agent.logger.warning(
+                "No other member was met within alone_after, %g s: acting alone", self._alone_after
+            )
+        return self._has_acted_alone
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called, or the plugin is stopping."""
+        return self._is_stopped
+
+    def close(self) -> None:
+        """Call no function any more, for a plugin that goes on without these owners."""
+        self._end()
+        self._candidates.close()
+        self._cancel()
+        self._functions = []
+        self._elected.update({})
+        self._end_own_leases()
+
+    # For `OwnedResource`, which has its own `Owners`.
+
+    def group_lease(
+        self,
+        key: str,
+        changed: Callable[[], object],
+        view_changed: Callable[[], None],
+        *,
+        start_max: float,
+        is_ranked: bool,
+        follows: str,
+    ) -> Lease:
+        """Like `lease`; `view_changed` is called when its voters or holder may have changed.
+
+        If the key `follows` another, the caller tells the lease who votes and who may hold.
+        """
+        self._settings |= {"rank": is_ranked, "follows": follows}
+        self._view_changed = view_changed
+        return self._add_lease(key, "", changed, start_max)
+
+    @property
+    def is_released(self) -> bool:
+        """Whether `release` was called."""
+        return self._candidates.is_released
+
+    def elected(self, key: str) -> str:
+        """Return the member that releases up to 0.3.0 would choose for a key."""
+        return self._candidates.elected(key)
+
+    # Leases.
+
+    def _add_lease(
+        self, key: str, scope: str, changed: Callable[[], object], start_max: float
+    ) -> Lease:
+        digest = settings_digest({**self._settings, "timeout": float(start_max)})
+        terms = self._terms._replace(start_max=start_max, digest=digest)
+
+        def report() -> None:
+            self._plan(0)
+            changed()
+
+        self._leases[key] = Lease(
+            self._agent, key, scope, terms, report, partial(self._plan, 0), self._witnesses
+        )
+        self._note_sticky(key)
+        self._plan(0)
+        return self._leases[key]
+
+    def _update_leases(self) -> None:
+        # A node that acts alone is in the position of the survivor of two members.
+        trust = Trust.ISOLATED if self.acts_alone else self._agent.trust
+        has_joined = trust is not Trust.JOINING
+        if self._terms.quorum > 1:
+            may_begin = has_joined and trust is not Trust.LEFT
+        else:
+            # The list of members says who is gone, so it must be right. The survivor of two members
+            # is isolated, and has to take over all the same.
+            may_begin = trust in (Trust.TRUSTED, Trust.ISOLATED)
+        for key, lease in list(self._leases.items()):
+            if self._is_stopped:
+                lease.close()
+                continue
+            is_fit, last_owner = self._is_fit.get(key, True), self._last_owner.get(key, "")
+            view = self._candidates.view(
+                key, is_fit=is_fit, last_owner=last_owner, chosen=lease.chosen
+            )
+            view = view._replace(has_joined=has_joined, may_begin=may_begin)
+            if not self._settings["follows"]:
+                lease.follow(view, excluded=self._candidates.why_excluded(view.voters))
+            owner = self.owner(key)
+            if has_joined:
+                self._record(key, "" if owner is None else owner.name)
+            if owner is not None and owner.name != self._agent.name:
+                self._last_owner[key] = owner.name
+        self._view_changed()
+
+    def _record(self, key: str, owner: str) -> None:
+        before = self._recorded.get(key, "")
+        if owner != before:
+            self._recorded[key] = owner
+            text = (
+                f"{self._agent.plugin} {key}: elected owner {before or 'none'} → {owner or 'none'}"
+            )
+            self._agent.record("owner", text, owner or before)
+
+    def _own_lease_changed(self, key: str) -> None:
+        if (lease := self._leases[key]).is_held:
+            lease.use(self, is_running=True, is_starting=True)
+            self._seen = None
+
+    def _stop(self) -> None:
+        self._is_stopped = True
+        self._update_leases()
+        self._elected.update({})
+        if self._own_leases:  # the hook `stop` may still call `release`
+            self._agent.reactor.callLater(self._agent.hook_timeout, self._end_own_leases)
+
+    def _end_own_leases(self) -> None:
+        for lease in self._own_leases:
+            lease.use(self, is_running=False)
+
+    def _is_elected(self, key: str | bytes) -> bool:
+        self._note_sticky(key_text(key))
+        return self._elected_here(key) == self._agent.name
+
+    def _elected_here(self, key: str | bytes) -> str:
+        """Return the elected member; nobody while this node waits for its cluster."""
+        is_waiting = self._agent.awaits_others and not self.acts_alone
+        return "" if is_waiting else self._candidates.elected(key)
+
+    # Reports of changes.
+
+    def _members_changed(self) -> None:
+        if self._functions or self._sticky_keys or self._leases:
+            self._plan(BURST)
+
+    def _plan(self, delay: float) -> None:
+        """Report changes after `delay` seconds, unless that is due earlier."""
+        due = self._agent.reactor.seconds() + delay
+        if due < self._due and not self._is_stopped:
+            self._cancel()
+            self._due = due
+            self._cancel = self._agent.later(delay, self._owners_changed)
+
+    async def _owners_changed(self) -> None:
+        self._due = math.inf
+        if (settled_at := self._candidates.next_settled()) < math.inf:
+            # A little later, so that rounding cannot make the timer early.
+            self._plan(max(0.0, settled_at - self._agent.reactor.seconds()) + 1e-6)
+        if self._agent.awaits_others and (wait := self._alone_after - self._agent.uptime) > 0:
+            self._plan(wait + 1e-6)
+        if (size := self._candidates.count) > self._candidates_max:
+            self._candidates_max = math.inf
+            self._agent.logger.warning(
+                "quorum: %d is no majority of %d %s, so a partition can have two owners",
+                self._terms.quorum, size, "voters" if self._witnesses else "candidates",
+            )  # fmt: skip
+        self._update_leases()
+        if not self._reports.waiting:  # a report that waits already will include this change
+            await self._reports.run(lambda: self._agent.as_task(self._report()))
+
+    async def _report(self) -> None:
+        if self._sticky_keys or self._is_fit or self._drain_tags():
+            self._agent.later(0, self._update_tags)
+        held = {lease for lease in self._leases.values() if lease.is_held}
+        seen = (
+            held,
+            [getattr(self.owner(key), "name", "") for key in self._leases],
+            self._election(),
+        )
+        if seen == self._seen:
+            self._elected.update()
+            return
+        self._seen, self._asked = seen, {}
+        try:
+            for function in self._functions:
+                result = function()
+                if isinstance(result, Awaitable):
+                    await result
+            for lease in held.intersection(self._own_leases):
+                lease.set_acted(self, has_acted=True)
+        finally:
+            self._elected.update({} if self._is_stopped or not self._functions else self._asked)
+            for lease in self._own_leases:
+                # A lease that was granted meanwhile waits for the next report.
+                if self._seen is not None:
+                    lease.use(self, is_running=lease in held)
+
+    def _election(self) -> object:
+        """Return what the election depends on; nothing if leases decide all the plugin asks for."""
+        if self._own_leases and not self._has_unleased_keys:
+            return None
+        agent, candidates = self._agent, self._candidates
+        is_trusted = self._terms.quorum > 1 and bool(agent.trust)
+        is_waiting = agent.awaits_others and not self.acts_alone
+        return candidates.electable(), candidates.ownership_tags(), is_waiting, is_trusted
+
+    # Tags.
+
+    def _note_sticky(self, key: str) -> None:
+        keys = self._sticky_keys
+        if self._terms.is_sticky and key not in keys and len(keys) < STICKY_MAX:
+            keys[key] = None
+            self._plan(0)
+
+    def _sticks(self, key: str) -> bool:
+        lease = self._leases.get(key)
+        if lease is None or (lease.is_undecided and STICKY + key in self._agent.tags):
+            return self._is_elected(key)
+        return lease.is_held
+
+    def _drain_tags(self) -> dict[str, bool]:
+        """Return the tags that show a drain or should do so, each with whether it is due."""
+        tags = self._agent.tags
+        due = {UNFIT + key: lease.needs_unfit_tag for key, lease in self._leases.items()}
+        fitting = self._elected.unfit_tags()
+        due |= {UNFIT + key: UNFIT + key in fitting for key in self._elected.names}
+        return {tag: is_due for tag, is_due in due.items() if is_due or tags.get(tag) == DRAINED}
+
+    async def _update_tags(self) -> None:
+        """Set the tags that are due for this node's keys, and delete the others."""
+        tags, is_released = self._agent.tags, self._candidates.is_released
+        due = {STICKY + key: self._sticks(key) for key in list(self._sticky_keys)}
+        due |= {UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()}
+        drain = {tag: is_due for tag, is_due in self._drain_tags().items() if not due.get(tag)}
+        due |= drain
+        new = {
+            tag: DRAINED if tag in drain else "1"
+            for tag in due
+            if due[tag] and tag not in tags and tag not in self._refused
+        }
+        old = [tag for tag in due if tag in tags and not due[tag]]
+        if not new and not old:
+            return
+        try:
+            await self._agent.update_tags(new, delete=old)
+        except NotStored:
+            pass  # the tags are announced, and the tags file reports its own problem
+        except CommandError as error:
+            self._refused |= new.keys()
+            names = ", ".join(new)
+            self._agent.logger.error(
+                "The tags %s cannot be set, so owners may change: %s", names, error
+            )
+            self._agent.failed(f"the tags {names} cannot be set: {error}")
+
+
+def quorum_size(quorum: int | str) -> int:
+    """Return the number that `3` or `"majority of 5"` means. Raises ValueError."""
+    if isinstance(quorum, int):
+        if quorum >= 0:
+            return quorum
+    elif (found := re.fullmatch(r"majority of ([1-9][0-9]{0,5})", quorum)) is not None:
+        return int(found[1]) // 2 + 1
+    raise ValueError(f"quorum is {quorum!r}, expected a number, or a string like 'majority of 5'")
+
+
+def _voter_count(quorum: int | str) -> int:
+    """Return the number of voters of which a valid quorum is a majority."""
+    return int(quorum.split()[-1]) if isinstance(quorum, str) else 2 * quorum - 1
+
+
+def check_voters(
+    quorum: int | str, witnesses: Collection[str], alone_after: float, prefer: Sequence[str] = ()
+) -> None:
+    """Raise ValueError if `witnesses` or `alone_after` does not suit the other settings."""
+    size = quorum_size(quorum)
+    if isinstance(witnesses, str) or not all(witnesses):
+        raise ValueError(f"witnesses is {witnesses!r}, expected a list of members' names")
+    if witnesses and size < 2:
+        raise ValueError('witnesses needs a quorum that counts them, such as "majority of 3"')
+    if witnesses and len(set(witnesses)) >= _voter_count(quorum):
+        raise ValueError(f"quorum is {quorum!r}, which leaves no candidate beside the witnesses")
+    if both := sorted(set(witnesses).intersection(prefer)):
+        raise ValueError(f"{both[0]!r} is in prefer and in witnesses, but a witness never holds")
+    if not 0 <= alone_after < math.inf:
+        raise ValueError(f"alone_after is {alone_after:g} s, expected 0 or more seconds")
+    if alone_after and size > 1:
+        raise ValueError(f"alone_after excludes a quorum: one member is never {size} voters")
+
+
+def check_lease(lease: float, allowance: float) -> None:
+    """Raise ValueError if these seconds are out of range."""
+    for name, value, least in (("lease", lease, TERM_MIN), ("allowance", allowance, 0)):
+        if not least <= value <= TERM_MAX:
+            raise ValueError(f"{name} is {value:g} s, expected {least:g} to {TERM_MAX:g} seconds")

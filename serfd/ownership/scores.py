@@ -1,0 +1,234 @@
+"""`Scores`: a program says which candidate should start a resource that has no holder.
+
+The member that wins the lease starts nothing yet. It has all candidates run the program, and passes
+the lease to the best one by a move. Only the lease proves that the last holder has stopped, so only
+its winner can ask for scores that the last holder no longer changes. See docs/spec/leases.md.
+"""
+
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Annotated
+
+from msgspec import Meta, MsgspecError, Struct, msgpack
+from twisted.internet.defer import CancelledError, Deferred
+
+from serfd.gossip.questions import Question
+from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.holder import HolderError, command_output
+from serfd.ownership.lease import Lease
+from serfd.subprocesses.command import Command
+from serfd.wire.ballots import Role
+
+ASK_INTERVAL = 0.2
+"""Seconds after which a question is sent again."""
+OFFER = 2.0
+"""Seconds for which the winner of the lease waits for a better candidate to take it."""
+OFFER_MARGIN = 0.5
+"""That candidate stops asking for the lease so many seconds before the winner stops waiting."""
+SCORE_MAX = 64
+"""Characters of the number that a `rank` program prints."""
+
+_NUMBER = re.compile(rb"[-+]?[0-9]+(\.[0-9]+)?")
+
+
+class _Ask(Struct, array_like=True):
+    """A question; its answer is the score as the program printed it, or empty if there is none."""
+
+    comparison: int
+    """Random; a candidate runs the program once for each."""
+    offered_for: Annotated[float, Meta(ge=0, le=OFFER)] = 0.0
+    """The candidate is to ask for the lease, for so many seconds."""
+
+
+class _Run(Struct):
+    """The program on this node, for one comparison."""
+
+    comparison: int
+    question: Question
+    answer: bytes | None = None
+    task: "Deferred[None] | None" = None
+
+
+class _Comparison(Struct):
+    """What this node knows since it has won the lease."""
+
+    number: int
+    until: float
+    """The end of the wait for scores, and then of the wait for the first of `better`."""
+    scores: dict[str, Decimal | None] = {}
+    better: list[str] | None = None
+    """Once the scores are in, the candidates that are still to get an offer, best one first."""
+
+
+class Scores:
+    """Both sides: it compares the candidates when this node wins, and answers when another does."""
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        name: str,
+        lease: Lease,
+        *,
+        program: Command,
+        timeout: float,
+        decided: Callable[[], None],
+    ) -> None:
+        """`decided` is called when `is_comparing` ends because this node is to start."""
+        self._agent, self._name, self._lease = agent, name, lease
+        self._program, self._timeout, self._decided = program, timeout, decided
+        self._comparison: _Comparison | None = None
+        self._cancel_timer: Callable[[], None] = lambda: None
+        self._runs: dict[str, _Run] = {}
+        """By the voter that has asked, the last one."""
+        self._unfollow = agent.follow_questions(self._asked, self._answered, topic=name)
+
+    @property
+    def is_comparing(self) -> bool:
+        """Whether this node holds the lease, but does not know yet that it should start."""
+        return self._comparison is not None
+
+    def lease_changed(self) -> None:
+        """Begin a comparison if this node has won the lease, unless a move has brought it here."""
+        self._cancel_timer()
+        self._comparison = None
+        if self._lease.is_held and not self._lease.is_chosen:
+            until = self._agent.reactor.seconds() + self._timeout
+            self._comparison = _Comparison(self._agent.random.getrandbits(48), until)
+            self._plan(0.0)
+
+    def close(self) -> None:
+        """Answer no more, and end the programs."""
+        self._unfollow()
+        for member in list(self._runs):
+            self._forget(member)
+
+    # The winner of the lease.
+
+    def _plan(self, delay: float) -> None:
+        self._cancel_timer()
+        self._cancel_timer = self._agent.later(delay, self._go_on)
+
+    def _go_on(self) -> None:
+        comparison, now = self._comparison, self._agent.reactor.seconds()
+        if comparison is None:
+            return
+        if comparison.better is None and (now >= comparison.until or self._has_all(comparison)):
+            comparison.better, comparison.until = self._better(comparison), now + OFFER
+        elif comparison.better and now >= comparison.until:
+            late, comparison.until = comparison.better.pop(0), now + OFFER
+            self._agent.logger.warning("%s: %s has not taken over", self._name, late)
+        if comparison.better == [] or self._lease.is_chosen:
+            self._comparison = None
+            self._decided()
+            return
+        # A little later, so that rounding cannot make the timer early.
+        self._plan(min(ASK_INTERVAL, comparison.until - now + 1e-6))
+        if comparison.better is None:
+            for member in self._unanswered(comparison):
+                self._ask(member, _Ask(comparison.number))
+        elif (offered_for := min(comparison.until - now, OFFER) - OFFER_MARGIN) > 0:
+            self._ask(comparison.better[0], _Ask(comparison.number, offered_for))
+
+    def _candidates(self) -> list[str]:
+        view = self._lease.view
+        fit = [name for name in view.ranking if name not in view.unfit]
+        return fit or list(view.ranking)
+
+    def _unanswered(self, comparison: _Comparison) -> list[str]:
+        return [name for name in self._candidates() if name not in comparison.scores]
+
+    def _has_all(self, comparison: _Comparison) -> bool:
+        # n1 has died, and its lease expires before membership knows. It is not waited for.
+        lease = self._lease
+        gone = "" if lease.last_holder in lease.witnesses else lease.last_holder
+        return all(name == gone for name in self._unanswered(comparison))
+
+    def _better(self, comparison: _Comparison) -> list[str]:
+        """Log the scores, and return the candidates whose score is higher than this node's."""
+        found = {name: comparison.scores.get(name) for name in self._candidates()}
+        shown = (f"{name} {'none' if it is None else it}" for name, it in sorted(found.items()))
+        text = f"{self._name}: scores: {', '.join(shown)}"
+        self._agent.logger.info("%s", text)
+        self._agent.record("owner", text)
+        scores = {name: score for name, score in found.items() if score is not None}
+        own = scores.get(self._agent.name, Decimal("-Infinity"))
+        better = [name for name, score in scores.items() if score > own]
+        return sorted(better, key=scores.__getitem__, reverse=True)
+
+    def _ask(self, member: str, ask: _Ask) -> None:
+        if member == self._agent.name:
+            self._asked(Question(member, msgpack.encode(ask)))
+        else:
+            self._agent.ask_member(member, msgpack.encode(ask), topic=self._name)
+
+    def _answered(self, question: Question, answer: bytes | None) -> None:
+        """An older release, or a member without the program, has no score."""
+        comparison = self._comparison
+        if comparison is None or question.payload != msgpack.encode(_Ask(comparison.number)):
+            return
+        if answer == b"" and self._is_starting_up(question.member):
+            return
+        is_number = answer is not None and _is_score(answer)
+        score = Decimal(answer.decode()) if answer and is_number else None
+        comparison.scores[question.member] = score
+        if comparison.better is None and self._has_all(comparison):
+            self._plan(0.0)
+
+    def _is_starting_up(self, member: str) -> bool:
+        """Whether a candidate's daemon votes already, but its plugin has yet to start."""
+        heard = self._lease.heard.get(member)
+        is_other = member not in (self._agent.name, self._lease.last_holder)
+        return is_other and (heard is None or heard.vote.role is Role.STRANGER)
+
+    # Each candidate.
+
+    def _asked(self, question: Question) -> None:
+        try:
+            ask = msgpack.decode(question.payload, type=_Ask)
+        except MsgspecError:
+            self._answer(question, b"")
+            return
+        view, run = self._lease.view, self._runs.get(question.member)
+        if self._agent.name not in view.ranking or question.member not in view.voters:
+            self._answer(question, b"")
+        elif run is not None and run.comparison == ask.comparison:
+            run.question = question
+            if ask.offered_for and self._lease.holder == question.member:
+                self._lease.choose(ask.offered_for)
+            elif run.answer is not None:
+                self._answer(question, run.answer)
+        elif not ask.offered_for:
+            for member in list(self._runs):
+                if member == question.member or member not in view.voters:
+                    self._forget(member)
+            run = self._runs[question.member] = _Run(ask.comparison, question)
+            run.task = self._agent.as_task(self._run(run))
+
+    def _forget(self, member: str) -> None:
+        if (task := self._runs.pop(member).task) is not None:
+            _ = task.addErrback(lambda failure: failure.trap(CancelledError))
+            task.cancel()
+
+    async def _run(self, run: _Run) -> None:
+        try:
+            output = await command_output(self._agent, self._name, self._program, self._timeout)
+            if not _is_score(score := output.strip()):
+                shown = score[:SCORE_MAX].decode(errors="replace")
+                raise HolderError(f"it has printed {shown!r}, expected a number")
+        except HolderError as error:
+            self._agent.logger.error("%s: rank has failed: %s", self._name, error)
+            self._agent.failed(f"{self._name}: rank has failed: {error}")
+            score = b""
+        run.answer = score
+        self._answer(run.question, score)
+
+    def _answer(self, question: Question, answer: bytes) -> None:
+        if question.member == self._agent.name:
+            self._answered(question, answer)
+        else:
+            self._agent.answer_member(question, answer)
+
+
+def _is_score(text: bytes) -> bool:
+    return len(text) <= SCORE_MAX and _NUMBER.fullmatch(text) is not None

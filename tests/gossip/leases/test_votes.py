@@ -1,0 +1,200 @@
+"""What a voter remembers, and ballots on the wire."""
+
+import pytest
+from msgspec import msgpack
+
+from serfd.gossip.leases.voter import KEYS_MAX, REQUESTS_MAX, TableFullError, Voter
+from serfd.sim.cluster import Cluster
+from serfd.wire.ballots import (
+    ANY_MARK,
+    Ballot,
+    Role,
+    Standing,
+    decode_ballot,
+    decode_vote,
+    encode_ballot,
+    encode_vote,
+)
+from serfd.wire.swim_messages import Ping, encode
+
+
+def ballot(number, duration=5.0, key=b"k", session=1, **more):
+    return Ballot(key, session, number, duration, **more)
+
+
+class Table(Voter):
+    """Returns only the answer to a ballot."""
+
+    def vote(self, now, member, ballot):
+        answer, self.news = super().vote(now, member, ballot)
+        return answer
+
+
+def test_requests_of_holders_wait_in_line_until_they_end_or_expire():
+    table = Table("v", 0)
+    assert table.vote(0, "a", ballot(1)).rivals == ()
+    assert table.vote(1, "b", ballot(1, is_holding=True)).rivals == ("a",)
+    assert table.vote(2, "a", ballot(2)).rivals == ()
+    assert table.vote(3, "a", ballot(4, 0)).rivals == ("b",)
+    assert table.vote(3, "a", ballot(3)) is None
+    assert table.vote(5.9, "c", ballot(1, is_holding=True)).rivals == ("b",)
+    assert table.vote(6, "b", ballot(2)).rivals == ("c",)
+
+
+def test_a_bid_that_is_refused_keeps_nobody_waiting():
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(1))
+    assert table.vote(0, "b", ballot(1, 60)).rivals == ("a",)
+    assert table.vote(5, "c", ballot(1)).rivals == ()
+
+
+@pytest.mark.parametrize(
+    ("passed_on", "rivals"),
+    [((b"a", 1, 6), ()), ((b"a", 1, 4), ("a",)), ((b"a", 2, 6), ("a",)), ((b"c", 1, 6), ("a",))],
+)
+def test_a_ballot_that_is_passed_on_ends_only_an_earlier_request(passed_on, rivals):
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(5))
+    sent = decode_ballot(encode_ballot(ballot(1, ended=(passed_on,))))
+    assert table.vote(1, "b", sent).rivals == rivals
+
+
+def test_the_voters_node_is_told_of_requests_that_are_over_but_not_of_refused_ones():
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(1))
+    table.vote(0, "b", ballot(7))
+    table.vote(1, "a", ballot(2, 0))
+    table.vote(1, "c", ballot(3))
+    assert table.vote(1, "v", ballot(1, 0)).ended == ((b"a", 1, 2),)
+    assert table.vote(6, "v", ballot(2, 0)).ended == ((b"a", 1, 2), (b"c", 1, 3))
+
+
+@pytest.mark.parametrize(
+    ("now", "waits_for", "ended"),
+    [(6, b"a", ((b"a", 1, 7),)), (1, b"a", ()), (6, b"c", ()), (6, b"", ())],
+)
+def test_a_member_is_told_that_the_request_for_which_it_waits_is_over(now, waits_for, ended):
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(7))
+    sent = decode_ballot(encode_ballot(ballot(1, 0, waits_for=waits_for)))
+    assert decode_vote("v", sent, encode_vote(table.vote(now, "b", sent))).ended == ended
+
+
+def test_a_member_is_told_of_the_requests_of_its_other_sessions():
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(7))
+    table.vote(0, "b", ballot(3, session=3, is_holding=True))
+    sent = ballot(1, session=2)
+    vote = table.vote(1, "a", sent)
+    assert decode_vote("v", sent, encode_vote(vote)).leftovers == ((1, 7),)
+    assert table.vote(2, "a", ballot(2, session=2, ended=((b"a", 1, 8),))).leftovers == ()
+
+
+@pytest.mark.parametrize(("now", "sessions"), [(3.9, [2]), (4, [1, 2])])
+def test_a_node_does_not_end_the_request_of_a_session_that_still_runs_on_it(now, sessions):
+    table = Table("v", 0)
+    table.vote(0, "v", ballot(7, 30, standing=Standing(Role.VOTER, b"", lasts=4)))
+    sent = table.vetted(now, ballot(1, session=3, ended=((b"v", 1, 8), (b"v", 2, 8))))
+    assert [session for _, session, _ in sent.ended] == sessions
+
+
+def test_a_session_with_a_request_is_told_once_that_another_on_its_node_is_in_charge():
+    table = Table("v", 0)
+    old, new = Standing(Role.VOTER, b"", 4), Standing(Role.CANDIDATE, b"", 4, is_in_charge=True)
+    assert not table.vote(0, "v", ballot(7, standing=old)).is_superseded
+    assert not table.vote(1, "v", ballot(1, session=2, standing=new)).is_superseded
+    assert [(it.ballot.session, it.is_superseded) for it in table.news] == [(1, True)]
+    table.vote(2, "v", ballot(2, session=2, standing=new))
+    assert table.news == []
+    assert not table.vote(6, "v", ballot(8, standing=old)).is_superseded
+
+
+def test_a_lease_on_the_voters_node_is_told_who_holds_and_who_gives_back():
+    table = Table("v", 0)
+    table.vote(0, "v", ballot(1, 0, standing=Standing(Role.CANDIDATE, b"s", lasts=10)))
+    assert table.vote(1, "a", ballot(1, is_holding=True)).role is Role.CANDIDATE
+    assert [(it.holder, it.remaining, it.given_back_by) for it in table.news] == [("a", 5, "")]
+    table.vote(2, "a", ballot(2, 0))
+    assert [(it.holder, it.rivals, it.given_back_by) for it in table.news] == [("", (), "a")]
+    assert (table.vote(10, "a", ballot(3)).role, table.news) == (Role.STRANGER, [])
+
+
+def test_a_voter_resumes_with_the_time_that_remains_of_each_request():
+    before, after = Table("v", 0), Table("v", 1000)
+    before.vote(50, "a", ballot(1, is_holding=True))
+    after.resume(1000, before.memory(51), downtime=3)
+    vote = after.vote(1000.9, "b", ballot(1, 0))
+    assert (vote.rivals, vote.knows_holder) == (("a",), True)
+    assert (vote.uptime, vote.memory) == pytest.approx((0.9, 54.9))
+    assert after.vote(1001, "b", ballot(2, 0)).rivals == ()
+
+
+def test_ballots_and_votes_begin_as_those_of_earlier_releases():
+    sent = ballot(7, standing=Standing(Role.ASKING, b"s", lasts=1))
+    assert msgpack.decode(encode_ballot(sent)[2:])[:8] == [b"k", 1, 7, 5.0, 0, 0, False, 0]
+    vote = Table("v", 0).vote(3, "v", sent)
+    assert msgpack.decode(encode_vote(vote)[2:])[:5] == [[], 0, 3.0, False, 0]
+    assert decode_vote("v", sent, encode_vote(vote)) == vote
+    old = decode_vote("v", sent, b"\xc1\x01" + msgpack.encode([[b"a"], 0, 3.0, True, 0]))
+    assert (old.rivals, old.uptime, old.role) == (("a",), 3.0, None)
+
+
+def test_the_highest_watermark_is_kept_unless_it_is_impossible():
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(1, mark=90, mark_max=100))
+    assert table.vote(0, "b", ballot(1, mark=10, mark_max=100)).mark == 90
+    assert table.vote(0, "b", ballot(2, mark=10, mark_max=50)).mark == 10
+
+
+@pytest.mark.parametrize(
+    ("now", "mark_max", "expected"),
+    [(10, 110, (90, 80)), (10, 60, (10, 5)), (60, 110, (10, 5)), (10, ANY_MARK, (10, 5))],
+    ids=["clock corrected", "clock still behind", "clock has gone on", "no clock"],
+)
+def test_a_discarded_watermark_returns_if_the_clock_was_wrong(now, mark_max, expected):
+    table = Table("v", 0)
+    table.vote(0, "a", ballot(1, mark=90, mark_since=80, mark_max=100))
+    table.vote(0, "a", ballot(2, mark=10, mark_since=5, mark_max=50))
+    vote = table.vote(now, "b", ballot(1, mark_max=mark_max))
+    assert (vote.mark, vote.mark_since) == expected
+
+
+def test_a_full_table_forgets_no_request_that_still_stands():
+    table = Table("v", 0)
+    for session in range(REQUESTS_MAX):
+        table.vote(0, "a", ballot(1, session=session))
+    with pytest.raises(TableFullError, match="16 requests"):
+        table.vote(0, "b", ballot(1))
+    for number in range(KEYS_MAX - 1):
+        table.vote(0, "a", ballot(1, key=b"%d" % number))
+    with pytest.raises(TableFullError, match="1024 leases"):
+        table.vote(0, "a", ballot(1, key=b"new"))
+    assert table.vote(5, "b", ballot(1)).rivals == ()
+    assert table.vote(5, "b", ballot(1, key=b"new")).rivals == ()
+    assert len(table) == KEYS_MAX
+
+
+@pytest.mark.parametrize("voter", ["n0", "n1"], ids=["itself", "another"])
+def test_a_ballot_without_room_is_counted_and_logged(voter, caplog):
+    cluster, votes = Cluster(2, 1), []
+    asker = cluster.processes["n0"]
+    for session in range(REQUESTS_MAX + 1):
+        asked = asker.node.ask_votes(cluster.now, [voter], ballot(1, session=session), votes.append)
+        cluster.issue(asker, asked)
+    cluster.run(0.1)
+    assert len(votes) == REQUESTS_MAX
+    assert cluster.processes[voter].machine.dropped == 1
+    assert f"Dropped a ballot from {asker.address}: its lease has 16 requests" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "content", [b"x", b"\xc1\x02\x90", b"\xc1\x01\x90", b"\xc1\x01\x94\xc4\x00\x01\x01\xff"]
+)
+def test_an_invalid_ballot_is_dropped(content):
+    cluster = Cluster(2, 1)
+    asker, voter = (process.node for process in cluster.running)
+    own = asker.layer.memberlist.local
+    ping = Ping(1, voter.name, own.addr, own.port, own.name, content)
+    voter.packet_received(cluster.now, encode(ping), own.address)
+    assert voter.take_effects() == []
+    assert voter.layer.memberlist.dropped == 1
