@@ -1,11 +1,13 @@
-"""`LastHealth`: what the checks had found when serfd stopped, for the moments after a restart.
+"""What was healthy before a restart of serfd, and for how long that may be trusted.
 
-A restart of serfd does not affect the programs that it checks, so their last results stand until
-the first new ones. They are worthless after a reboot, or after a long stop.
+A restart of serfd does not affect the programs that it watches, so their last results stand until
+the first new ones. They are worthless after a reboot, or if serfd was away for long, whether it was
+stopped or has crashed. `LastResults` is that rule; `LastHealth` applies it to the checks.
 """
 
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any, Generic, TypeVar
 
 from msgspec import Struct, convert
 from twisted.internet.defer import Deferred
@@ -16,65 +18,113 @@ from serfd.checks.verdict import Health
 from serfd.storage.state_file import StateFile
 from serfd.subprocesses.pid_file import boot_id
 
+T = TypeVar("T")
+
 FILE = "last-health.json"
 STOP_TIME_MAX = 60.0
 """Seconds for which serfd may be stopped and still go by the last results of its checks."""
+RENEWAL = 15.0
+"""Seconds between two writes that only renew the time, since a crash stores none."""
 
 
 class _Stored(Struct, frozen=True):
     boot: str
     stopped_at: float | None
-    """On the reactor's clock, which counts from the boot; None while serfd runs, or has crashed."""
-    healthy: Mapping[str, Health]
-    """By the id of the check; `NODE` stands for the checks of plugins."""
+    """When serfd was last known to run, on the reactor's clock, which counts from the boot.
+
+    None stands for a crash at an unknown time.
+    """
+    healthy: Mapping[str, Any]
 
 
-class LastHealth:
-    """Stores the statuses that are not critical."""
+class LastResults(Generic[T]):
+    """A file of results by name, which serfd's next run gets only while they can be trusted."""
 
-    def __init__(self, node: RunningNode, path: Path | None) -> None:
-        """Read the file."""
+    def __init__(self, node: RunningNode, path: Path | None, result_type: type[T]) -> None:
+        """Read the file. msgspec must be able to convert `result_type` from JSON and to it."""
         self._node = node
+        self._result_type = result_type
         self._boot = boot_id()
-        self._of_checks: Mapping[str, Health] = {}
-        self._of_node: Mapping[str, Health] = {}
-        self._stopped_at: float | None = None
-        self._earlier: dict[str, Health] = {}
-        self._expires_at = 0.0
+        self._has_file = path is not None
+        self._is_stopped = False
+        self._renewal: Any = None
         self._file = StateFile(path, self._as_stored, node.in_thread, node.reactor)
         self._file.problem.connect(node.report_problem)
-        stored = self._file.load(lambda value: convert(value, _Stored))
-        if stored is not None and self._boot and stored.boot == self._boot:
-            stopped_at = node.reactor.seconds() if stored.stopped_at is None else stored.stopped_at
-            self._earlier, self._expires_at = dict(stored.healthy), stopped_at + STOP_TIME_MAX
+        self.expires_at = 0.0
+        """When the results of the run before become worthless, on the reactor's clock."""
+        self._earlier = self._file.load(self._parse) or {}
+        self._current: Mapping[str, T] | None = None if self._earlier else {}
+        """None while the file still has the results of the run before."""
 
-    def take(self, check: str) -> Health | None:
-        """Return a check's status before the restart, once; None if it is unknown or critical."""
-        health = self._earlier.pop(check, None)
-        return health if self._node.reactor.seconds() <= self._expires_at else None
+    def earlier(self) -> Mapping[str, T]:
+        """Return the results of the run before; none after a reboot, or past `expires_at`."""
+        return self._earlier if self._node.reactor.seconds() <= self.expires_at else {}
 
-    def note_checks(self, statuses: Mapping[str, Health]) -> None:
-        """Take the statuses of the registry's checks."""
-        healthy = _healthy(statuses)
-        if healthy != self._of_checks:
-            self._of_checks = healthy
-            self._file.save_soon()
-
-    def note_node(self, status: Health) -> None:
-        """Take the status that the checks of plugins give the node."""
-        healthy = _healthy({NODE: status})
-        if healthy != self._of_node:
-            self._of_node = healthy
-            self._file.save_soon()
+    def keep(self, results: Mapping[str, T]) -> None:
+        """Store exactly these results for the next run."""
+        if results != self._current and not self._is_stopped:
+            self._current = dict(results)
+            self._save()
 
     def stop(self) -> Deferred[str]:
-        """Store the time; fires when that is done."""
-        self._stopped_at = self._node.reactor.seconds()
+        """Store the time of the stop; fires when that is done."""
+        self._is_stopped = True
+        self._cancel_renewal()
         _ = self._file.stop()
         return self._file.save()
 
+    def _parse(self, value: object) -> dict[str, T]:
+        stored = convert(value, _Stored)
+        if not self._boot or stored.boot != self._boot or stored.stopped_at is None:
+            return {}
+        self.expires_at = stored.stopped_at + STOP_TIME_MAX
+        return {name: convert(each, self._result_type) for name, each in stored.healthy.items()}
+
     def _as_stored(self) -> _Stored:
-        return _Stored(self._boot, self._stopped_at, {**self._of_checks, **self._of_node})
+        return _Stored(self._boot, self._node.reactor.seconds(), self._current or {})
+
+    def _save(self) -> None:
+        self._cancel_renewal()
+        if self._current and self._has_file:
+            self._renewal = self._node.reactor.callLater(RENEWAL, self._save)
+        self._file.save_soon()
+
+    def _cancel_renewal(self) -> None:
+        if self._renewal is not None and self._renewal.active():
+            self._renewal.cancel()
+
+
+class LastHealth:
+    """Stores the statuses that are not critical, by check; `NODE` stands for those of plugins."""
+
+    def __init__(self, node: RunningNode, path: Path | None) -> None:
+        """Read the file."""
+        self._results = LastResults(node, path, Health)
+        self._taken: set[str] = set()
+        self._of_checks: Mapping[str, Health] = {}
+        self._of_node: Mapping[str, Health] = {}
+
+    def take(self, check: str) -> Health | None:
+        """Return a check's status before the restart, once; None if it is unknown or critical."""
+        earlier = self._results.earlier()
+        if check not in earlier or check in self._taken:
+            return None
+        self._taken.add(check)
+        return earlier[check]
+
+    def note_checks(self, statuses: Mapping[str, Health]) -> None:
+        """Take the statuses of the registry's checks."""
+        self._of_checks = _healthy(statuses)
+        self._results.keep({**self._of_checks, **self._of_node})
+
+    def note_node(self, status: Health) -> None:
+        """Take the status that the checks of plugins give the node."""
+        self._of_node = _healthy({NODE: status})
+        self._results.keep({**self._of_checks, **self._of_node})
+
+    def stop(self) -> Deferred[str]:
+        """Store the time; fires when that is done."""
+        return self._results.stop()
 
 
 def _healthy(statuses: Mapping[str, Health]) -> dict[str, Health]:

@@ -201,6 +201,40 @@ def test_a_crash_keeps_it_too_and_one_new_result_replaces_it(checked, up):
     assert first_health(web) == "critical"
 
 
+@pytest.mark.parametrize(
+    ("ran_for", "away_for", "expected"),
+    [(0, 61, "critical"), (100, 61, "critical"), (100, 30, "passing")],
+)
+def test_after_a_crash_it_is_the_time_away_that_counts(checked, ran_for, away_for, expected):
+    web = checked()
+    web.cluster.run(ran_for)
+    web.cluster.fail("n1")
+    web.cluster.run(away_for)
+    web.cluster.restart("n1")
+    assert web.cluster.plugin("operator").healths[0] == expected
+
+
+def test_a_crash_at_an_unknown_time_forgets_it(checked):
+    web = checked()
+    file = state_dir(web) / "last-health.json"
+    web.cluster.fail("n1")
+    stored = json.loads(file.read_text())
+    stored["state"]["stopped_at"] = None
+    file.write_text(json.dumps(stored))
+    web.cluster.restart("n1")
+    assert web.cluster.plugin("operator").healths[0] == "critical"
+
+
+def test_a_first_result_that_fails_replaces_the_stored_one_at_once(site, up):
+    web = site()
+    web.cluster.load("health", checks={"up": {"command": f"test -e {up} || exit 2"}})
+    web.cluster.run(5)
+    up.unlink()
+    restart(web)
+    web.cluster.run(5)
+    assert json.loads((state_dir(web) / "last-health.json").read_text())["state"]["healthy"] == {}
+
+
 def test_a_reboot_forgets_it(checked):
     web = checked()
     file = state_dir(web) / "last-health.json"
