@@ -330,7 +330,7 @@ class Agent(RunningNode):
         for part in ("drains", "readers"):
             if part in vars(self):
                 vars(self)[part].stop()
-        return gatherResults([self.registry.stop(), self._tags_file.stop()])
+        return gatherResults([self.registry.stop(), self._stored_tags.file.stop()])
 
     def shut_down(self) -> None:
         """Stop the daemon; called after an RPC client's leave."""

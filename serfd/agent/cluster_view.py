@@ -215,14 +215,17 @@ class ClusterAgent(ClusterView):
         return self._agent.force_leave(name, prune=prune)
 
     def update_tags(
-        self, tags: Mapping[str, str], *, delete: Sequence[str] = ()
+        self, tags: Mapping[str, str], *, delete: Sequence[str] = (), store_first: bool = True
     ) -> "Deferred[None]":
         """Delete some tags of this node, then set others; fires when that has been gossiped.
 
-        Without `tags_file`, a restart brings back the tags of the configuration. If that file
-        cannot be written, the tags are announced all the same, and the command fails.
+        Without `tags_file`, a restart brings back the tags of the configuration. With it, the tags
+        change once they are stored; if that fails, so does the command, and nothing has changed.
+        A withdrawal is announced at once, even if the command then fails: a change that sets
+        `health` to `critical` or `maint`, or only deletes other tags. `store_first=False` treats
+        any change in that way.
         """
-        return self._agent.update_tags(tags, delete=delete)
+        return self._agent.update_tags(tags, delete=delete, store_first=store_first)
 
     def user_event(
         self, name: str, payload: bytes = b"", *, coalesce: bool = True

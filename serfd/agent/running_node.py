@@ -7,10 +7,11 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
-from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.defer import Deferred
 
 from serfd.agent.built_in_queries import BuiltInQueries
 from serfd.agent.problem_list import ProblemList
+from serfd.agent.stored_tags import StoredTags
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.effects import Command
@@ -28,8 +29,6 @@ from serfd.metrics import Metrics
 from serfd.net.threads import FILES, ThreadPools, Threads
 from serfd.problems import NodeProblem
 from serfd.serf.node_view import NodeView
-from serfd.storage.state_file import StateFile
-from serfd.storage.tags_file import encode_tags_file
 from serfd.subprocesses.pid_file import running_for
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.text import cut, escape_line
@@ -87,17 +86,17 @@ class RunningNode(NodeView):
         self._listeners: list[Callable[[Event], None]] = []
         self.built_in_queries = BuiltInQueries(self.respond)
         self.problem_list = ProblemList(node, port, lambda: driver.internal_errors)
-        self._has_tags_file = bool(config.tags_file)
         self.unstored_tags: set[str] = set()
         """Tags that are left out of the tags file, so that a restart does not bring them back."""
-        self._tags_file = StateFile(
+        self._stored_tags = StoredTags(
+            node,
             Path(config.tags_file) if config.tags_file else None,
-            lambda: {k: v for k, v in node.tags.items() if k not in self.unstored_tags},
-            self.in_thread,
-            reactor,
-            encode=encode_tags_file,
+            announce=lambda tags, delete: driver.run(node.update_tags, tags, delete=delete),
+            unstored=lambda: self.unstored_tags,
+            in_thread=self.in_thread,
+            clock=reactor,
         )
-        self._tags_file.problem.connect(self.report_problem)
+        self._stored_tags.file.problem.connect(self.report_problem)
 
     @property
     def metrics(self) -> Metrics:
@@ -109,15 +108,15 @@ class RunningNode(NodeView):
         return time.time()  # noqa: TID251 - a date, not a duration
 
     def update_tags(
-        self, tags: Mapping[str, str], *, delete: Sequence[str] = ()
+        self, tags: Mapping[str, str], *, delete: Sequence[str] = (), store_first: bool = True
     ) -> "Deferred[None]":
         """Delete the tags in `delete`, then set `tags`; fires when that is gossiped and stored.
 
-        Fails with CommandError, and changes nothing, if the tags would be too long. Any change may
-        be a withdrawal, so none waits for the disk: if the tags file cannot be written, the tags
-        are announced all the same, and the error is NotStored.
+        Fails with CommandError, and changes nothing, if the tags would be too long or the tags file
+        cannot be written. A withdrawal does not wait for the disk, nor does any change without
+        `store_first`: it is announced all the same, and the error is NotStored.
         """
-        return Deferred.fromCoroutine(self._update_tags(tags, delete))
+        return self._stored_tags.update(tags, delete, store_first=store_first)
 
     def check_tags(self, tags: Mapping[str, str], *, delete: Sequence[str] = ()) -> None:
         """Raise CommandError if `update_tags` with these arguments would make the tags too long."""
@@ -225,16 +224,6 @@ class RunningNode(NodeView):
                 failed = error
         if failed is not None:
             raise failed
-
-    async def _update_tags(self, tags: Mapping[str, str], delete: Sequence[str]) -> None:
-        if not self._has_tags_file:
-            return await self._driver.run(self._node.update_tags, tags, delete=delete)
-        self.check_tags(tags, delete=delete)
-        announced = self._driver.run(self._node.update_tags, tags, delete=delete)
-        try:
-            await gatherResults([announced, self._tags_file.commit()], consumeErrors=True)
-        except FirstError as error:
-            error.subFailure.raiseException()
 
 
 def _shown(event: Event) -> str:

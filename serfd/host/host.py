@@ -353,7 +353,8 @@ class PluginHost:
             return
         # The tags hold at once. The start waits neither for gossip nor for the tags file, which
         # reports its own problem: on a full disk, too, a node must be able to say it is critical.
-        _ = self._agent.update_tags(tags).addErrback(lambda failure: failure.trap(CommandError))
+        updated = self._agent.update_tags(tags, store_first=False)
+        _ = updated.addErrback(lambda failure: failure.trap(CommandError))
 
     async def _prepare_leave(self) -> None:
         await deferLater(self._clock, 0)  # a hook may have called for the leave

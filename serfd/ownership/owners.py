@@ -468,7 +468,7 @@ class Owners:
         if not new and not old:
             return
         try:
-            await self._agent.update_tags(new, delete=old)
+            await self._agent.update_tags(new, delete=old, store_first=False)
         except NotStored:
             pass  # the tags are announced, and the tags file reports its own problem
         except CommandError as error:

@@ -57,8 +57,8 @@ class StateFile:
         self._retry: Any = None
         self._is_stopped = False
         self._waiting: list[Deferred[str]] = []
-        self._commits: list[Deferred[None]] = []
-        """Those that have not been answered."""
+        self._unanswered: list[Deferred[str]] = []
+        """The results of `save_in_time` that have not fired."""
         self._is_wanted = False
         """Whether the value has changed since the last write began."""
         self._is_writing = False
@@ -100,19 +100,23 @@ class StateFile:
         if self._path is not None and not self._is_writing:
             _ = Deferred.fromCoroutine(self._write_while_wanted(self._path))
 
+    def save_in_time(self) -> Deferred[str]:
+        """Like `save`, but a write that hangs counts as failed. Writing continues all the same."""
+        outcome: Deferred[str] = Deferred()
+        self._unanswered.append(outcome)
+        if self._hanging:
+            self.save_soon()
+            self._answer(outcome, self._hanging)
+        else:
+            _ = self.save().addCallback(lambda error: self._answer(outcome, error))
+        return outcome
+
     def commit(self) -> Deferred[None]:
         """Write the current value, for a command whose change holds already.
 
         Fails with NotStored if the write fails or hangs. Writing continues in either case.
         """
-        committed: Deferred[None] = Deferred()
-        self._commits.append(committed)
-        if self._hanging:
-            self.save_soon()
-            self._answer(committed, self._hanging)
-        else:
-            _ = self.save().addCallback(lambda error: self._answer(committed, error))
-        return committed
+        return self.save_in_time().addCallback(_raise_unless_stored)
 
     def stop(self) -> Deferred[str]:
         """Finish writing, and retry a failure for the last time: a successor may take the file."""
@@ -148,8 +152,8 @@ class StateFile:
         why = f"cannot write {self._path}: the disk has not answered for {WRITE_TIME_MAX:g} s"
         self._hanging = why
         self._report(why)
-        for committed in self._commits.copy():
-            self._answer(committed, why)
+        for outcome in self._unanswered.copy():
+            self._answer(outcome, why)
 
     def _report(self, error: str) -> None:
         problem = unwritable(error) if error else None
@@ -157,14 +161,15 @@ class StateFile:
             _log.error("%s", error)
         self.problem.set(problem)
 
-    def _answer(self, committed: Deferred[None], error: str) -> None:
-        if committed not in self._commits:
-            return  # it was answered when the write hung
-        self._commits.remove(committed)
-        if error:
-            committed.errback(NotStored(f"the change holds, but a restart would undo it: {error}"))
-        else:
-            committed.callback(None)
+    def _answer(self, outcome: Deferred[str], error: str) -> None:
+        if outcome in self._unanswered:  # otherwise it was answered when the write hung
+            self._unanswered.remove(outcome)
+            outcome.callback(error)
+
+
+def _raise_unless_stored(error: str) -> None:
+    if error:
+        raise NotStored(f"the change holds, but a restart would undo it: {error}")
 
 
 def _write(path: Path, content: bytes) -> str:

@@ -201,7 +201,8 @@ class NodeHealth:
             self._held.cancel()
 
     def _write(self, tags: Mapping[str, str], before: Mapping[str, str]) -> None:
-        _ = self._node.update_tags(tags, delete=[*before]).addErrback(self._not_written)
+        written = self._node.update_tags(tags, delete=[*before], store_first=False)
+        _ = written.addErrback(self._not_written)
 
     def _not_written(self, failure: Failure) -> None:
         if failure.check(NotStored):

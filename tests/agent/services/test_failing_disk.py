@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.errors import NotStored
+from serfd.errors import CommandError, NotStored
 from serfd.hooks import Owners
 from serfd.storage.state_file import RETRY, WRITE_TIME_MAX
 from serfd.storage.tags_file import load_tags
@@ -101,6 +101,14 @@ WITHDRAWALS = {
     ),
     "that by hand": (lambda a: a.update_tags({"health": "maint"}), {"health": "maint"}),
     "deregistration": (lambda a: a.registry.deregister("web"), {"web": None}),
+    "a failure with its reason": (
+        lambda a: a.update_tags({"health": "maint", "why": "disk"}),
+        {"health": "maint"},
+    ),
+    "a plugin's own kind": (
+        lambda a: a.update_tags({"role": "none"}, store_first=False),
+        {"role": "none"},
+    ),
     "a deleted role": (lambda a: a.update_tags({}, delete=["role"]), {"role": None}),
 }
 
@@ -127,6 +135,68 @@ def test_a_withdrawal_is_announced_at_once_and_stored_later(cluster, agent, disk
         cluster.restart("n1")
         cluster.run(1)
         assert {key: seen(cluster).get(key) for key in change} == change
+
+
+@pytest.mark.parametrize(
+    ("before", "tags", "delete"),
+    [
+        ({}, {"role": "primary"}, []),
+        ({}, {"primary": "yes"}, ["role"]),
+        ({"health": "maint"}, {}, ["health"]),
+        ({"health": "maint"}, {"health": "critical"}, []),
+        ({"health": "maint"}, {"health": "maint", "role": "primary"}, []),
+    ],
+)
+def test_any_other_change_of_tags_that_fails_changes_nothing(
+    cluster, agent, disk, tmp_path, before, tags, delete
+):
+    agent.update_tags(before)
+    cluster.run(1)
+    unchanged = dict(agent.tags)
+    disk.fail(agent)
+    command = agent.update_tags(tags, delete=delete)
+    assert agent.tags == unchanged
+    cluster.run(WRITE_TIME_MAX + 1)
+    error = outcome(command)
+    assert type(error) is CommandError
+    assert str(error).startswith(f"the tags are unchanged: cannot write {tmp_path}")
+    disk.recover()
+    cluster.run(RETRY)
+    assert load_tags(str(tmp_path / "tags")) == agent.tags == unchanged
+    assert unwritable(agent) == []
+
+
+def test_changes_of_tags_keep_their_order_on_a_slow_disk(cluster, agent, tmp_path):
+    disk = HangingDisk(tmp_path)
+    disk.fail(agent)
+    first = agent.update_tags({"role": "primary", "step": "1"})
+    agent.update_tags({"step": "2"}).addErrback(lambda _: None).cancel()
+    agent.update_tags({}, delete=["role"])
+    cluster.run(1)
+    disk.recover()
+    cluster.run(1)
+    assert outcome(first) is None
+    assert load_tags(str(tmp_path / "tags")) == agent.tags == {"health": "passing", "step": "2"}
+
+
+def test_a_change_that_loses_its_room_while_it_waits_leaves_the_file(cluster, agent, tmp_path):
+    disk = HangingDisk(tmp_path)
+    disk.fail(agent)
+    first = agent.update_tags({"a": "x" * 300})
+    agent.update_tags({"b": "x" * 300}, store_first=False)
+    disk.recover()
+    cluster.run(1)
+    assert "exceeds limit" in str(outcome(first))
+    assert load_tags(str(tmp_path / "tags")).keys() == agent.tags.keys() == {"health", "role", "b"}
+
+
+def test_a_node_that_recovers_says_so_on_a_failing_disk(cluster, agent, disk):
+    disk.fail(agent)
+    for status in ("critical", "passing"):
+        agent.registry.report("disk", status)
+        cluster.run(1)
+        assert seen(cluster)["health"] == status
+    disk.recover()
 
 
 def test_a_node_starts_as_critical_on_a_full_disk(cluster, agent, tmp_path):

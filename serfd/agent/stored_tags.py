@@ -1,0 +1,122 @@
+"""`StoredTags`: changes this node's tags, and keeps the tags file in step with them."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+
+from serfd.errors import CommandError
+from serfd.storage.state_file import StateFile
+from serfd.storage.tags_file import encode_tags_file
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.serf.node import Node
+
+_Change = dict[str, str | None]
+"""The new value of each tag that it names; None deletes the tag."""
+
+_WITHDRAWN = {"critical": 1, "maint": 2}
+"""The values of the tag `health` that take a node out of service, and how firmly."""
+
+
+class StoredTags:
+    """A change is stored before it is announced, so that one which fails has changed nothing.
+
+    A withdrawal is announced first, because a disk that is full or hangs must not hold it back.
+    """
+
+    def __init__(
+        self,
+        node: "Node",
+        path: Path | None,
+        *,
+        announce: Callable[[Mapping[str, str], Sequence[str]], Deferred[None]],
+        unstored: Callable[[], Collection[str]],
+        in_thread: Callable[..., Deferred[str]],
+        clock: Any,
+    ) -> None:
+        """`announce` sets and deletes tags in the core. The file omits the `unstored` tags."""
+        self._node = node
+        self._has_file = path is not None
+        self._announce = announce
+        self._unstored = unstored
+        self._waiting: dict[object, _Change] = {}
+        """The changes that wait for the disk, oldest first."""
+        self.file = StateFile(path, self._as_stored, in_thread, clock, encode=encode_tags_file)
+
+    def update(
+        self, tags: Mapping[str, str], delete: Sequence[str], *, store_first: bool
+    ) -> Deferred[None]:
+        """See `RunningNode.update_tags`."""
+        if not self._has_file:
+            return self._announce(tags, delete)
+        change: _Change = {**dict.fromkeys(delete), **tags}
+        if store_first and not _is_withdrawal(self._planned(), change):
+            work = self._store_and_announce(change)
+        else:
+            work = self._announce_and_store(change)
+        # A Deferred of its own, so that a caller who cancels it does not stop the change halfway.
+        done: Deferred[None] = Deferred()
+        _ = Deferred.fromCoroutine(work).chainDeferred(done)
+        return done
+
+    # Steps.
+
+    def _planned(self) -> dict[str, str]:
+        """Return the tags as they will be if all waiting changes are stored."""
+        return _changed(self._node.tags, self._all_waiting())
+
+    def _all_waiting(self) -> _Change:
+        return {tag: value for each in self._waiting.values() for tag, value in each.items()}
+
+    def _as_stored(self) -> dict[str, str]:
+        return _changed(self._planned(), dict.fromkeys(self._unstored()))
+
+    def _check(self, change: _Change) -> None:
+        tags, delete = _parts(change)
+        self._node.tags_after(tags, delete=delete)
+
+    async def _store_and_announce(self, change: _Change) -> None:
+        self._check(self._all_waiting() | change)
+        key = object()
+        self._waiting[key] = change
+        error = await self.file.save_in_time()
+        del self._waiting[key]
+        try:
+            if error:
+                raise CommandError(f"the tags are unchanged: {error}")
+            self._check(change)  # a change that did not wait may have taken the room
+        except CommandError:
+            self.file.save_soon()  # the file has the change, or gets it when a hanging write ends
+            raise
+        await self._announce(*_parts(change))
+
+    async def _announce_and_store(self, change: _Change) -> None:
+        self._check(change)
+        # The later change wins: `role` is set and waits for the disk, then `role` is deleted.
+        for earlier in self._waiting.values():
+            for tag in change:
+                earlier.pop(tag, None)
+        announced = self._announce(*_parts(change))
+        try:
+            await gatherResults([announced, self.file.commit()], consumeErrors=True)
+        except FirstError as error:
+            error.subFailure.raiseException()
+
+
+def _is_withdrawal(before: Mapping[str, str], change: _Change) -> bool:
+    """Whether a change takes the node out of service or, short of returning it, only deletes."""
+    after = _changed(before, change)
+    was, will_be = (_WITHDRAWN.get(tags.get("health", ""), 0) for tags in (before, after))
+    return will_be > was or (will_be == was and after.items() < before.items())
+
+
+def _changed(tags: Mapping[str, str], change: _Change) -> dict[str, str]:
+    return _parts({**tags, **change})[0]
+
+
+def _parts(change: _Change) -> tuple[dict[str, str], list[str]]:
+    """Return the tags to set, and those to delete."""
+    to_set = {tag: value for tag, value in change.items() if value is not None}
+    return to_set, [tag for tag in change if tag not in to_set]
