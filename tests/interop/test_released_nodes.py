@@ -1,32 +1,22 @@
 """One cluster of Serf, each release of serfd as git has it, and today's code."""
 
 import signal
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from tests.releases.sources import code_of
 from tests.system.processes import SERFCTL, all_see, all_see_exactly, run, until, until_is
 
 pytestmark = [pytest.mark.interop, pytest.mark.long]
 
-RELEASES = {"0.1.0": "25cac00", "0.2.0": "1514534", "0.3.0": "b4647b7"}
 KEY = "-encrypt=" + "A" * 32
 
 
 @pytest.fixture
 def start_release(agents, tmp_path):
     def start(version, name, *options, config=None):
-        source = tmp_path / version
-        source.mkdir(exist_ok=True)
-        git = ["git", "archive", RELEASES[version], "serfd", "plugins"]
-        archive = subprocess.run(
-            git, cwd=Path(__file__).parents[2], capture_output=True, check=False
-        )
-        if archive.returncode:
-            pytest.skip("this copy of the source lacks git's history")
-        subprocess.run(["tar", "-xC", source], input=archive.stdout, check=True)
+        source = code_of(version, tmp_path / version)
         agent = agents.prepare(
             "serfd", name, *options, config=config, env={"PYTHONPATH": str(source)},
             command=[sys.executable, "-m", "serfd.daemon"],

@@ -26,6 +26,7 @@ from serfd.testing import SerfCluster
 HERE = Path(__file__).absolute().parent / serfd.__version__
 IS_FIRST = serfd.__version__ == "0.1.0"
 HAS_SERVICES = serfd.__version__ not in ("0.1.0", "0.2.0")
+HAS_DRAINS = HAS_SERVICES and serfd.__version__ != "0.3.0"
 KEYS = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="]
 RUNNER = """
 [plugins.runner]
@@ -117,6 +118,65 @@ def record_once_job(folder):
     with SerfCluster(1, state_dir=str(folder / "state")) as cluster:
         cluster.load("runner", jobs={"tick": {"command": ["true"], "every": "1m", "once": True}})
         cluster.run(200)
+
+
+class Provider:
+    def __init__(self, agent):
+        self.agent = agent
+
+    @hookimpl
+    def start(self):
+        from serfd.hooks import ProvidedInstance
+
+        self.agent.registry.provide("provider", {"box": ProvidedInstance({"port": 9004})})
+
+
+def record_restart(folder):
+    """n1 stops at second 100. It votes for n2, which holds, and has raised an alert for n4."""
+    warns, forever = {"command": ["false"]}, {"ttl": "876000h"}
+    services = {"web": {"check": warns}, "queue": {"check": forever}}
+    thing = {"gained": "true", "lost": "true", "quorum": "majority of 3", "prefer": ["n2"]}
+    with SerfCluster(3, state_dir=str(folder), services=services) as cluster:
+        cluster.load("health", checks={"app": warns})
+        cluster.load("owner", on=cluster.names, things={"leader": thing})
+        cluster.load(Provider).agent.registry.report("service:queue", "warning", "long")
+        cluster.run(30)
+        url = f"http://127.0.0.1:{free_port()}"
+        with cluster.errors_allowed():
+            cluster.load("webhook", url=url, format="alertmanager", labels={"city": "Köln"})
+            cluster.join("n4")
+            cluster.fail("n4")
+            cluster.run(100 - cluster.now)
+            cluster.stop()
+    for other in folder.glob("n[2-4]"):
+        shutil.rmtree(other)
+
+
+def record_drained_node(folder):
+    with SerfCluster(1, state_dir=str(folder)) as cluster:
+        agent = cluster.load(Provider).agent
+        check = {"tcp": f"127.0.0.1:{free_port()}", "tls": True, "server_name": "api.example"}
+        table = {"port": 9002, "meta": {"size": "1\xa0GB"}, "weight": 5, "warning_weight": 2}
+        agent.registry.register("api", table | {"check": check | {"status": "passing"}})
+        agent.registry.register("cache", {"port": 9003})
+        agent.registry.set_maintenance("box", enable=True, reason="new image")
+        agent.drain(reason="new disk", force=True)
+        cluster.run(10)
+        agent.registry.set_maintenance("cache", enable=True, reason="reboot", until_restart=True)
+        cluster.run(1)
+
+
+def record_journal_with_services(folder):
+    with SerfCluster(2, state_dir=str(folder)) as cluster:
+        registry = cluster.load(Provider, on="n2").agent.registry
+        cluster.run(5)
+        cluster.load(Listener, durable=True)
+        with cluster.hold():
+            table = {"port": 9002, "tags": ["a"], "meta": {"city": "Köln"}, "warning_weight": 2}
+            registry.register("api", table)
+            cluster.run(5)
+            cluster.fail("n1")
+    shutil.rmtree(folder / "n2")
 
 
 def program(name, *words):
@@ -216,4 +276,8 @@ if __name__ == "__main__":
             services.mkdir()
             record_services_and_keys(services)
             services.rename(stored / "services")
+        if HAS_DRAINS:
+            record_restart(stored / "restart")
+            record_drained_node(stored / "drained")
+            record_journal_with_services(stored / "journal")
         shutil.copytree(stored, HERE / "stored")

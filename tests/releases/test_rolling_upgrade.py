@@ -1,4 +1,4 @@
-"""Five real daemons are upgraded from 0.3.0 one by one, and one of them goes back.
+"""Five real daemons are upgraded from a release one by one, and one of them goes back.
 
 The release's code comes from git. Everything is written and read through RPC, HTTP, the log, or
 the files that the daemons make for their users: never through the files in which they store it.
@@ -7,27 +7,23 @@ the files that the daemons make for their users: never through the files in whic
 import base64
 import json
 import re
-import shutil
 import signal
-import subprocess
 import time
 from collections import Counter
 from functools import partial
-from pathlib import Path
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
 import serfd
 from serfd import client
+from tests.releases.sources import ROOT, code_of
 from tests.system.processes import agents, all_see_exactly, free_port, until, until_is
 
 __all__ = ["agents"]
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
-ROOT = Path(__file__).absolute().parents[2]
-OLD, OLD_COMMIT = "0.3.0", "b4647b7"
 NEW = serfd.__version__
 NAMES = ["n1", "n2", "n3", "n4", "n5"]
 KEYS = [base64.b64encode(letter * 16).decode() for letter in (b"a", b"b", b"c")]
@@ -51,21 +47,6 @@ class Plugin:
         with open(f"{self.agent.name}/handled", "a") as handled:
             print(event.name, event.payload.hex(), file=handled)
 """
-
-
-@pytest.fixture
-def old_code(tmp_path):
-    if not shutil.which("git"):
-        pytest.skip(f"git is needed to get the code of {OLD}")
-    archive = subprocess.run(
-        ["git", "archive", OLD_COMMIT, "serfd", "plugins"], cwd=ROOT, capture_output=True
-    )
-    if archive.returncode != 0:
-        pytest.skip(f"git does not have the code of {OLD}: {archive.stderr.decode().strip()}")
-    folder = tmp_path / OLD
-    folder.mkdir()
-    subprocess.run(["tar", "--extract"], input=archive.stdout, cwd=folder, check=True)
-    return folder
 
 
 def configuration(name, folder, http_port):
@@ -120,19 +101,19 @@ def lines_of(path):
 class Node:
     """A machine with both versions installed, and what it has been told to keep."""
 
-    def __init__(self, agents, name, folder, old_code):
+    def __init__(self, agents, name, folder, old, old_code):
         self.name, self.folder, self.http_port = name, folder, free_port()
         folder.mkdir()
         (folder / "hosts").write_text(OWN_HOSTS)
         (folder / "tags").write_text(json.dumps({"name": name}))
-        self.code = {OLD: old_code, NEW: ROOT}
+        self.code = {old: old_code, NEW: ROOT}
         config = configuration(name, folder, self.http_port)
         self.installed = {
             version: agents.prepare("serfd", name, config=config, env={"PYTHONPATH": str(code)})
             for version, code in self.code.items()
         }
-        self.version = OLD
-        self.starts = [f"serfd {OLD} started"]
+        self.version = old
+        self.starts = [f"serfd {old} started"]
         self.tags = {"name": name}
         self.instances = {"web": ("web", 8080, {}, "passing")}
         self.notes = {}
@@ -247,11 +228,12 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, agents, folder, old_code):
+    def __init__(self, agents, folder, old):
+        old_code = code_of(old, folder / old)
         self.folder = folder
         (folder / "plugin_dir").mkdir()
         (folder / "plugin_dir/inbox.py").write_text(INBOX)
-        self.nodes = [Node(agents, name, folder / name, old_code) for name in NAMES]
+        self.nodes = [Node(agents, name, folder / name, old, old_code) for name in NAMES]
         self.key = KEYS[0]
         self.events = []
 
@@ -329,8 +311,9 @@ class Cluster:
             until_is(f"the events that {node.name} handled", handled, self.events)
 
 
-def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp_path, old_code):
-    cluster = Cluster(agents, tmp_path, old_code)
+@pytest.mark.parametrize("old", ["0.3.0", "0.4.0"])
+def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp_path, old):
+    cluster = Cluster(agents, tmp_path, old)
     n1, n2, _, _, n5 = cluster.nodes
     cluster.start()
     cluster.rotate_key(n1, KEYS[1])
@@ -349,7 +332,7 @@ def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp
     n2.write("new")
     cluster.send_event(n2, "before-the-rollback")
     cluster.check()
-    n2.switch_to(OLD)
+    n2.switch_to(old)
     cluster.check()
 
     n2.write("back")

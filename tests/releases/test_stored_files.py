@@ -8,15 +8,17 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from serfd import client
-from serfd.hooks import hookimpl
+from serfd.hooks import ProvidedInstance, hookimpl
 from serfd.serf.snapshot import replay
 from serfd.storage.keyring_file import load_keyring
 from serfd.storage.tags_file import load_tags
+from serfd.subprocesses.pid_file import boot_id
+from tests.plugins.receivers import receiver
 from tests.releases.conftest import since
 from tests.releases.surface import get
 from tests.system.processes import agents, free_port, until, until_is
 
-__all__ = ["agents"]
+__all__ = ["agents", "receiver"]
 
 FRAGILE = """
 import os
@@ -38,23 +40,31 @@ def cluster(serf_cluster, stored):
     return serf_cluster(2, state_dir=stored / "state")
 
 
+def began_in_maintenance(stored):
+    """Whether the recorded daemon found the node's maintenance without the health plugin."""
+    return (stored / "state/services.json").exists()
+
+
 def test_the_snapshot(release, stored):
     text = (stored / "snapshot").read_text()
     found = replay(text.splitlines(), rejoin_after_leave=False)
     assert list(found.nodes) == ["one", "two"]
     for name, address in (found.nodes | found.lost).items():
         assert f"alive: {name} {address}\n" in text
-    assert (found.clock, found.event_clock, found.incarnation, found.warnings) == (1, 1, 2, [])
+    assert (found.clock, found.event_clock, found.warnings) == (1, 1, [])
+    assert found.incarnation == (3 if began_in_maintenance(stored) else 2)
     expected = ([], 2) if release.name == "0.1.0" else (["three"], 3)
     assert (list(found.lost), found.query_clock) == expected
 
 
 def test_the_keyring_and_the_tags(stored):
     assert load_keyring(str(stored / "keyring")) == [b"fedcba9876543210", b"0123456789abcdef"]
-    assert load_tags(str(stored / "tags")) == {"role": "web", "note": '<Köln> & "more"'}
+    health = {"health": "maint"} if began_in_maintenance(stored) else {}
+    assert load_tags(str(stored / "tags")) == {"role": "web", "note": '<Köln> & "more"'} | health
 
 
-def test_the_block_of_hosts_is_replaced(cluster, stored):
+def test_the_block_of_hosts_is_replaced(serf_cluster, stored):
+    cluster = serf_cluster(2)
     before = (stored / "hosts").read_text()
     cluster.load("hosts", target=stored / "hosts", domain="lan")
     cluster.run(5)
@@ -183,3 +193,130 @@ def test_a_daemon_continues_with_services_reports_keys_history_and_set_aside_eve
     assert history.index("maintenance of api-2 begins: new version") < history.index("stopped")
     until("the event is set aside", lambda: "poison" in set_aside.read_text())
     assert set_aside.read_text().startswith(events_before)
+
+
+@since("0.4.0")
+def test_a_journal_has_the_services_of_its_members(serf_cluster, stored):
+    listener = serf_cluster(1, state_dir=stored / "journal").load(Listener, durable=True)
+    (before,), (after,) = listener.before, listener.updated
+    assert [each.id for each in before.services] == ["box"]
+    api, box = after.services
+    assert (box.id, box.port) == ("box", 9004)
+    assert (api.id, api.port, api.tags, api.meta) == ("api", 9002, ("a",), {"city": "Köln"})
+    assert api.warning_weight == 2
+
+
+class Provider:
+    def __init__(self, agent):
+        self.agent = agent
+
+    @hookimpl
+    def first_tags(self):
+        self.first_checks = {each.id: each.status for each in self.agent.registry.checks()}
+        return {}
+
+    @hookimpl
+    def start(self):
+        self.first_health = self.agent.me.tags.get("health")
+        self.agent.registry.provide("provider", {"box": ProvidedInstance({"port": 9004})})
+
+
+@pytest.fixture
+def restarted(serf_cluster, stored, tmp_path):
+    """Return a function that starts n1 with stored files and plugins, in the boot that wrote them.
+
+    It does so two seconds after the stop in `record_restart`.
+    """
+
+    def restart(folder, plugins, **settings):
+        state = tmp_path / "state"
+        cluster = serf_cluster(2, state_dir=state, **settings)
+        for plugin, table in plugins.items():
+            cluster.load(plugin, **table)
+        cluster.stop()
+        shutil.rmtree(state, ignore_errors=True)
+        shutil.copytree(stored / folder, state)
+        boot = read_state(state / "last-health.json")["boot"]
+        for path in state.glob("*.json"):
+            path.write_text(path.read_text().replace(boot, boot_id()))
+        cluster.run(102 - cluster.now)
+        cluster.restart("n1")
+        return cluster
+
+    return restart
+
+
+def read_state(path):
+    return json.loads(path.read_text())["state"]
+
+
+@since("0.4.0")
+def test_checks_begin_with_their_last_results(restarted):
+    check = {"command": ["true"]}
+    plugins = {Provider: {}, "health": {"checks": {"app": check}}}
+    cluster = restarted("restart", plugins, services={"web": {"check": check}})
+    provider = cluster.plugin("provider")
+    assert (provider.first_checks, provider.first_health) == ({"service:web": "warning"}, "warning")
+
+
+@since("0.4.0")
+def test_a_report_keeps_its_age_whatever_the_date(restarted, stored):
+    """The report came in the fourth second, and is valid for 120 s with its grace."""
+    path = stored / "restart/service-reports.json"
+    date = read_state(path)["service:queue"]["time"]
+    path.write_text(path.read_text().replace(str(date), str(date - 86_400)))
+    cluster = restarted("restart", {Provider: {}}, services={"queue": {"check": {"ttl": "80s"}}})
+    registry = cluster.plugin().agent.registry
+    cluster.run(120 - cluster.now)
+    assert [(each.status, each.output) for each in registry.checks()] == [("warning", "long")]
+    cluster.run(5)
+    assert [each.status for each in registry.checks()] == ["critical"]
+
+
+@since("0.4.0")
+def test_a_voter_remembers_its_votes(restarted, stored, tmp_path):
+    """No ballot arrives, so all that the voter stores again has come from the release's file."""
+    earlier = read_state(stored / "restart/votes.json")["memory"]
+    cluster = restarted("restart", {})
+    cluster.stop()
+    later = read_state(tmp_path / "state/votes.json")["memory"]
+    passed = cluster.now - 100
+    assert later["seconds"] == pytest.approx(earlier["seconds"] + passed)
+    (before,), (after,) = earlier["keys"], later["keys"]
+    assert (after["key"], after["knows_holder"]) == (before["key"], True)
+    assert after["requests"][0]["remaining"] > 0
+    for old, new in zip(before["requests"], after["requests"], strict=True):
+        remaining = pytest.approx(max(0, old["remaining"] - passed))
+        assert {key: new[key] for key in old} == old | {"remaining": remaining}
+
+
+@since("0.4.0")
+@pytest.mark.slow
+def test_an_alert_is_resolved_with_the_labels_that_raised_it(restarted, receiver):
+    table = {"url": f"http://{receiver.address}", "format": "alertmanager"}
+    cluster = restarted("restart", {"webhook": table})
+    cluster.run(10)
+    receiver.posts()
+    cluster.join("n4")
+    (alert,) = receiver.posts()[0]
+    assert alert["labels"] == {"alertname": "SerfMemberFailed", "member": "n4", "city": "Köln"}
+    assert alert["annotations"]["summary"] == "n4 is back"
+
+
+@since("0.4.0")
+def test_registrations_and_each_kind_of_maintenance_continue(restarted, stored, tmp_path, caplog):
+    caplog.set_level("INFO")
+    earlier = read_state(stored / "drained/services.json")
+    cluster = restarted("drained", {Provider: {}})
+    cluster.run(5)
+    agent = cluster.plugin().agent
+    assert agent.registry.maintenance() == {"": "new disk", "box": "new image"}
+    assert "maintenance of 'cache' ends" in caplog.text
+    api = next(each for each in agent.me.services if each.id == "api")
+    assert (api.meta, api.weight, api.warning_weight) == ({"size": "1\xa0GB"}, 5, 2)
+    cluster.stop()
+    later = read_state(tmp_path / "state/services.json")
+    del earlier["until_restart"]
+    assert {key: later[key] for key in earlier} == earlier
+    assert later["is_drained"]
+    assert later["checks"]["service:api"]["exact"]["tls"]

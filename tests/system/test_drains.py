@@ -11,7 +11,7 @@ import pytest
 from serfd import client
 from serfd.client import aio
 from serfd.ctl.main import main as serfctl
-from tests.releases.test_rolling_upgrade import old_code
+from tests.releases.sources import old_code
 from tests.system.processes import LOCAL, all_see, until_is
 
 __all__ = ["old_code"]

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from serfd import client
-from tests.releases.test_rolling_upgrade import old_code
+from tests.releases.sources import old_code
 from tests.system.processes import LOCAL, SERFCTL, all_see, run, until, until_is
 
 __all__ = ["old_code"]

@@ -1,0 +1,36 @@
+"""The files of each release, from git."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).absolute().parents[2]
+COMMITS = {"0.1.0": "25cac00", "0.2.0": "1514534", "0.3.0": "b4647b7", "0.4.0": "1c5f72d9"}
+
+
+def extract(commit, folder, *paths):
+    """Put these paths of a commit, or all, into a folder. Raises LookupError."""
+    try:
+        archive = subprocess.run(["git", "archive", commit, *paths], cwd=ROOT, capture_output=True)
+    except FileNotFoundError:
+        raise LookupError(f"git is needed to get the commit {commit}") from None
+    if archive.returncode != 0:
+        raise LookupError(f"git does not have {commit}: {archive.stderr.decode().strip()}")
+    folder.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "--extract"], input=archive.stdout, cwd=folder, check=True)
+
+
+def code_of(version, folder):
+    """Put a release's code into a folder, and return that. Without git's history, skip the test."""
+    try:
+        extract(COMMITS[version], folder, "serfd", "plugins")
+    except LookupError as error:
+        pytest.skip(str(error))
+    return folder
+
+
+@pytest.fixture
+def old_code(tmp_path):
+    """The folder with the code of 0.3.0, the last release without drains and moves."""
+    return code_of("0.3.0", tmp_path / "0.3.0")
