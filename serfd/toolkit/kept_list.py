@@ -11,7 +11,7 @@ from serfd.host.plugin_agent import PluginAgent
 
 
 class KeptList:
-    """Remembers the last list, and replaces its dead members as long as others are alive.
+    """Remembers the last list, and replaces its dead members as long as others may serve.
 
     The check of n1 fails, and then that of n2, so the file keeps n2. Now n2 crashes. It certainly
     serves nobody, whereas n1 still may: the file gets n1.
@@ -54,7 +54,8 @@ class KeptList:
             has_dead = len(staying) < len(self.members)
         if not has_dead:
             return None
-        return staying or [_as_healthy(each) for each in alive if self._may_serve(each)]
+        # Never an empty list, for which templates and reload commands are not prepared.
+        return staying or [_as_healthy(each) for each in alive if self._may_serve(each)] or None
 
     def close(self) -> None:
         """Stop following the members."""

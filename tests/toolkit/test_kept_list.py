@@ -59,7 +59,7 @@ def test_a_kept_list_is_a_problem_until_a_member_is_selected(balancer):
     [
         ("critical", "critical", "fail", ["n2", "n3"]),
         ("critical", "maint", "leave", ["n2"]),
-        ("maint", "maint", "fail", []),
+        ("maint", "maint", "fail", ["n4"]),
     ],
 )
 def test_a_dead_member_gives_way_to_living_ones_outside_maintenance(balancer, n2, n3, end, listed):
@@ -67,6 +67,17 @@ def test_a_dead_member_gives_way_to_living_ones_outside_maintenance(balancer, n2
     balancer.withdraw("n3", n3)
     getattr(balancer.cluster, end)("n4")
     assert balancer.listed() == listed
+
+
+def test_a_dead_list_is_a_problem_and_stays_only_until_maintenance_ends(balancer):
+    balancer.withdraw("n2", "maint")
+    balancer.withdraw("n2", "critical")
+    balancer.withdraw("n3", "maint")
+    balancer.cluster.fail("n4")
+    assert balancer.listed() == ["n4"]
+    assert f"{balancer.target} keeps an outdated list: no member is selected" in balancer.problems()
+    _ = balancer.agents["n2"].registry.set_maintenance("web", enable=False)
+    assert balancer.listed() == ["n2"]
 
 
 def test_a_kept_member_that_dies_later_is_dropped_but_the_last_one_stays(balancer):
