@@ -45,6 +45,7 @@ try:
         FileSystemLoader,
         StrictUndefined,
         TemplateSyntaxError,
+        Undefined,
         nodes,
         pass_context,
     )
@@ -84,6 +85,13 @@ class Shown(NamedTuple):
     """`alive`, `failed` …"""
 
 
+class _NotSet(str):
+    """The value of a setting that is not set: empty text, for which `default` applies."""
+
+
+NOT_SET = _NotSet()
+
+
 class Labels(dict[str, str]):
     """A member's tags or an instance's `meta`, as a template sees them."""
 
@@ -91,13 +99,13 @@ class Labels(dict[str, str]):
 class ShownInstance(dict[str, object]):
     """An instance, as a template sees it. The sandbox hides `_instance`."""
 
-    def __init__(self, each: Instance) -> None:
+    def __init__(self, each: Instance, weight: int) -> None:
         service = each.service
         super().__init__(
             id=printable(service.id), name=printable(service.name), member=shown(each.member),
             host=printable(each.host), port=service.port, address=printable(each.address),
             tags=list(map(printable, service.tags)), meta=labels(service.meta),
-            weight=each.weight, health=each.health,
+            weight=weight, health=each.health,
         )  # fmt: skip
         self._instance = each
 
@@ -117,8 +125,12 @@ class Services(Mapping[str, list[dict[str, object]]]):
         return found
 
     def __getitem__(self, name: str) -> list[dict[str, object]]:
-        found = self._by_name.get(name.lower(), ())
-        return [ShownInstance(each) for each in found if each.service.is_healthy]
+        found = [each for each in self._by_name.get(name.lower(), ()) if each.service.is_healthy]
+        # No weight is 0, which nginx refuses. Such an instance gets the smallest share; if all
+        # are such, they share as they do while they pass.
+        if any(each.weight for each in found):
+            return [ShownInstance(each, each.weight or 1) for each in found]
+        return [ShownInstance(each, each.service.weight or 1) for each in found]
 
     def __contains__(self, name: object) -> bool:
         return str(name).lower() in self._by_name
@@ -344,7 +356,10 @@ class Template:
         )
         self._environment.filters["word"] = self._word
         self._environment.filters["backends"] = self._as_backends
+        self._environment.filters["default"] = self._environment.filters["d"] = _default
         self._environment.tests["port"] = self._is_port
+        self._environment.tests["defined"] = _is_defined
+        self._environment.tests["undefined"] = lambda value: not _is_defined(value)
 
     def render(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
         """Render these members. Raises RenderError with the template's file and line."""
@@ -352,7 +367,7 @@ class Template:
         variables = {
             "members": [shown(member) for member in members],
             "services": Services(self._catalog(), members),
-            "service": printable(self._service),
+            "service": printable(self._service) or NOT_SET,
             "me": own, "name": own.name, "tags": own.tags,
         }  # fmt: skip
         self._words, self._no_ports = Words(), set()
@@ -386,9 +401,9 @@ class Template:
             member, service = backend.instance.member, backend.instance.service
             has_several = len(catalog.services_of(member, service.name)) > 1
             label = f"{member.name}:{service.id}" if has_several else member.name
-            found.append(one := ShownInstance(backend.instance))
+            found.append(one := ShownInstance(backend.instance, backend.weight))
             one.update(
-                host=backend.ip, port=backend.port, address=backend.address, weight=backend.weight,
+                host=backend.ip, port=backend.port, address=backend.address,
                 label=self._words.word(label, key=(member.name, service.id)),
             )  # fmt: skip
         return found
@@ -434,6 +449,16 @@ class Template:
             if frame.filename.startswith(folder):
                 return f"{frame.filename}:{frame.lineno}"
         return self._path
+
+
+def _is_defined(value: object) -> bool:
+    """The test `defined`."""
+    return not (value is NOT_SET or isinstance(value, Undefined))
+
+
+def _default(value: object, default_value: object = "", boolean: object = None) -> object:
+    """The filter `default`, with the arguments of Jinja2's."""
+    return value if _is_defined(value) and (not boolean or value) else default_value
 
 
 def shown(member: Member) -> Shown:

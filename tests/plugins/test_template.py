@@ -280,6 +280,47 @@ def test_the_examples_render(path):
     assert "web_1_2" in text
 
 
+@pytest.mark.parametrize(
+    ("healths", "weights", "backends"),
+    [
+        (("passing", "passing"), "10 20 ", "10 20 "),
+        (("warning", "passing"), "1 20 ", "20 "),
+        (("warning", "warning"), "10 20 ", "1 1 "),
+        (("warning", "critical"), "10 ", "1 "),
+    ],
+)
+def test_no_weight_is_0(render, healths, weights, backends):
+    services = tuple(
+        Service(id=f"w{n}", name="web", port=n, weight=10 * n, warning_weight=0, health=health)
+        for n, health in enumerate(healths, start=1)
+    )
+    host = replace(member("a", 2, {}), services=services)
+    text = "{% for each in services.web FILTER %}{{ each.weight }} {% endfor %}"
+    assert render(text.replace("FILTER", ""), host) == weights
+    assert render(text.replace("FILTER", "| backends"), host) == backends
+
+
+@pytest.mark.parametrize(
+    ("expression", "unset", "given"),
+    [
+        ('service | default("web")', "web", "api"),
+        ('service | d(default_value="web", boolean=true)', "web", "api"),
+        ('service if service is defined else "web"', "web", "api"),
+        ("service is undefined", "True", "False"),
+        ('service or "web"', "web", "api"),
+        ('"<" + service | upper + ">"', "<>", "<API>"),
+        ('(service == "", services[service])', "(True, [])", "(False, [])"),
+        ('("" | default(1), "" | default(2, true), other | d(3))', "('', 2, 3)", "('', 2, 3)"),
+    ],
+)
+def test_a_service_that_is_not_set_is_empty_and_undefined(tmp_path, expression, unset, given):
+    (path := tmp_path / "t.j2").write_text(f"{{{{ {expression} }}}}")
+    for service, expected in (("", unset), ("api", given)):
+        assert (
+            template.Template(str(path), service=service).render([], ME, None) == expected.encode()
+        )
+
+
 def test_an_instance_that_is_no_backend_is_a_problem_until_it_is_mended(serf_cluster, tmp_path):
     template, target = tmp_path / "list.j2", tmp_path / "list"
     template.write_text("{% for it in services[service] | backends %}{{ it.label }} {% endfor %}")
