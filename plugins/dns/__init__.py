@@ -29,7 +29,8 @@ from serfd.hooks import (
 
 from .answers import HOSTS_MAX, Responder
 from .records import Options
-from .server import Network, Server, is_loopback
+from .server import Network, Server
+from .this_machine import is_loopback
 from .zone import Rules
 
 if TYPE_CHECKING:

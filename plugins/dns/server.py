@@ -12,6 +12,7 @@ from serfd.hooks import Address, Agent
 
 from .answers import LOOPBACK, NETWORK, TCP, Responder
 from .messages import Code, read, refuse
+from .this_machine import ThisMachine
 
 CONNECTIONS_MAX = 128
 """TCP clients at the same time. One more replaces the client that has been silent longest."""
@@ -48,6 +49,7 @@ class Server(Factory):
         self._agent = agent
         self._allowed = allowed
         self._recursive = recursive
+        self._machine = ThisMachine(agent.reactor.seconds)
         self._logged_at = -LOG_INTERVAL
         self.responder = responder
         self.connections: dict[Connection, None] = {}
@@ -97,8 +99,8 @@ class Server(Factory):
             self.connections[connection] = self.connections.pop(connection)
 
     def _is_local(self, host: str) -> bool:
-        """Whether a client runs on this machine: it may also use the address that it asks."""
-        return is_loopback(host) or host == self._host
+        """Whether a client runs on this machine."""
+        return host == self._host or self._machine.has(host)
 
     def _may_ask(self, host: str) -> bool:
         if _is_in(self._allowed, host):
@@ -117,11 +119,6 @@ def _is_in(networks: Sequence[Network], host: str) -> bool:
     address = ip_address(host)
     address = getattr(address, "ipv4_mapped", None) or address
     return any(address in network for network in networks)
-
-
-def is_loopback(host: str) -> bool:
-    """Whether an IP address belongs to this machine alone."""
-    return host == "::1" or host.removeprefix("::ffff:").startswith("127.")
 
 
 class Connection(Protocol):

@@ -11,6 +11,7 @@ import pytest
 from plugins import dns
 from plugins.dns import aliases, answers, lookup, recursors, server, zone
 from serfd.hooks import ConfigError
+from tests.own_network import HOST, INTERFACE, ip, own_network
 from tests.plugins.dns_queries import (
     AAAA,
     ANY,
@@ -31,6 +32,8 @@ from tests.plugins.dns_queries import (
     decode,
     query,
 )
+
+__all__ = ["own_network"]
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -363,6 +366,25 @@ def test_clients_on_this_machine_need_no_permission(cluster, listen, client):
     (answer,) = cluster.send_udp(listen, query("n2.node.serf.internal"), host=client)
     assert decode(answer).code == NOERROR
     assert not cluster.connect(listen, host=client).is_closed
+
+
+@pytest.mark.usefixtures("own_network")
+def test_this_machine_may_ask_from_each_address_for_as_long_as_it_has_it(cluster):
+    listen = "[::]:7353"
+    cluster.load("dns", listen=listen, allow=["172.17.0.0/16"])
+
+    def may_ask(client):
+        (answer,) = cluster.send_udp(listen, query("n2.node.serf.internal"), host=client)
+        assert cluster.connect(listen, host=client).is_closed == (decode(answer).code == REFUSED)
+        return decode(answer).code == NOERROR
+
+    clients = [HOST, f"::ffff:{HOST}", "10.9.0.7", "fd09::1", "10.9.0.8", "fe80::1"]
+    assert [each for each in clients if may_ask(each)] == clients[:2]
+    ip(f"addr add 10.9.0.7 peer 10.9.0.8 dev {INTERFACE}")
+    ip(f"addr add fd09::1/64 dev {INTERFACE} nodad")
+    ip(f"addr del {HOST}/24 dev {INTERFACE}")
+    cluster.run(1)
+    assert [each for each in clients if may_ask(each)] == clients[2:4]
 
 
 def test_invalid_queries_are_refused_or_dropped_and_not_logged(cluster):
