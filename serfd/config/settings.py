@@ -377,6 +377,9 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     hook_timeout: Seconds = Seconds(30.0)
     """Cancel a plugin's hook that has not finished after this long."""
+    load_timeout: Seconds = Seconds(0.0)
+    """Fail the start or reload if a plugin's import, `__init__` or `first_tags` blocks the daemon
+    for this long. 0: no limit."""
     own_process: bool = False
     """Give each plugin that is not bundled its own process, unless its table says otherwise."""
 

@@ -78,6 +78,7 @@ class Daemon:
             agent,
             agent.reactor,
             hook_timeout=config.hook_timeout,
+            load_timeout=config.load_timeout,
             seconds=surroundings.seconds,
             journal=self._open_journal,
             opener=surroundings.opener,

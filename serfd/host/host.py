@@ -53,6 +53,7 @@ class PluginHost:
         clock: IReactorTime,
         *,
         hook_timeout: Seconds,
+        load_timeout: float = 0.0,
         seconds: Callable[[], float] = time.monotonic,
         journal: Callable[[LoadedPlugin], Journal] | None = None,
         opener: Opener | None = None,
@@ -64,6 +65,7 @@ class PluginHost:
             agent: the node.
             clock: the reactor.
             hook_timeout: the limit for a hook of a plugin that has no limit of its own.
+            load_timeout: the limit for importing or building a plugin; 0: none.
             seconds: the clock that measures how long hooks block.
             journal: opens the journal of a durable plugin's mailbox; raises ConfigError.
             opener: opens the plugins' ports; by default with `clock`.
@@ -73,7 +75,7 @@ class PluginHost:
         self._clock = clock
         self._hook_timeout = hook_timeout
         loop = loop or GuestLoop(clock)
-        self.watchdog = Watchdog(loop.authors, seconds)
+        self.watchdog = Watchdog(loop.authors, seconds, load_timeout=load_timeout)
         self._journal = journal
         self._opener = PortOpener(clock) if opener is None else opener
         self.runtime = Runtime(clock, loop, self._opener, self.watchdog)

@@ -31,7 +31,10 @@ from serfd.host.hook_calls import HookCall
 BLOCKING_MAX = Seconds(0.1)
 """Seconds for which a plugin may hold the reactor before that counts as a stall."""
 LOAD_TIME = Seconds(30.0)
-"""Seconds that a plugin may take to be imported or built, unless its hooks have more."""
+"""Seconds for which serfd expects a plugin to be imported or built, unless its hooks have more.
+
+Afterwards it kills a plugin's own process, and stops feeding the service manager's watchdog.
+"""
 STUCK = Seconds(5.0)
 """A step that takes longer than this is logged while it goes on, and again at growing intervals."""
 LOOK_INTERVAL = Seconds(0.05)
@@ -68,11 +71,14 @@ class Step:
     last_place = ""
     """Its stack when it was interrupted; empty if it was not."""
     next_report = 0.0
+    report_level = logging.ERROR
 
     def __init__(self, plugin: str, call: HookCall, time_max: float, began: float) -> None:
         self.plugin = plugin
         self.call = call
         self.time_max = time_max
+        self.fed_for = time_max
+        """Seconds for which the service manager is told that the daemon will recover."""
         self.began = began
 
 
@@ -100,8 +106,10 @@ class Watchdog:
         *,
         blocking_max: float = BLOCKING_MAX,
         stuck_after: float = STUCK,
+        load_timeout: float = 0.0,
     ) -> None:
-        """`seconds` is the clock."""
+        """`seconds` is the clock; `load_timeout` is the limit of `loading`, or 0 for none."""
+        self._load_timeout = load_timeout
         self._authors = authors
         self._seconds = seconds
         self._blocking_max = blocking_max
@@ -142,7 +150,10 @@ class Watchdog:
     @contextmanager
     def loading(self, plugin: str, what: str, hook_timeout: float) -> Iterator[None]:
         """Run code that imports or builds a plugin. Raises UnavailableError after its time."""
-        step = self.begin(plugin, HookCall(what), max(LOAD_TIME, hook_timeout))
+        step = self.begin(plugin, HookCall(what), self._load_timeout or math.inf)
+        step.report_level = logging.WARNING  # a slow start is no failure
+        # Without a limit, only the service manager can end a daemon whose reload hangs.
+        step.fed_for = self._load_timeout or max(LOAD_TIME, hook_timeout)
         try:
             yield
         except Interrupted as error:
@@ -231,11 +242,12 @@ class Watchdog:
     def _note_stall(self, step: Step, took: float, frame: FrameType | None) -> None:
         if not step.place:
             step.place, step.next_report = _place(frame), self._stuck_after
-        if step is self._step and took < step.time_max:
+        if step is self._step and took < step.fed_for:
             self._feed()
         if took >= step.next_report:
             step.next_report = 2 * took
-            log.error(
+            log.log(
+                step.report_level,
                 "plugin %s: %s holds up the daemon, for %.0f s so far; it is here:",
                 step.plugin, step.call, took, extra={"details": _place(frame)},
             )  # fmt: skip
@@ -283,7 +295,7 @@ class Watchdog:
         """Whether code of a plugin is running, and is not yet due to be interrupted."""
         now, step, began = self._seconds(), self._step or self._unannounced, self._iteration_began
         if step is not None:
-            return now - step.began < step.time_max
+            return now - step.began < step.fed_for
         if began is None:
             return False
         calls = self._authors.on_stack(sys._current_frames().get(self._thread.ident or 0))

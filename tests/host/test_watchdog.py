@@ -1,5 +1,6 @@
 """Steps are timed, and the stack of a step that takes too long is recorded."""
 
+import logging
 import signal
 import threading
 import time
@@ -132,7 +133,7 @@ def test_a_hook_that_blocks_is_interrupted_but_not_in_serfd(agent, clock, plugin
     assert "own_process" in found.last_error
 
 
-@pytest.mark.parametrize(
+while_loading = pytest.mark.parametrize(
     ("what", "source"),
     [
         ("its import", "block()\nclass Plugin: pass"),
@@ -146,13 +147,53 @@ def test_a_hook_that_blocks_is_interrupted_but_not_in_serfd(agent, clock, plugin
     ],
     ids=["import", "init", "settings", "first_tags"],
 )
+
+
+@while_loading
+def test_a_slow_start_is_named_in_a_warning_and_succeeds(
+    agent, clock, plugins, monkeypatch, caplog, what, source
+):
+    def be_slow():
+        agent.block(3600)
+        spin_until(lambda: "holds up" in caplog.text)
+
+    monkeypatch.setattr(time, "be_slow", be_slow, raising=False)
+    plugins.write_module("a", "import time\ndef block(): time.be_slow(); return {}\n" + source)
+    host = PluginHost(agent, clock, hook_timeout=Seconds(1), seconds=lambda: agent.time)
+    config = Config(plugin_dirs=[str(plugins.own)], plugins={"a": {}})
+    host.attach(load(config, agent, watchdog=host.watchdog))
+    (record,) = [each for each in caplog.records if each.levelno >= logging.WARNING]
+    assert record.levelno == logging.WARNING
+    assert record.getMessage().startswith(f"plugin a: {what} holds up the daemon, for 3600 s")
+
+
+@pytest.mark.parametrize(("load_timeout", "is_fed"), [(0, False), (100, True)])
+def test_a_start_without_a_limit_does_not_feed_the_watchdog_forever(caplog, load_timeout, is_fed):
+    now, fed = 0.0, []
+    dog = Watchdog(Authors(), lambda: now, blocking_max=0.01, load_timeout=load_timeout)
+    stop = dog.keep_fed(lambda: fed.append(now), 0.005)
+    with dog.loading("a", "__init__", 1):
+        now = 1.0
+        spin_until(lambda: fed)
+        now = 31.0
+        spin_until(lambda: caplog.records)
+        fed.clear()
+        now = 70.0
+        spin_until(lambda: len(caplog.records) == 2)
+    stop()
+    assert (70.0 in fed) == is_fed
+
+
+@while_loading
 def test_code_that_blocks_while_its_plugin_is_loaded_is_interrupted(
     agent, clock, plugins, monkeypatch, what, source
 ):
     monkeypatch.setattr(time, "pass_the_limit", lambda: agent.block(60), raising=False)
     block = "import time\ndef block(): time.pass_the_limit(); time.sleep(20)\n"
     plugins.write_module("a", block + source)
-    host = PluginHost(agent, clock, hook_timeout=Seconds(1), seconds=lambda: agent.time)
+    host = PluginHost(
+        agent, clock, hook_timeout=Seconds(1), load_timeout=59, seconds=lambda: agent.time
+    )
     config = Config(plugin_dirs=[str(plugins.own)], plugins={"a": {}})
     with pytest.raises(UnavailableError, match=f"'a': {what} blocked the daemon .*/a.py"):
         host.attach(load(config, agent, watchdog=host.watchdog))
