@@ -73,7 +73,7 @@ class LocalNode:
             if not only_check:
                 self._tcp, self._udp = map(opened.enter_context, bind_gossip(*self.bound))
                 bound.port = self._tcp.getsockname()[1]
-            self._advertised = advertised_address(config, bound)
+            self._advertised = advertised_address(config, bound, only_check=only_check)
             if config.snapshot_path and not only_check:
                 snapshot = SnapshotFile(config.snapshot_path, reactor, self._in_thread, metrics)
                 opened.callback(snapshot.close)

@@ -66,8 +66,14 @@ def bind_address(config: Config) -> OwnAddress:
     return own
 
 
-def advertised_address(config: Config, bound: OwnAddress) -> OwnAddress:
-    """Return the address that other members are given. Raises ConfigError."""
+def advertised_address(
+    config: Config, bound: OwnAddress, *, only_check: bool = False
+) -> OwnAddress:
+    """Return the address that other members are given. Raises ConfigError.
+
+    `only_check`: settings that leave the choice to serfd are valid even on a machine that has no
+    private address, such as one that builds an image. Then this warns, and returns loopback.
+    """
     own = _configured("advertise", config.advertise, 0)
     if unmap_host(own.host) not in _WILDCARDS:
         if own.suits is None and not split_service(config.advertise, key="advertise")[1]:
@@ -81,7 +87,13 @@ def advertised_address(config: Config, bound: OwnAddress) -> OwnAddress:
     elif unmap_host(bound.host) not in _WILDCARDS:
         own = OwnAddress(bound.host, own.port, bound.suits)
     else:
-        own = _private(own.port)
+        try:
+            own = _private(own.port)
+        except UnavailableError as error:
+            if not only_check:
+                raise
+            _log.warning("serfd would not start on this machine now: %s", error)
+            own = OwnAddress("127.0.0.1", own.port)
     own.port = own.port or bound.port
     if ip_address(own.host).is_multicast or own.host == "255.255.255.255":
         raise ConfigError(f"cannot advertise {own.host}: expected the address of a single host")

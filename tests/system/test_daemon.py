@@ -7,6 +7,7 @@ import socket
 import pytest
 
 from serfd import __version__
+from tests.own_network import new_network
 from tests.system.processes import SERFD, Records, all_see_exactly, free_port, run, toml, until
 
 pytestmark = pytest.mark.daemon
@@ -224,6 +225,16 @@ def test_rpc_that_is_open_to_the_network_is_reported_with_a_warning():
     done = run(SERFD, "--check", "-bind=127.0.0.1:0", "-rpc-addr=0.0.0.0:0")
     assert done.returncode == 0
     assert "RPC listens on 0.0.0.0 without rpc_auth" in done.stderr
+
+
+def test_a_machine_without_a_private_address_can_check_a_configuration_but_not_start():
+    with new_network():
+        checked, started = run(SERFD, "--check"), run(SERFD)
+    assert checked.returncode == 0
+    assert checked.stdout == "The configuration is good. Plugins: none.\n"
+    assert "serfd would not start on this machine now: no private IP address" in checked.stderr
+    assert started.returncode == 2
+    assert "no private IP address" in started.stderr
 
 
 def test_check_reports_a_good_configuration_and_binds_nothing(tmp_path):
