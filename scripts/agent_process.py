@@ -139,6 +139,8 @@ class AgentProcess:
         self.name = name
         self.bind = ""
         self.rpc_addr = ""
+        self.rpc_auth = ""
+        """The token with which `client` authenticates."""
         self.folder = folder
         self._command = command
         self._options = options
@@ -182,12 +184,12 @@ class AgentProcess:
         self.spawn(argv)
 
     def start(self, host: str = "127.0.0.1") -> None:
-        """Launch the agent on free ports and wait until it answers."""
+        """Launch the agent on free ports and wait until it is ready."""
         while True:
             log_end = len(self.log())
             self.launch(f"{host}:{free_port(host)}", f"127.0.0.1:{free_port()}")
             try:
-                until(f"{self.name} answers", self.answers)
+                self.wait_until_ready()
                 return
             except AssertionError:
                 # Another process took the port in the meantime: choose another.
@@ -202,26 +204,30 @@ class AgentProcess:
                 cwd=self.folder, start_new_session=self._own_group,
             )  # fmt: skip
 
-    def answers(self) -> bool:
-        """Whether the agent answers over RPC and has called `start` of its plugins.
+    def wait_until_ready(self) -> None:
+        """Wait until the agent answers over RPC and the `start` of each plugin has ended.
 
-        Raises AssertionError if it has exited instead.
+        Its plugins' ports are open then. Raises AssertionError if the agent exits instead.
         """
-        code = self.process.poll()
-        assert code is None, f"{self.name} exited with {code} while starting:\n{self.log()}"
-        # RPC is served during the first join already, and the plugins start after that.
-        plugins = self.stats().get("plugins", {})
-        return not any(summary.startswith("loaded") for summary in plugins.values())
+
+        def is_ready() -> bool:
+            code = self.process.poll()
+            assert code is None, f"{self.name} exited with {code} while starting:\n{self.log()}"
+            # RPC is served during the first join already, and the plugins start after that.
+            summaries = self.stats().get("plugins", {}).values()
+            return not any(summary.startswith(("loaded", "starting")) for summary in summaries)
+
+        until(f"{self.name} is ready", is_ready)
 
     def restart(self, bind: str = "") -> None:
         """Start the agent again after its exit, at its old addresses or at a new one."""
         self.launch(bind or self.bind, self.rpc_addr)
-        until(f"{self.name} answers again", self.answers)
+        self.wait_until_ready()
 
     # Queries.
 
     def client(self, *, timeout: float = LIMIT) -> Connection:
-        return Connection(self.rpc_addr, timeout=timeout)
+        return Connection(self.rpc_addr, self.rpc_auth, timeout=timeout)
 
     def members(self) -> dict[str, Seen]:
         with self.client() as client:

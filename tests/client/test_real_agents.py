@@ -101,24 +101,13 @@ def test_each_refusal(agents, kind):
 
 
 def test_tokens(agents, kind):
-    agent = agents.prepare(kind, "n1", LOCAL, config={"rpc_auth": "sekret"})
-    agents_answer = agent.answers
-    agent.answers = lambda: "Authentication required" in _error(agents_answer)
-    agents.launch(agent)
+    agent = agents.start(kind, "n1", LOCAL, config={"rpc_auth": "sekret"})
     with connect(agent.rpc_addr) as serf, pytest.raises(client.AuthenticationRequired):
         serf.members()
     with pytest.raises(client.WrongToken):
         connect(agent.rpc_addr, auth="wrong")
     with connect(agent.rpc_addr, auth="sekret") as serf:
         assert serf.members()
-
-
-def _error(ask):
-    try:
-        ask()
-    except client.AuthenticationRequired as error:
-        return str(error)
-    return ""
 
 
 def test_a_stream_and_a_view_survive_the_agents_death(agents, kind):

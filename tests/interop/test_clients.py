@@ -12,8 +12,7 @@ import pytest
 import serfclient
 from asyncserf.codec import UTF8Codec
 
-from serfd.client.connection import Connection
-from tests.system.processes import all_see, free_port, until, until_is
+from tests.system.processes import all_see, free_port, until_is
 
 pytestmark = [
     pytest.mark.daemon,
@@ -31,15 +30,7 @@ def endpoint(agent):
 
 def start_with_auth(agents):
     """Start an agent that requires an auth key."""
-    agent = agents.prepare("serfd", "agent", config={"rpc_auth": "sekret"})
-    agent.launch(f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}")
-
-    def answers() -> object:
-        with Connection(agent.rpc_addr, "sekret") as client:
-            return client.stats()
-
-    until("agent answers", answers)
-    return agent
+    return agents.start("serfd", "agent", config={"rpc_auth": "sekret"})
 
 
 # serfclient.

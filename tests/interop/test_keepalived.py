@@ -100,7 +100,7 @@ def test_keepalived_follows_the_members_and_leaves_the_address_of_serfd_alone(ba
     for number, each in enumerate(balancers, 1):
         each.agent.launch(f"10.9.0.{number}:7946", f"unix:{each.folder}/rpc.sock")
     for each in balancers:
-        until("the agent answers", each.agent.answers)
+        each.agent.wait_until_ready()
     all_see_exactly([each.agent for each in balancers], {"lb1": "alive", "lb2": "alive"})
     for each in balancers:
         until("the peers are there", each.has_peers)

@@ -22,7 +22,6 @@ from tests.system.processes import (
     all_see_exactly,
     all_see_tags,
     free_port,
-    until,
     until_is,
 )
 
@@ -68,7 +67,7 @@ class Unit(AgentProcess):
     def start(self, line: str) -> None:
         """Run the unit's command line, wait for an answer, and check which program it is."""
         self.spawn(self.command(line))
-        until(f"{self.name} answers", self.answers)
+        self.wait_until_ready()
         kind = "python" if line == AFTER else "go"
         assert self.stats()["runtime"]["version"].startswith(kind)
 

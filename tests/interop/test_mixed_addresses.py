@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.own_network import INTERFACE, ip, own_network
-from tests.system.processes import LIMIT, Kind, all_see_exactly, until
+from tests.system.processes import LIMIT, Kind, all_see_exactly
 
 pytestmark = pytest.mark.interop
 
@@ -41,7 +41,7 @@ def launched(own_network, agents):
         agent = agents.prepare(kind, "agent", *options)
         agent.launch("0.0.0.0", RPC)
         agent.rpc_addr = rpc
-        until("the agent answers", agent.answers)
+        agent.wait_until_ready()
         return agent
 
     return launch
@@ -101,7 +101,7 @@ def test_both_kinds_join_each_other_in_a_network_with_only_ipv6(launched, agents
     first = launched("serf", ["fd00::7/64"])
     second = agents.prepare("serfd", "second")
     second.launch("0.0.0.0:7000", "127.0.0.1:7374")
-    until("the second agent answers", second.answers)
+    second.wait_until_ready()
     with second.client() as client:
         assert client.join(["[fd00::7]:7946"]) == 1
     all_see_exactly([first, second], {"agent": "alive", "second": "alive"})

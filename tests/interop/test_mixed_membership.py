@@ -31,7 +31,7 @@ def test_an_agent_is_reached_at_the_address_that_it_advertises(agents, kind):
     port = free_port("0.0.0.0")
     everywhere = agents.prepare(kind, "everywhere", f"-advertise=127.0.0.3:{port}")
     everywhere.launch(f"0.0.0.0:{port}", f"127.0.0.1:{free_port()}")
-    until("the agent answers", everywhere.answers)
+    everywhere.wait_until_ready()
     other = agents.start(OTHER[kind], "other")
     assert other.join(everywhere) == 1
     both = {"everywhere": "alive", "other": "alive"}

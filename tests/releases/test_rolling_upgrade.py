@@ -136,12 +136,6 @@ class Node:
         with build_opener(ProxyHandler({})).open(request) as response:
             return json.loads(response.read() or "null")
 
-    def wait_for_http(self):
-        until(
-            f"{self.name} serves HTTP",
-            lambda: self.agent.log().count("serving at") == len(self.starts),
-        )
-
     def switch_to(self, version):
         before = self.agent
         self.check_history()
@@ -153,8 +147,7 @@ class Node:
         self.version = version
         self.starts.append(f"serfd {version} started")
         self.agent.launch(before.bind, before.rpc_addr)
-        until(f"{self.name} answers", self.agent.answers)
-        self.wait_for_http()
+        self.agent.wait_until_ready()
         until(
             f"{self.name} rejoins from its snapshot",
             lambda: "Re-joined to previously known node" in self.agent.log()[log_end:],
@@ -240,7 +233,6 @@ class Cluster:
     def start(self):
         for node in self.nodes:
             node.agent.start()
-            node.wait_for_http()
         for node in self.nodes[1:]:
             node.agent.join(self.nodes[0].agent)
         self.wait_for_members()

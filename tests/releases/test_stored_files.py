@@ -173,7 +173,6 @@ def test_a_daemon_continues_with_services_reports_keys_history_and_set_aside_eve
         },
     }
     agent = agents.start("serfd", "four", config=config)
-    agent.wait_for_log("serving at")
     with client.connect(agent.rpc_addr) as serf:
         assert agent.tags_of("four")["health"] == "maint"
         assert set(serf.list_keys().keys) == {config["encrypt_key"], "ZmVkY2JhOTg3NjU0MzIxMA=="}

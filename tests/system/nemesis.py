@@ -280,7 +280,7 @@ class Nemesis:
 
     def _start_node(self, node: Node) -> None:
         node.start()
-        until(f"{node.name} answers", lambda: node.host.call(node.agent.answers))
+        node.host.call(node.agent.wait_until_ready)
         node.is_busy = False
         self._note(node.name, STARTS)
 

@@ -61,7 +61,7 @@ class Agents:
         env: Mapping[str, str] | None = None,
         host: str = "127.0.0.1",
     ) -> AgentProcess:
-        """Start an agent on free ports and wait until it answers.
+        """Start an agent on free ports and wait until it is ready.
 
         `options` are in Serf's spelling; `config` becomes a JSON or a TOML file.
         """
@@ -70,7 +70,7 @@ class Agents:
         return agent
 
     def launch(self, agent: AgentProcess, host: str = "127.0.0.1") -> None:
-        """Start a prepared agent on free ports and wait until it answers."""
+        """Start a prepared agent on free ports and wait until it is ready."""
         agent.start(host)
 
     def prepare(
@@ -91,6 +91,7 @@ class Agents:
             path.write_text(json.dumps(config) if kind == "serf" else toml(config))
             all_options.append(f"-config-file={path}")
         agent = AgentProcess(kind, name, command, all_options, folder=folder, env=env or {})
+        agent.rpc_auth = (config or {}).get("rpc_auth", "")
         self.all.append(agent)
         return agent
 

@@ -235,16 +235,8 @@ class Cluster:
             agent = self.by_name[name] = agents.prepare("serfd", name, config=config)
             agent.launch(f"{host}:{GOSSIP}", f"{host}:{RPC}")
         for agent in self.by_name.values():
-            self.await_answer(agent)
+            agent.wait_until_ready()
         self.join(*TARGETS[1:], KILLED)
-
-    def await_answer(self, agent: AgentProcess) -> None:
-        def answers() -> bool:
-            assert agent.is_running, agent.log()
-            with client(agent) as rpc:
-                return bool(rpc.stats())
-
-        until(f"{agent.name} answers", answers)
 
     def join(self, *names: str) -> None:
         with client(self.by_name[TARGETS[0]]) as rpc:
@@ -277,7 +269,7 @@ class Cluster:
     def restart_killed(self) -> None:
         agent = self.by_name[KILLED]
         agent.launch(agent.bind, agent.rpc_addr)
-        self.await_answer(agent)
+        agent.wait_until_ready()
         self.join(KILLED)
 
 

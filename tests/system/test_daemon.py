@@ -326,7 +326,7 @@ def test_the_banner_shows_the_ports_that_the_system_chose(agents):
 
     agent.rpc_addr = until("the banner shows the RPC address", lambda: shown("RPC addr"))
     agent.bind = shown("Bind addr")
-    until("the agent answers", agent.answers)
+    agent.wait_until_ready()
     assert agent.members()["free"].address == agent.bind
     # Other agents reach it at that address.
     friend = agents.start("serfd", "friend")

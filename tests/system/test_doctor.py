@@ -108,7 +108,7 @@ def test_a_fault_of_one_member_is_found_there_and_from_outside(
 @pytest.mark.parametrize("seed", ["serfd", pytest.param("serf", marks=pytest.mark.interop)])
 def test_a_wrong_key_and_a_wrong_label_are_told_apart(machines, seed):
     machines.start("n1", seed)
-    until("n1 answers", lambda: machines.hosts["n1"].call(machines.agents["n1"].answers))
+    machines.hosts["n1"].call(machines.agents["n1"].wait_until_ready)
     machines.start("n2", encrypt_key=OTHER_KEY)
     machines.start("n3", cluster_label="other")
     for name, kind in (("n2", "key"), ("n3", "label")):

@@ -41,7 +41,7 @@ def listening(agents, path):
     def listening(name="alone", **config):
         agent = agents.prepare("serfd", name, config=config)
         agent.launch("127.0.0.1:0", f"unix:{path}")
-        until("the agent answers", agent.answers)
+        agent.wait_until_ready()
         return agent
 
     return listening

@@ -32,7 +32,6 @@ def test_instances_of_every_origin_survive_a_reload_and_a_crash(agents, tmp_path
         web = f'[services.web]\ncheck.http = "{url}/200"\n'
         tables.write_text(web)
         agent = agents.start("serfd", "a", LOCAL, f"-config-file={tables}", config=config)
-        agent.wait_for_log("serving at")
         assert api.agent.service.register("busy", check=consul.Check.http(f"{url}/302?/429", "1s"))
         with pytest.raises(consul.ConsulException, match="address is"):
             api.agent.service.register("bad", address="a b")
@@ -62,7 +61,6 @@ def test_instances_of_every_origin_survive_a_reload_and_a_crash(agents, tmp_path
         assert serfctl(maint) == 0
         agent.kill()
         agent.restart()
-        until_is("starts of HTTP", lambda: agent.log().count("serving at"), 2)
         withdrawn = dict.fromkeys(("_service_maintenance:web", "_node_maintenance"), "critical")
         expect(app="passing", db="warning", **withdrawn)
         assert agent.tags_of("a")["health"] == "maint"

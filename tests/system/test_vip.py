@@ -81,7 +81,7 @@ def start(nodes: list[Node], address: str = ADDRESS, **settings: Any) -> None:
         node.configure(address, prefer=["lb1"], **settings)
         node.start()
     for node in nodes:
-        until(f"{node.name} answers", node.agent.answers)
+        node.agent.wait_until_ready()
     all_see_exactly([node.agent for node in nodes], {node.name: "alive" for node in nodes})
     until_is("who has the address", lambda: holders(nodes, address), ["lb1"])
 
