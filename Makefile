@@ -6,25 +6,59 @@ PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3; 
 BIN := .venv/bin
 # The latest release.
 RELEASE ?= 1c5f72d9
-NEWEST ?= python3.14
+NEWEST ?= $(or $(wildcard build/python/bin/python),python3.14)
 # Where the Debian package gets its Python libraries: `own` or `debian`.
 LIBRARIES ?= own
 VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
 SPHINX = PYTHONPATH=. $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site \
 	--doctree-dir build/doctrees
-FAST = -n 2 --dist loadfile -m "not daemon and not interop and not slow and not series" --hypothesis-profile fast
+
+# Tests that compute take both cores. Tests that wait for real programs get a stage of their own, because
+# on a busy machine a real failure detector takes a slow member for a dead one.
+REPORT = --durations 5
+COMPUTE = $(REPORT) -n 2 --dist worksteal
+WAIT = $(REPORT) -n 4 --dist loadfile
+NO_PROGRAMS = not daemon and not interop and not long
+FAST = -m "$(NO_PROGRAMS) and not slow and not series"
+FEW_EXAMPLES = --hypothesis-profile fast
+
+# The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time.
+TEST_STAGES = test-fast+static test-daemons
+CI_STAGES = $(TEST_STAGES) test-slow test-regressions lowest+newest test-programs
+ALL_STAGES = $(CI_STAGES) test-series sim+sweep lowest-rest+newest-rest wheel test-release test-system \
+	test-systemd
+
+# What `make ci` takes from the long tests. `make test-all` runs the others.
+REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
+PROGRAMS = tests/interop/test_mixed_membership.py
+# The tests of the code that calls third-party packages, and of the code that differs between Pythons.
+LIBRARY_TESTS = tests/checks tests/config tests/discovery tests/http tests/net tests/subprocesses \
+	tests/host/test_checking.py tests/host/test_journal.py tests/host/test_specs.py \
+	tests/plugins/test_metrics_plugin.py tests/plugins/test_template.py tests/plugins/test_template_limits.py \
+	tests/rpc/test_messages.py tests/rpc/test_request_buffer.py tests/rpc/test_tls.py tests/serf/test_patterns.py \
+	tests/wire/test_golden.py tests/wire/test_gomsgpack.py tests/wire/test_sealing.py \
+	tests/test_library_faults.py tests/test_tx.py \
+	tests/plugins/test_runner.py::test_a_crontab_entry_follows_the_clocks_of_its_time_zone
+PYTHON_TESTS = tests/host/child tests/http tests/net tests/subprocesses tests/client/test_aio.py \
+	tests/client/test_tls.py tests/ctl/test_invocation.py tests/host/test_hook_caller.py \
+	tests/host/test_plugin_tasks.py tests/host/test_watchdog.py tests/system/test_plugin_workers.py \
+	tests/test_aio.py tests/test_text.py tests/test_user_files.py
+
+# .ci/run puts the programs here that Debian lacks, or that must not be installed.
+export PATH := $(PATH):/lib/systemd:$(CURDIR)/build/programs/bin:$(CURDIR)/build/resolved/lib/systemd:$(CURDIR)/build/resolved/usr/lib/systemd
 
 # Some containers set this. Then every run of pytest would compile all tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
 # The order of sets is the same in every run of the tests.
-test test-system test-systemd test-series check lowest newest: export PYTHONHASHSEED = 1
+test-%: export PYTHONHASHSEED = 1
+check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
 	sweep lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
-	ci-simulations ci-background formatted lint types
+	test-all test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest static formatted lint types
 
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
@@ -38,29 +72,56 @@ run: .venv/run  ## start a daemon from conf/serfd.toml; Ctrl-C leaves the cluste
 demo: .venv/run  ## three daemons on loopback: join, fail, leave; LIVE=1 continues, to be watched in a browser
 	@exec $(BIN)/python -m scripts.demo $(if $(LIVE),--live)
 
-test: formatted lint types  ## format, lint, types, and all tests but the long ones
-	$(BIN)/pytest -n 3 --dist loadfile -m "not interop and not long and not series"
+check: static  ## format, lint, types and the fast tests: what you run all day
+	$(BIN)/pytest $(COMPUTE) $(FAST) $(FEW_EXAMPLES)
 
-test-series: .venv/dev  ## the further seeds of simulated clusters, and the long searches
-	$(BIN)/pytest -n 2 -m series
+test: .venv/dev  ## format, lint, types, the fast tests, and the short ones of real daemons
+	@scripts/stages $(TEST_STAGES)
 
-test-system: .venv/dev  ## the long system tests, and those beside Serf, HAProxy and other programs
-	$(BIN)/pytest -n 5 --dist loadfile -m "interop or long" $(WITHOUT:%=--ignore %)  # they mostly wait
+ci: .venv/dev  ## what .ci/run runs: the same, slow tests, regressions, other versions, some real programs
+	@scripts/stages $(CI_STAGES)
 
-test-systemd: .venv/dev  ## only the tests of the service under a real systemd, in containers; needs root
-	SERFD_INTEROP=required $(BIN)/pytest tests/systemd  # one process, which installs serfd once
+test-all: .venv/dev  ## all tests; needs root, and the programs that .ci/run installs
+	@SERFD_INTEROP=required scripts/stages $(ALL_STAGES)
 
-check: formatted lint types  ## format, lint, types and the fast tests: what you run all day
-	$(BIN)/pytest $(FAST)
+test-fast: .venv/dev
+	$(BIN)/pytest $(COMPUTE) $(FAST)
 
-lowest: .venv-lowest/dev  ## tests that depend on third-party packages, with their lowest allowed versions
-	.venv-lowest/bin/pytest -n 2 --dist loadfile --ignore tests/sim --ignore tests/test_site.py \
-		-m "not daemon and not interop and not long and not series" --hypothesis-profile fast
-	.venv-lowest/bin/pytest tests/system/test_rpc_ways.py tests/system/test_plugins.py
+test-daemons: .venv/dev
+	$(BIN)/pytest $(WAIT) -m "daemon and not interop and not long and not series"
 
-newest: .venv-newest/dev  ## the fast tests, and plugins with real libraries, on another Python: make newest NEWEST=python3.14
-	.venv-newest/bin/pytest $(FAST) --ignore tests/test_site.py
-	.venv-newest/bin/pytest -n 2 --dist loadfile -m daemon tests/system/test_plugin*.py tests/host
+test-slow: .venv/dev
+	$(BIN)/pytest $(COMPUTE) -m "slow and $(NO_PROGRAMS) and not series"
+
+test-regressions: .venv/dev
+	$(BIN)/pytest $(COMPUTE) -m series $(REGRESSIONS)
+
+test-programs: .venv/dev
+	$(BIN)/pytest $(WAIT) -m "interop or long" $(PROGRAMS)
+
+test-series: .venv/dev  ## the further seeds of simulated clusters
+	$(BIN)/pytest $(COMPUTE) -m series $(REGRESSIONS:%=--ignore %)
+
+test-system: .venv/dev  ## the long system tests, and those beside other programs, that `make ci` leaves out
+	$(BIN)/pytest $(WAIT) -m "interop or long" $(PROGRAMS:%=--ignore %) --ignore tests/systemd
+
+test-systemd: .venv/dev  ## the tests of the service under a real systemd, in containers; needs root
+	SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd  # one process, which installs serfd once
+
+lowest: .venv-lowest/dev  ## the tests that touch third-party packages, with their lowest allowed versions
+	.venv-lowest/bin/pytest $(REPORT) $(FEW_EXAMPLES) -m "$(NO_PROGRAMS) and not series" $(LIBRARY_TESTS)
+
+lowest-rest: .venv-lowest/dev
+	.venv-lowest/bin/pytest $(REPORT) $(FEW_EXAMPLES) -m "$(NO_PROGRAMS) and not series" \
+		$(LIBRARY_TESTS:%=--deselect %) --ignore tests/sim --ignore tests/test_site.py
+	.venv-lowest/bin/pytest $(REPORT) tests/system/test_rpc_ways.py tests/system/test_plugins.py
+
+newest: .venv-newest/dev  ## the tests of what differs between Pythons, on another one: make newest NEWEST=python3.14
+	.venv-newest/bin/pytest $(REPORT) $(FEW_EXAMPLES) -m "not interop and not long and not series" $(PYTHON_TESTS)
+
+newest-rest: .venv-newest/dev
+	.venv-newest/bin/pytest $(REPORT) $(FEW_EXAMPLES) $(FAST) $(PYTHON_TESTS:%=--deselect %) --ignore tests/test_site.py
+	.venv-newest/bin/pytest $(REPORT) -m daemon tests/system/test_plugin*.py tests/host
 
 lock: .venv/dev  ## update the versions in packaging/requirements.txt
 	$(BIN)/pip install --quiet uv
@@ -184,22 +245,12 @@ test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookw
 test-container: wheel  ## build the container image and run it; needs root and Podman
 	scripts/test-container
 
-ci: .venv/dev  ## everything that .ci/run runs after installing system packages
-	$(MAKE) --jobs 2 --output-sync=recurse ci-simulations test
-	$(MAKE) --jobs 3 --output-sync=recurse test-system WITHOUT=tests/systemd test-systemd ci-background
-	$(MAKE) lowest
-
-# These use the CPU time that mypy leaves on the second core, and the tests while they wait.
-ci-simulations:
-	nice -n 19 $(MAKE) --jobs 1 sim sweep
-
-ci-background:
-	nice -n 19 $(MAKE) --jobs 1 wheel test-series
-
 clean:  ## remove the environment and everything that was built
 	rm -rf .venv .venv-lowest .venv-newest build dist htmlcov .coverage .hypothesis
 	rm -rf .mypy_cache .pytest_cache .ruff_cache .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+static: formatted lint types
 
 formatted: .venv/dev
 	$(BIN)/ruff format --check .
