@@ -170,7 +170,8 @@ def test_unchanged_content_is_neither_written_nor_reloaded(generated):
     one.start()
     one.settle()
     assert one.programs.all() == []
-    assert one.target.stat() == before
+    after = one.target.stat()  # not compared whole: reading it changes its time of access
+    assert (after.st_ino, after.st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
     assert one.others == set()
 
 
