@@ -10,6 +10,7 @@ PACKAGES = {
     "ansible": "ansible-core",
     "dig": "bind9-dnsutils",
     "dnsmasq": "dnsmasq-base",
+    "dockerd": "docker.io",
     "ip": "iproute2",
     "man": "man-db",
     "musl-gcc": "musl-tools",

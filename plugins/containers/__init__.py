@@ -95,7 +95,10 @@ class Plugin:
         faults: dict[str, str] = {}
         if follower.containers is not None:
             offers, faults = offers_of(
-                follower.containers, self._address, registrator=self._settings.registrator
+                follower.containers,
+                self._address,
+                stopping=follower.stopping(),
+                registrator=self._settings.registrator,
             )
             follower.attend_to(offer.container for offer in offers.values())
             self._provide(offers, check_ports=bool(follower.outage))

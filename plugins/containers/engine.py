@@ -1,19 +1,25 @@
-"""`Engine`: the four requests of Docker's Engine API that the plugin makes. Podman has them too.
+"""`Engine`: the requests of Docker's Engine API that the plugin makes. Podman has them too.
 
 No path names a version of the API, because engines refuse versions that they find too old or too
 new. Only fields that all versions have are read.
 """
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+import signal
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
-from typing import Any, NamedTuple, TypeVar
+from ipaddress import ip_address, ip_network
+from itertools import chain
+from math import inf
+from typing import Any, Literal, NamedTuple, TypeVar
 from urllib.parse import quote
 
 import msgspec
 from twisted.internet import defer
 
-from serfd.hooks import StreamedResponse, Struct, UnixHttp
+from serfd.hooks import StreamedResponse, UnixHttp
+
+from . import responses
 
 T = TypeVar("T")
 
@@ -21,8 +27,18 @@ RESPONSE_MAX = 16 << 20
 """Bytes of the list of containers, and of the details of one."""
 EVENT_MAX = 1 << 20
 """Bytes of an event, which repeats all labels of its container."""
+EVERYWHERE = ("", "0.0.0.0", "::")
+"""The addresses of a binding that stand for all of the host's; the last two, of one family."""
 
-_EVENTS = "/events?filters=" + quote('{"type":["container"]}')
+_STOP_TIMEOUT = 10
+"""Seconds that both engines give a container by default."""
+_SIGNALS: Mapping[str, int] = {
+    **{name.removeprefix("SIG"): each for name, each in signal.Signals.__members__.items()},
+    **{f"RTMIN+{offset}": 34 + offset for offset in range(16)},
+    **{f"RTMAX-{offset}": 64 - offset for offset in range(15)},
+    **{str(number): number for number in range(1, 65)},
+}
+"""By how Docker lets them be named."""
 _HEALTH = re.compile(r"\((?:un)?healthy\)|\(health: starting\)")
 """How Docker ends the `Status` of a container in its list."""
 
@@ -50,6 +66,17 @@ class Binding(NamedTuple):
     ip: str
     """Empty: at all addresses."""
     port: int
+    is_in_bridge: bool = False
+    """Whether `ip` is the host's in one of the engine's own networks, such as 172.17.0.1."""
+
+
+class Event(NamedTuple):
+    """Something has happened to a container."""
+
+    action: str
+    container: str
+    signal: int
+    """Of Docker's `kill`; otherwise 0."""
 
 
 class Container(NamedTuple):
@@ -68,9 +95,16 @@ class Container(NamedTuple):
     exposed: Sequence[str]
     """Like `80/tcp`."""
     published: Mapping[str, Sequence[Binding]]
-    """By the container's port, like `80/tcp`."""
+    """By the container's port, like `80/tcp`. Only those that the engine really forwards."""
+    networks: frozenset[str]
+    """The names of those that it is in."""
+    addresses: frozenset[str]
+    """Its own IP addresses there."""
     health: str
     """`starting`, `healthy` or `unhealthy`; empty without a health check."""
+    stop_signal: int
+    stop_timeout: float
+    """Seconds from that signal to SIGKILL, unless the command that stops it says otherwise."""
 
 
 class Engine:
@@ -80,6 +114,24 @@ class Engine:
         self._reactor = reactor
         self._http = UnixHttp(reactor, socket)
         self._timeout = timeout
+        self.is_podman = False
+        self._forwarding: dict[str, bool] = {}
+        """By the name of one of Podman's networks, whether ports can be published from it."""
+        self._in_bridge: dict[str, bool] = {}
+        """`Binding.is_in_bridge`, by IP address."""
+
+    async def identify(self) -> None:
+        """Find out which engine it is. Call it first, and again when it may have restarted."""
+        self.keep_networks(())
+        self.is_podman = await self._get_if_offered("/libpod/_ping") is not None
+
+    def keep_networks(self, containers: Collection[Container]) -> None:
+        """Forget the networks and addresses that none of these uses: only those can change."""
+        bindings = (it for each in containers for it in chain(*each.published.values()))
+        bound = {each.ip for each in bindings}
+        self._in_bridge = {ip: it for ip, it in self._in_bridge.items() if ip in bound}
+        used = {name for each in containers for name in each.networks}
+        self._forwarding = {name: it for name, it in self._forwarding.items() if name in used}
 
     async def ping(self) -> None:
         """Find out whether the engine answers."""
@@ -87,7 +139,7 @@ class Engine:
 
     async def running(self) -> dict[str, Listed]:
         """Return the running containers by their ids; paused and restarting ones are not."""
-        summaries = _decoded(await self._get("/containers/json"), list[_Summary])
+        summaries = _decoded(await self._get("/containers/json"), list[responses.Summary])
         return {
             each.id: Listed(
                 each.names[0].lstrip("/") if each.names else each.id[:12],
@@ -106,13 +158,26 @@ class Engine:
             if error.status == 404:
                 return None
             raise
-        details = _decoded(body, _Details)
-        return _container(container, details) if details.state.status == "running" else None
+        details = _decoded(body, responses.Details)
+        if details.state.status != "running":
+            return None
+        found = _container(container, details)
+        if self.is_podman and found.published and not await self._is_forwarded_to(details):
+            return found._replace(published={})
+        published = {}
+        for port, bindings in found.published.items():
+            published[port] = [
+                each._replace(is_in_bridge=await self._is_in_bridge(each.ip)) for each in bindings
+            ]
+        return found._replace(published=published)
 
-    async def events(self, happened: Callable[[str, str], None]) -> None:
-        """Call `happened(action, id)` for each event of a container, until the engine hangs up."""
+    async def events(
+        self, subject: Literal["container", "network"], happened: Callable[[Event], None]
+    ) -> None:
+        """Call `happened` for each event of this kind, until the engine hangs up."""
+        path = "/events?filters=" + quote(f'{{"type":["{subject}"]}}')
         try:
-            with closing(await self._http.get(_EVENTS)) as response:
+            with closing(await self._http.get(path)) as response:
                 await _check_status(response, "/events")
                 rest = b""
                 while data := await _read_until_lost(response):
@@ -120,10 +185,58 @@ class Engine:
                     if len(rest) > EVENT_MAX:
                         raise EngineError(f"an event is longer than {EVENT_MAX:,} bytes")
                     for line in filter(bytes.strip, lines):
-                        event = _decoded(line, _Event)
-                        happened(event.action, event.actor.id)
+                        happened(_event(subject, _decoded(line, responses.Event)))
         except OSError as error:
             raise EngineError(error.strerror or str(error)) from None
+
+    async def _is_forwarded_to(self, details: responses.Details) -> bool:
+        """Podman shows ports as published even if none of the container's networks can do that."""
+        settings = details.network_settings
+        if details.host_config.network_mode != "bridge" or settings.networks is None:
+            return True
+        for name in settings.networks:
+            if name not in self._forwarding:
+                self._forwarding[name] = await self._forwards(name)
+            if self._forwarding[name]:
+                return True
+        return not settings.networks and bool(settings.ip)  # Podman 3 names no default network
+
+    async def _forwards(self, name: str) -> bool:
+        path = f"/networks/{quote(name, safe='')}"
+        network = await self._optional(path, responses.NetworkDetails) or responses.NetworkDetails()
+        if network.driver in ("macvlan", "ipvlan"):
+            return False
+        if network.internal:  # without root, a process forwards the ports, not the firewall
+            info = await self._optional("/info", responses.Info) or responses.Info()
+            return "name=rootless" in (info.security_options or ())
+        return True
+
+    async def _is_in_bridge(self, ip: str) -> bool:
+        if ip not in EVERYWHERE and ip not in self._in_bridge:
+            networks = await self._optional("/networks", list[responses.NetworkDetails]) or ()
+            self._in_bridge[ip] = any(
+                _is_within(ip, each.subnet)
+                for network in networks
+                for each in network.ipam.config or ()
+                if network.driver == "bridge"
+            )
+        return self._in_bridge.get(ip, False)
+
+    async def _optional(self, path: str, kind: type[T]) -> T | None:
+        """Ask for something that the plugin can do without."""
+        body = await self._get_if_offered(path)
+        with suppress(EngineError):
+            return _decoded(body or b"", kind)
+        return None
+
+    async def _get_if_offered(self, path: str) -> bytes | None:
+        """Return None if the engine lacks this path, or a proxy in front of it refuses it."""
+        try:
+            return await self._get(path)
+        except EngineError as error:
+            if not error.status:
+                raise
+            return None
 
     async def _get(self, path: str) -> bytes:
         async def request() -> bytes:
@@ -144,7 +257,9 @@ async def _check_status(response: StreamedResponse, path: str) -> None:
     if response.status != 200:
         why = f"status {response.status} for {path}"
         with suppress(OSError, EngineError):
-            why += ": " + _decoded(await response.read_all(EVENT_MAX), _Refusal).message[:200]
+            why += (
+                ": " + _decoded(await response.read_all(EVENT_MAX), responses.Refusal).message[:200]
+            )
         raise EngineError(why, response.status)
 
 
@@ -163,7 +278,21 @@ def _decoded(body: bytes, kind: type[T]) -> T:
         raise EngineError(f"the response is not that of Docker's API: {error}") from None
 
 
-def _container(identity: str, details: "_Details") -> Container:
+def _is_within(ip: str, subnet: str) -> bool:
+    try:
+        return ip_address(ip) in ip_network(subnet, strict=False)
+    except ValueError:
+        return False
+
+
+def _event(subject: str, event: responses.Event) -> Event:
+    actor, attributes = event.actor.id, event.actor.attributes or {}
+    if subject == "network":  # its actor is the network in Docker, and the container in Podman
+        return Event(event.action, attributes.get("container", actor), 0)
+    return Event(event.action, actor, _SIGNALS.get(attributes.get("signal", ""), 0))
+
+
+def _container(identity: str, details: responses.Details) -> Container:
     config, health = details.config, details.state.health or details.state.healthcheck
     variables = (each.partition("=") for each in config.env or () if each.startswith("SERVICE_"))
     published = {
@@ -174,6 +303,9 @@ def _container(identity: str, details: "_Details") -> Container:
         ]
         for port, bindings in (details.network_settings.ports or {}).items()
     }
+    networks = details.network_settings.networks or {}
+    stop_signal = str(config.stop_signal).upper().removeprefix("SIG")
+    stop_timeout = _STOP_TIMEOUT if config.stop_timeout is None else config.stop_timeout
     return Container(
         id=identity,
         name=details.name.lstrip("/"),
@@ -184,79 +316,9 @@ def _container(identity: str, details: "_Details") -> Container:
         network=details.host_config.network_mode,
         exposed=list(config.exposed_ports or ()),
         published={port: bindings for port, bindings in published.items() if bindings},
+        networks=frozenset(networks),
+        addresses=frozenset(ip for each in networks.values() for ip in (each.ip, each.ipv6) if ip),
         health="" if health is None or health.status == "none" else health.status,
+        stop_signal=_SIGNALS.get(stop_signal, signal.SIGTERM),
+        stop_timeout=inf if stop_timeout < 0 else stop_timeout,
     )
-
-
-# The engine's JSON. Go writes an empty list or map as null.
-
-
-class _Json(Struct, frozen=True, rename="pascal"):
-    pass
-
-
-class _Port(_Json, frozen=True):
-    ip: str = msgspec.field(default="", name="IP")
-    private_port: int = 0
-    public_port: int = 0
-
-
-class _Summary(_Json, frozen=True):
-    id: str
-    state: str
-    names: list[str] | None = None
-    status: str = ""
-    ports: list[_Port] | None = None
-
-
-class _Health(_Json, frozen=True):
-    status: str = ""
-
-
-class _State(_Json, frozen=True):
-    status: str
-    pid: int = 0
-    health: _Health | None = None
-    healthcheck: _Health | None = None
-    """The name of `health` in Podman 3."""
-
-
-class _Config(_Json, frozen=True):
-    image: str = ""
-    labels: dict[str, str] | None = None
-    env: list[str] | None = None
-    exposed_ports: dict[str, Any] | None = None
-
-
-class _HostConfig(_Json, frozen=True):
-    network_mode: str = ""
-
-
-class _Binding(_Json, frozen=True):
-    host_ip: str = ""
-    host_port: str = ""
-
-
-class _NetworkSettings(_Json, frozen=True):
-    ports: dict[str, list[_Binding] | None] | None = None
-
-
-class _Details(_Json, frozen=True):
-    name: str
-    state: _State
-    config: _Config
-    host_config: _HostConfig = _HostConfig()
-    network_settings: _NetworkSettings = _NetworkSettings()
-
-
-class _Actor(_Json, frozen=True):
-    id: str = msgspec.field(default="", name="ID")
-
-
-class _Event(_Json, frozen=True):
-    action: str = ""
-    actor: _Actor = _Actor()
-
-
-class _Refusal(Struct, frozen=True):
-    message: str

@@ -1,8 +1,8 @@
 """`Follower`: knows the running containers of an engine.
 
-An event never changes what is known. It only causes a comparison with the engine's whole list, and
-the details of its container are read again. So it does not matter in which order events come, what
-they claim (`kill` may be a harmless signal), or which were missed while a connection was down.
+An event only causes a comparison with the engine's whole list, and the details of its container are
+read again. So it does not matter in which order events come, what they claim, or which were missed
+while a connection was down. The exception is a stop signal, which Docker shows nowhere else.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -14,11 +14,12 @@ from twisted.python.failure import Failure
 
 from serfd.hooks import Agent, Backoff, Bucket
 
-from .engine import Container, Engine, EngineError, Listed
+from .engine import Container, Engine, EngineError, Event, Listed
 from .exits import Exits
+from .stops import Polls, Signals
 
 RETRY = Backoff(first=0.1, longest=2.0)
-"""Pauses before the engine is connected again."""
+"""Pauses before the engine is connected again, or asked again for a list that is behind."""
 PING_INTERVAL = 5.0
 """Seconds after which a quiet engine is asked whether it still answers."""
 COMPARISONS_MAX = 5.0
@@ -41,7 +42,7 @@ _WITHOUT_EFFECT = (
 
 
 class Follower:
-    """Calls `changed` after each comparison, and when the engine stops answering."""
+    """Calls `changed` after each comparison, when a stop begins, and when an outage does."""
 
     def __init__(self, agent: Agent, changed: Callable[[], None]) -> None:
         self._agent = agent
@@ -57,6 +58,10 @@ class Follower:
         """The list that `containers` belongs to."""
         self._stale: set[str] = set()
         """The ids of listed containers whose details must be read again."""
+        self._awaited: dict[str, int] = {}
+        """The containers that run according to an event, by id, and how many lists lacked each."""
+        self._signals = Signals()
+        self._polls = Polls()
         self._looks: dict[str, list[float]] = {}
         """By id, the times at which to look whether the details of a container have changed."""
         self._unreadable: dict[str, str] = {}
@@ -83,6 +88,10 @@ class Follower:
         """Follow the health and the processes of these containers closely."""
         self._attended = {each.id: each.pid for each in containers}
         self._exits.watch(self._attended)
+
+    def stopping(self) -> Mapping[str, float]:
+        """Return the ids of the `containers` whose stop has begun, and until when that holds."""
+        return self._signals.stopping(self.containers or {}, self._now)
 
     def unreadable(self) -> dict[str, str]:
         """Return by name why the engine does not describe containers that it lists."""
@@ -125,9 +134,13 @@ class Follower:
             ended.append(outcome)
             self._wake()
 
-        # Without waiting for the stream: some versions of Podman begin it only with an event.
-        events = Deferred.fromCoroutine(engine.events(self._happened)).addBoth(end)
+        # Without waiting for the streams: some versions of Podman begin them only with an event.
+        events = Deferred.fromCoroutine(engine.events("container", self._happened)).addBoth(end)
+        # A stream of its own, which may be refused: then the next comparison must do.
+        networks = Deferred.fromCoroutine(engine.events("network", self._happened))
+        _ = networks.addErrback(lambda failure: failure.trap(EngineError, CancelledError))
         try:
+            await engine.identify()
             self._stale = {*self._listed}
             self._looks.clear()
             self._compare_at = self._now
@@ -135,21 +148,38 @@ class Follower:
             while not ended:
                 if self._compare_at <= self._now and self._comparisons.take(self._now):
                     self._compare_at, following = self._now + following, interval
+                    awaited, self._awaited = self._awaited, {}
                     await self._compare(engine)
-                    self._compare_at = min(self._compare_at, self._retry_at)
+                    self._compare_at = min(
+                        self._compare_at, self._retry_at, *self.stopping().values()
+                    )
                     if not ended:
                         self.outage = ""
                     self._changed()
+                    await self._await_list(engine, awaited)
                 elif due := [each for each, at in self._looks.items() if at[0] <= self._now]:
                     await self._look_at(engine, due[0])
-                elif await self._stays_quiet():
+                elif self._poll_at(engine) <= self._now:
+                    if await self._list(engine) != self._listed:
+                        self._compare_at = self._now
+                elif await self._stays_quiet(self._poll_at(engine)):
                     await engine.ping()
             if (failure := ended[0]) is not None:
                 failure.raiseException()
         finally:
             events.cancel()
+            networks.cancel()
 
-    def _happened(self, action: str, container: str) -> None:
+    def _happened(self, event: Event) -> None:
+        action, container, signal = event
+        if action == "kill" and signal:
+            self._signals.sent(container, (self.containers or {}).get(container), signal, self._now)
+            if container in self.stopping():
+                self._changed()
+        elif action == "start":
+            self._signals.started(container)
+        if action in ("start", "unpause"):
+            self._awaited[container] = 0
         if action == "health_status":
             # Podman: after every run of a check. Docker adds the status, and reports only changes.
             if container in self._attended:
@@ -168,12 +198,15 @@ class Follower:
             self._stale.add(container)
         self._compare_at = self._now
 
-    async def _stays_quiet(self) -> bool:
+    def _poll_at(self, engine: Engine) -> float:
+        return self._polls.due_at if engine.is_podman and self._attended else inf
+
+    async def _stays_quiet(self, poll_at: float) -> bool:
         """Wait until something is due or happens; return True if nothing did for a long time."""
         compare_at = self._compare_at
         if compare_at <= self._now:
             compare_at = self._now + 1 / COMPARISONS_MAX
-        wait = min([compare_at, *(at[0] for at in self._looks.values())]) - self._now
+        wait = min([compare_at, poll_at, *(at[0] for at in self._looks.values())]) - self._now
         self._pause = Deferred()
         timer = self._agent.reactor.callLater(
             max(0.0, min(wait, PING_INTERVAL)), self._pause.callback, wait >= PING_INTERVAL
@@ -204,8 +237,26 @@ class Follower:
                 self._changed()
         self._compare_again(container)
 
-    async def _compare(self, engine: Engine) -> None:
+    async def _list(self, engine: Engine) -> dict[str, Listed]:
+        asked_at = self._now
         listed = await engine.running()
+        self._polls.answered(asked_at, self._now)
+        return listed
+
+    async def _await_list(self, engine: Engine, awaited: Mapping[str, int]) -> None:
+        """Compare again while the list lacks a container that runs.
+
+        Docker sends its event first, then stores the container, and only then lists it. A request
+        for the details waits for all that.
+        """
+        for container in sorted(awaited.keys() - (self.containers or {}).keys()):
+            with suppress(EngineError):
+                if container not in self._unreadable and await engine.inspect(container):
+                    lists = self._awaited.setdefault(container, awaited[container] + 1)
+                    self._compare_at = min(self._compare_at, self._now + RETRY.pause(lists))
+
+    async def _compare(self, engine: Engine) -> None:
+        listed = await self._list(engine)
         self._agent.metrics.count("comparisons")
         changed = {each for each in listed if listed[each] != self._listed.get(each)}
         self._listed = listed
@@ -233,5 +284,6 @@ class Follower:
             else:
                 found[container] = details
         self.containers = found
+        engine.keep_networks(found.values())
         if not self._unreadable:
             self._retry_at = inf

@@ -4,13 +4,25 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from serfd.hooks import is_printable
-
 from .engine import Container
-from .ports import Endpoint, LabelError, Ports
+from .ports import Endpoint, Ports
+from .traefik import default_port
+from .values import (
+    TRUTH,
+    LabelError,
+    boolean,
+    number,
+    printable,
+    service_name,
+    split_tags,
+    unquoted,
+)
 
 _LABEL = re.compile(r"serfd\.(?:([0-9]+)\.)?(.*)", re.DOTALL)
 _KEYS = ("service", "port", "id", "address", "tags", "weight", "warning_weight")
+_KINDS = ("http", "https", "tcp", "grpc", "ttl")
+_FREE_TEXT = ("meta.", "check.headers.", "check.body", "check.expect")
+"""How the labels begin whose values are taken as they are, even with quotes or empty."""
 
 
 class Declared(NamedTuple):
@@ -21,22 +33,29 @@ class Declared(NamedTuple):
     table: dict[str, Any]
 
 
-def declared_by_labels(container: Container, ports: Ports, default_port: str) -> list[Declared]:
-    """Return an instance for `serfd.service`, and one for each `serfd.PORT.service`."""
+def declared_by_labels(container: Container, ports: Ports) -> list[Declared] | None:
+    """Return an instance for `serfd.service`, and one for each `serfd.PORT.service`.
+
+    None: the container has no label of serfd's. A container cannot remove a label of its image, so
+    an empty value stands for that.
+    """
     groups: dict[str, dict[str, str]] = {}
     for label, value in container.labels.items():
         if found := _LABEL.fullmatch(label):
-            groups.setdefault(found[1] or "", {})[found[2]] = value
+            port, key = found[1] or "", found[2]
+            text = value if key.startswith(_FREE_TEXT) else unquoted(value)
+            groups.setdefault(port, {})[key] = text
+    if not groups:
+        return None
     return [
-        _instance(container.name, port, groups[port], ports, default_port)
+        _instance(container, port, groups[port], ports)
         for port in sorted(groups)
+        if groups[port].get("service") != ""
     ]
 
 
-def _instance(
-    name: str, port: str, values: Mapping[str, str], ports: Ports, default_port: str
-) -> Declared:
-    prefix = f"serfd.{port}." if port else "serfd."
+def _instance(container: Container, port: str, values: Mapping[str, str], ports: Ports) -> Declared:
+    name, prefix = container.name, f"serfd.{port}." if port else "serfd."
     for key, value in values.items():
         if key not in _KEYS and not key.startswith(("meta.", "check.")):
             raise LabelError(
@@ -44,23 +63,24 @@ def _instance(
                 f"{', '.join(_KEYS)}, meta.KEY, check.KEY"
             )
         printable(prefix + key, value)
-    if not values.get("service"):
+    if "service" not in values:
         raise LabelError(f"it has the label {prefix}{min(values)}, but no name in {prefix}service")
     address = values.get("address", "")
-    inner = values.get("port") or port or default_port or ports.only(f"{prefix}port")
+    inner = values.get("port") or port or default_port(container.labels, ports)
+    inner = inner or ports.only(f"{prefix}port")
     endpoint = ports.endpoint(f"{prefix}port", inner, address=address)
     table: dict[str, Any] = {
-        "name": values["service"],
+        "name": service_name(f"{prefix}service", values["service"], "in serfd.PORT.service"),
         "tags": split_tags(values.get("tags", "")),
         "meta": _below("meta.", values),
-        "weight": _number(f"{prefix}weight", values.get("weight", "1")),
+        "weight": number(f"{prefix}weight", values.get("weight") or "1"),
     }
-    if "warning_weight" in values:
-        table["warning_weight"] = _number(f"{prefix}warning_weight", values["warning_weight"])
+    if values.get("warning_weight"):
+        table["warning_weight"] = number(f"{prefix}warning_weight", values["warning_weight"])
     if address:
         table["address"] = address
-    if check := _below("check.", values):
-        table["check"] = _check(f"{prefix}check.", check, endpoint)
+    if check := _check(f"{prefix}check.", _below("check.", values), endpoint):
+        table["check"] = check
     return Declared(values.get("id") or (f"{name}:{port}" if port else name), endpoint, table)
 
 
@@ -68,6 +88,8 @@ def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[s
     """Only the keys that are named here: no label may run a command or read a file."""
     check: dict[str, Any] = {}
     for key, value in values.items():
+        if not value and key != "grpc" and not key.startswith("headers."):
+            continue
         if key in ("http", "https"):
             if "http" in check:
                 raise LabelError(f"it has both {prefix}http and {prefix}https")
@@ -76,8 +98,10 @@ def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[s
             if boolean(prefix + key, value):
                 check["tcp"] = str(endpoint)
         elif key == "grpc":
-            if value.lower() != "false":
-                check["grpc"] = str(endpoint) if value.lower() == "true" else f"{endpoint}/{value}"
+            if value.lower() not in TRUTH:
+                check["grpc"] = f"{endpoint}/{value}"
+            elif boolean(prefix + key, value):
+                check["grpc"] = str(endpoint)
         elif key.startswith("headers."):
             check["headers"] = _below("headers.", values)
         elif key in _CHECK_KEYS:
@@ -87,7 +111,8 @@ def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[s
                 f"the label {prefix + key[:80]!r} is not allowed, expected {prefix} and one of "
                 f"http, https, tcp, grpc, headers.NAME, {', '.join(_CHECK_KEYS)}"
             )
-    return check
+    is_declined = values.keys() & _KINDS and not check.keys() & _KINDS
+    return {} if is_declined else check
 
 
 def url(label: str, scheme: str, endpoint: Endpoint, path: str) -> str:
@@ -95,32 +120,6 @@ def url(label: str, scheme: str, endpoint: Endpoint, path: str) -> str:
     if not path.startswith("/"):
         raise LabelError(f"{label} is not a path, expected one like '/health'")
     return f"{scheme}://{endpoint}{path}"
-
-
-def split_tags(text: str) -> list[str]:
-    r"""Split at commas, except at `\,`."""
-    tags = (each.replace("\\,", ",").strip() for each in re.split(r"(?<!\\),", text))
-    return [tag for tag in tags if tag]
-
-
-def printable(label: str, value: str) -> str:
-    """Return the value. The registry would refuse it too, but show it."""
-    if not is_printable(label + value):
-        raise LabelError(f"{label[:80]!r} contains a line break or another control character")
-    return value
-
-
-def boolean(label: str, value: str) -> bool:
-    """Return what `true` or `false` stands for."""
-    if value.lower() not in ("true", "false"):
-        raise LabelError(f"{label} is {value[:40]!r}, expected 'true' or 'false'")
-    return value.lower() == "true"
-
-
-def _number(label: str, value: str) -> int:
-    if not re.fullmatch("[0-9]{1,9}", value):
-        raise LabelError(f"{label} is {value[:40]!r}, expected a number")
-    return int(value)
 
 
 def _text(_: str, value: str) -> str:
@@ -140,8 +139,8 @@ _CHECK_KEYS: Mapping[str, Callable[[str, str], object]] = {
     "grace": _text,
     "interval": _text,
     "timeout": _text,
-    "failures": _number,
-    "successes": _number,
+    "failures": number,
+    "successes": number,
     "status": _text,
     "method": _text,
     "body": _text,

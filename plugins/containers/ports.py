@@ -5,13 +5,10 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from .engine import Binding, Container
+from .engine import EVERYWHERE, Binding, Container
+from .values import LabelError
 
 _PORT = re.compile("([1-9][0-9]{0,4})(?:/(tcp|udp|sctp))?")
-
-
-class LabelError(ValueError):
-    """A container's labels cannot be used. The message never shows the value of a variable."""
 
 
 class Endpoint(NamedTuple):
@@ -20,6 +17,8 @@ class Endpoint(NamedTuple):
     ip: str
     port: int
     protocol: str
+    announced_port: int
+    """It differs from `port` if the instance is announced at the container's own address."""
 
     def __str__(self) -> str:
         return f"[{self.ip}]:{self.port}" if ":" in self.ip else f"{self.ip}:{self.port}"
@@ -34,22 +33,38 @@ class Ports:
         kind, _, other = container.network.partition(":")
         owner = running.get(other, container) if kind == "container" else container
         self._is_on_host = owner.network == "host"
-        self._published = container.published or owner.published
+        self._is_in_swarm = "com.docker.swarm.task.id" in container.labels
+        self._own_addresses = owner.addresses
+        self._exposed = container.exposed
+        self._published = owner.published
         found = container.exposed if self._is_on_host else self._published
         self.known = sorted(filter(_PORT.fullmatch, found), key=lambda each: _parsed("", each))
         """Those that are published; in the host's network, those that are exposed."""
+        self.numbers = sorted({_parsed("", each)[0] for each in self.known})
+        """The same without their protocols."""
 
     def only(self, label: str) -> str:
         """Return the container's only port; `label` is the one that would choose among several."""
-        numbers = sorted({_parsed("", each)[0] for each in self.known})
-        if len(numbers) == 1:
-            return str(numbers[0])
-        if numbers:
-            listed = ", ".join(map(str, numbers))
+        if len(self.numbers) == 1:
+            return str(self.numbers[0])
+        if self.numbers:
+            listed = ", ".join(map(str, self.numbers))
             raise LabelError(f"it has the ports {listed}: choose one with the label {label}")
         if self._is_on_host:
             raise LabelError(f"it is in the host's network: name its port with the label {label}")
-        raise LabelError("it publishes no port")
+        raise LabelError(f"it publishes no port{self._why_none()}")
+
+    def inner(self, port: str) -> str:
+        """Return the port that is published as `port`, unless the container has `port` itself."""
+        number, _, protocol = port.partition("/")
+        suffix = f"/{protocol or 'tcp'}"
+        if number + suffix in (*self._exposed, *self._published):
+            return port
+        for inner in self.known:
+            outer = {str(each.port) for each in self._published.get(inner, ())}
+            if inner.endswith(suffix) and number in outer:
+                return inner if protocol else inner.removesuffix(suffix)
+        return port
 
     def endpoint(self, label: str, port: str, *, address: str = "") -> Endpoint:
         """Return where a port is reached; with an `address`, it need not be published."""
@@ -57,21 +72,46 @@ class Ports:
         for each in [protocol] if protocol else ["tcp", "udp", "sctp"]:
             if bindings := self._published.get(f"{number}/{each}"):
                 best = min(bindings, key=self._preference)
-                ip = self._node if _is_everywhere(best.ip) else best.ip
-                if not address and _is_loopback(ip) and not _is_loopback(self._node):
-                    raise LabelError(f"port {number} is published only at {ip}, for this host")
-                return Endpoint(ip, best.port, each)
-        if self._is_on_host:
-            return Endpoint(self._node, number, protocol or "tcp")
-        if address:
-            return Endpoint(address, number, protocol or "tcp")
-        raise LabelError(f"{label} is {port!r}, but the container does not publish that port")
+                if not address and (why := self._obstacle(best)):
+                    raise LabelError(f"port {number} is published only {why}")
+                ip = self._node if best.ip in EVERYWHERE else best.ip
+                is_direct = address in self._own_addresses
+                return Endpoint(ip, best.port, each, number if is_direct else best.port)
+        if self._is_on_host or address:
+            ip = self._node if self._is_on_host else address
+            return Endpoint(ip, number, protocol or "tcp", number)
+        why = f"{label} is {port!r}, but the container does not publish that port"
+        if (inner := self.inner(port)) != port:
+            why += f": name the port in the container, {inner}"
+        raise LabelError(why + self._why_none())
 
-    def _preference(self, binding: Binding) -> tuple[bool, bool, bool]:
+    def _why_none(self) -> str:
+        if self._published:
+            return ""
+        if self._is_in_swarm:
+            return " (in a swarm, only ports with mode=host count)"
+        return " (a macvlan or internal network publishes none)"
+
+    def _obstacle(self, binding: Binding) -> str:
+        """Return why other members cannot connect there; empty if they can."""
+        ip = binding.ip
+        if ip in EVERYWHERE:
+            if self._is_other_family(binding):
+                return f"at {ip}, but this node's address is {self._node}"
+            return ""
+        is_private = _is_loopback(ip) or (binding.is_in_bridge and ip != self._node)
+        return f"at {ip}, for this host" if is_private and not _is_loopback(self._node) else ""
+
+    def _is_other_family(self, binding: Binding) -> bool:
+        return bool(binding.ip) and (":" in binding.ip) != (":" in self._node)
+
+    def _preference(self, binding: Binding) -> tuple[bool, ...]:
         """Docker may choose another port for IPv6 than for IPv4."""
-        is_other_family = bool(binding.ip) and (":" in binding.ip) != (":" in self._node)
-        is_elsewhere = binding.ip != self._node and not _is_everywhere(binding.ip)
-        return _is_loopback(binding.ip), is_other_family, is_elsewhere
+        is_elsewhere = binding.ip != self._node and binding.ip not in EVERYWHERE
+        return (
+            bool(self._obstacle(binding)), _is_loopback(binding.ip),
+            self._is_other_family(binding), is_elsewhere,
+        )  # fmt: skip
 
 
 def _parsed(label: str, port: str) -> tuple[int, str]:
@@ -79,10 +119,6 @@ def _parsed(label: str, port: str) -> tuple[int, str]:
     if found is None or (label and int(found[1]) > 65_535):
         raise LabelError(f"{label} is {port[:40]!r}, expected a port like '80' or '53/udp'")
     return int(found[1]), found[2] or ""
-
-
-def _is_everywhere(ip: str) -> bool:
-    return ip in ("", "0.0.0.0", "::")
 
 
 def _is_loopback(ip: str) -> bool:

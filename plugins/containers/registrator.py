@@ -5,8 +5,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from .engine import Container
-from .labels import Declared, printable, split_tags, url
-from .ports import Endpoint, LabelError, Ports
+from .labels import Declared, url
+from .ports import Endpoint, Ports
+from .values import TRUTH, LabelError, printable, service_name, split_tags, unquoted
 
 _NAME = re.compile("SERVICE_(?:([0-9]+)_)?(.+)", re.DOTALL)
 _OWN_KEYS = ("name", "id", "tags")
@@ -27,6 +28,7 @@ def declared_for_registrator(container: Container, ports: Ports) -> list[Declare
         if "ignore" in values or not any(map(_is_declaration, values)):
             continue
         name = values.get("name") or _base_of(container.image)
+        name = service_name("SERVICE_NAME", name, "in SERVICE_PORT_NAME")
         if len(ports.known) > 1 and not own.get("name"):
             name = f"{name}-{number}"
         endpoint = ports.endpoint("its port", port)
@@ -59,7 +61,8 @@ def _values_by_port(container: Container) -> dict[str, dict[str, str]]:
             # Programs have variables like SERVICE_PASSWORD, and all members can read meta.
             is_secret = _SECRET_NAME.search(key) or _SECRET_VALUE.search(value)
             if source is container.labels or _is_declaration(key) or not is_secret:
-                by_port.setdefault(found[1] or "", {})[key] = value
+                text = unquoted(value) if _is_declaration(key) else value
+                by_port.setdefault(found[1] or "", {})[key] = text
     return by_port
 
 
@@ -108,4 +111,4 @@ def _check(values: Mapping[str, str], endpoint: Endpoint) -> dict[str, Any]:
 
 
 def _is_set(values: Mapping[str, str], key: str) -> bool:
-    return values.get(key, "false").lower() != "false"
+    return TRUTH.get(values.get(key, "false").lower(), True)

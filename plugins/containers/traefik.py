@@ -3,18 +3,24 @@
 import re
 from collections.abc import Mapping
 
-from .labels import printable
 from .ports import Ports
+from .values import printable, unquoted
 
 _PORT_LABEL = re.compile(
     r"traefik\.(http|tcp|udp)\.services\.[^.]+\.loadbalancer\.server\.port", re.IGNORECASE
 )
 
 
-def port_for_traefik(labels: Mapping[str, str]) -> str:
-    """Return the container's port to which Traefik is told to connect; empty unless it is one."""
-    found = {_inner_port(label, value) for label, value in labels.items()} - {""}
-    return found.pop() if len(found) == 1 else ""
+def routed_ports(labels: Mapping[str, str], ports: Ports) -> list[str]:
+    """Return the container's ports to which Traefik is told to connect; those for HTTP first."""
+    found = (_inner_port(label, labels[label], ports) for label in sorted(labels, key=str.lower))
+    return [port for port in dict.fromkeys(found) if port]
+
+
+def default_port(labels: Mapping[str, str], ports: Ports) -> str:
+    """Return the port of an instance that names none; empty if these labels do not decide it."""
+    routed = routed_ports(labels, ports)
+    return routed[0] if len(routed) == 1 or (routed and len(ports.numbers) != 1) else ""
 
 
 def tags_for_traefik(labels: Mapping[str, str], ports: Ports, address: str) -> list[str]:
@@ -25,14 +31,16 @@ def tags_for_traefik(labels: Mapping[str, str], ports: Ports, address: str) -> l
             continue
         # Long rules are often written on several lines of a Compose file.
         value = " ".join(labels[label].strip().splitlines())
-        if port := _inner_port(label, value):
+        if port := _inner_port(label, value, ports):
             # The label names the port in the container, but Traefik connects to the host.
-            value = str(ports.endpoint(label, port, address=address).port)
+            value = str(ports.endpoint(label, port, address=address).announced_port)
         tags.append(f"{label}={printable(label, value)}")
     return tags
 
 
-def _inner_port(label: str, value: str) -> str:
+def _inner_port(label: str, value: str, ports: Ports) -> str:
+    """Labels for traefik-kop, which connects from another host, name the published port."""
     if (found := _PORT_LABEL.fullmatch(label)) is None:
         return ""
-    return f"{value.strip()}/udp" if found[1].lower() == "udp" else value.strip()
+    port = unquoted(value)
+    return ports.inner(f"{port}/udp" if found[1].lower() == "udp" else port)

@@ -54,7 +54,7 @@ class Podman:
             "DOCKER_HOST": f"unix://{SOCKET}",
         }
         self._env = {"PATH": PATH, "HOME": str(folder), **self.env}
-        self("import", "--change=ENV=PATH=/bin", str(_image(folder)), IMAGE)
+        self("import", "--change=ENV=PATH=/bin", str(image_archive(folder)), IMAGE)
 
     def __call__(self, *arguments: str, check: bool = True, limit: float = LIMIT) -> str:
         """Run a command of podman, and return its output."""
@@ -84,7 +84,7 @@ class Podman:
         self("rm", "--all", "--force", "--time=0", limit=10 * LIMIT)
 
 
-def _image(folder: Path) -> Path:
+def image_archive(folder: Path) -> Path:
     """Return an archive with busybox, and its libraries unless it is Debian's busybox-static."""
     root, busybox = folder / "image", require("busybox")
     (root / "bin").mkdir(parents=True)

@@ -15,6 +15,13 @@ class Host:
     def agent(self):
         return self.cluster.plugin().agent
 
+    def use_docker(self):
+        """Replace Podman by Docker."""
+        self.engine.is_docker = True
+        self.engine.crash()
+        self.engine.error = 0
+        self.cluster.run(3)
+
     def instances(self, after=0.5):
         """Return those that n2 knows after so many seconds, by id."""
         self.cluster.run(after)

@@ -1,7 +1,7 @@
 """A container engine on virtual time.
 
 Its answers are those of Podman 4.3.1, without most fields that the plugin does not read. As Docker,
-it differs where Docker's API reference does: in the list, in bindings and in events of health.
+it differs where Docker 20.10 does: in the list, in bindings, in networks and in events.
 """
 
 import errno
@@ -17,10 +17,16 @@ from plugins.containers import Plugin
 
 SOCKET = "/run/mock-engine.sock"
 EVENTS = "/events?filters=%7B%22type%22%3A%5B%22container%22%5D%7D"
+NETWORK_EVENTS = EVENTS.replace("container", "network")
+NETWORKS = {
+    "bridge": ("bridge", "172.17.0.0/16"), "lan": ("macvlan", "192.0.2.0/24"),
+    "internal": ("bridge", "172.18.0.0/16"),
+}  # fmt: skip
 _HEAD = (
     "HTTP/1.1 {}\r\nApi-Version: 1.41\r\nContent-Type: application/json\r\n"
     "Server: Libpod/4.3.1 (linux)\r\nTransfer-Encoding: chunked\r\n\r\n"
 )
+_LISTED = ("running", "paused")
 _DOCKER_HEALTH = {"": "", "starting": " (health: starting)"}
 
 
@@ -38,6 +44,8 @@ class MockEngine:
         """The errno with which connections fail."""
         self.answers = {}
         """Status and body by how the path begins, instead of the right ones; None: no answer."""
+        self.list_takes = 0.0
+        """Seconds until the list of containers is sent."""
         self.is_silent = False
         """Whether events are lost."""
         self.is_listening_to_checks = True
@@ -57,12 +65,15 @@ class MockEngine:
 
         return Containers
 
-    def run(self, name, labels={}, *, ports={"80/tcp": 8080}, env=(), health="", network="bridge"):  # noqa: B006
-        """Start a container; a published port is a number, or an address and a number."""
+    def run(self, name, labels={}, *, ports={"80/tcp": 8080}, env=(), health="", **more):  # noqa: B006
+        """Start a container; a published port is a number, or an address and a number.
+
+        `more`: its `network` mode, its addresses by `networks`, and further keys of its `config`.
+        """
         self.containers[name] = {
             "id": hashlib.sha256(f"{name} {len(self.requests)}".encode()).hexdigest(),
-            "labels": labels, "ports": ports, "env": env, "health": health, "network": network,
-            "state": "running",
+            "labels": labels, "ports": ports, "env": env, "health": health, "network": "bridge",
+            "state": "running", "networks": {"bridge": "172.17.0.2"}, "config": {}, **more,
         }  # fmt: skip
         for action in ("create", "init", "start"):
             self.event(action, name)
@@ -75,9 +86,19 @@ class MockEngine:
         self.change(name, "die", state="exited")
         self.event("cleanup", name)
 
-    def event(self, action, name):
+    def connect(self, name, **networks):
+        """Put a container into exactly these networks."""
         found = self.containers[name]
-        attributes = {"containerExitCode": "0", "name": name, "podId": "", **found["labels"]}
+        found["networks"] = networks
+        actor = {"ID": found["id"], "Attributes": {"name": name}}
+        if self.is_docker:
+            actor = {"ID": "6fe9a6", "Attributes": {"container": found["id"], "name": "bridge"}}
+        event = {"Type": "network", "Action": "connect" if networks else "disconnect"}
+        self.send_events(json.dumps({**event, "Actor": actor}).encode() + b"\n", NETWORK_EVENTS)
+
+    def event(self, action, name, **more):
+        found = self.containers[name]
+        attributes = {"containerExitCode": "0", "name": name, **found["labels"], **more}
         event = {
             "status": action, "id": found["id"], "from": "localhost/busybox:latest",
             "Type": "container", "Action": action,
@@ -87,9 +108,9 @@ class MockEngine:
         if not self.is_silent:
             self.send_events(json.dumps(event).encode() + b"\n")
 
-    def send_events(self, data):
+    def send_events(self, data, path=EVENTS):
         for each in self.connections:
-            if each.path == EVENTS:
+            if each.path == path:
                 each.send(_chunk(data[:40]) + _chunk(data[40:]))
 
     def crash(self):
@@ -103,12 +124,15 @@ class MockEngine:
         for start, answer in self.answers.items():
             if path.startswith(start):
                 return b"" if answer is None else _response(*answer)
-        if path == EVENTS:
+        if path in (EVENTS, NETWORK_EVENTS):
             return _HEAD.format("200 OK").encode()
-        if path == "/_ping":
+        if path == "/_ping" or (path == "/libpod/_ping" and not self.is_docker):
             return _response(200, b"OK")
+        if path.startswith("/networks"):
+            name = path.removeprefix("/networks").lstrip("/")
+            return _response(200, _network(name) if name else [*map(_network, NETWORKS)])
         if path == "/containers/json":
-            listed = [it for it in self.containers.items() if it[1]["state"] != "exited"]
+            listed = [it for it in self.containers.items() if it[1]["state"] in _LISTED]
             return _response(200, [self._summary(*each) for each in listed])
         for name, each in self.containers.items():
             if path == f"/containers/{each['id']}/json":
@@ -138,7 +162,8 @@ class MockEngine:
         ]
         return {
             "Id": found["id"], "Names": [f"/{name}"], "Image": "localhost/busybox:latest",
-            "Ports": ports, "Labels": found["labels"], "State": found["state"], "Status": status,
+            "Ports": ports, "Labels": found["labels"], "Status": status,
+            "State": found.get("listed_as") or found["state"],
             "NetworkSettings": {"Networks": None}, "Mounts": [], "Name": "", "Config": None,
         }  # fmt: skip
 
@@ -151,6 +176,7 @@ class MockEngine:
         if found["health"] or not self.is_docker:
             state["Health"] = {"Status": found["health"], "FailingStreak": 0, "Log": None}
         ports = {port: self._bindings(published) for port, published in found["ports"].items()}
+        is_cut_off = self.is_docker and "bridge" not in found["networks"]
         return {
             "Id": found["id"], "State": state, "Name": f"/{name}", "ExecIDs": [],
             "HostConfig": {"NetworkMode": found["network"], "Links": None},
@@ -158,8 +184,12 @@ class MockEngine:
                 "ExposedPorts": {port: {} for port in ports} or None,
                 "Env": [*found["env"], "TERM=xterm", "container=podman"],
                 "Image": "localhost/busybox:latest", "Labels": found["labels"] or None,
+                **found["config"],
             },
-            "NetworkSettings": {"Ports": {} if found["network"] == "host" else ports},
+            "NetworkSettings": {
+                "Ports": {} if found["network"] == "host" or is_cut_off else ports,
+                "Networks": {key: {"IPAddress": ip} for key, ip in found["networks"].items()},
+            },
         }  # fmt: skip
 
     def _connect(self, reactor, path, factory, **_):
@@ -191,7 +221,8 @@ class _Connection(StringTransport):
 
     def send(self, data):
         if data:
-            self._reactor.callLater(0.001, self._protocol.dataReceived, data)
+            delay = self._engine.list_takes if self.path == "/containers/json" else 0.0
+            self._reactor.callLater(0.001 + delay, self._protocol.dataReceived, data)
 
     def loseConnection(self):
         if self in self._engine.connections:
@@ -199,6 +230,12 @@ class _Connection(StringTransport):
             self._reactor.callLater(0.002, self._protocol.connectionLost)
 
     disconnect = loseConnection
+
+
+def _network(name):
+    driver, subnet = NETWORKS[name]
+    ipam = {"Driver": "default", "Config": [{"Subnet": subnet}]}
+    return {"Name": name, "Driver": driver, "Internal": name == "internal", "IPAM": ipam}
 
 
 def _refuse(factory, number):

@@ -13,7 +13,7 @@ from plugins.containers.follower import COMPARISONS_MAX, PING_INTERVAL, UNREADAB
 from serfd.hooks import ConfigError
 from serfd.wire.service_messages import INSTANCES_MAX
 from tests.plugins.agents import built
-from tests.plugins.containers.mock_engine import EVENTS, SOCKET
+from tests.plugins.containers.mock_engine import EVENTS, NETWORK_EVENTS, SOCKET
 
 WEB = {"serfd.service": "web"}
 CHECKED = {**WEB, "serfd.check.tcp": "true"}
@@ -43,6 +43,41 @@ def test_the_list_decides_and_not_what_an_event_says(host, engine, action):
     engine.event(action, "web-1")
     assert host.health() == {"web-1": "passing"}
     assert len(host.cluster.heard("n2")) == heard
+
+
+@pytest.mark.parametrize("lag", [0.05, 0.4, 7])
+@pytest.mark.parametrize("action", ["unpause", "start"])
+def test_a_container_returns_although_dockers_list_is_behind_its_event(host, engine, action, lag):
+    host.use_docker()
+    engine.run("web-1", WEB)
+    engine.change("web-1", "pause", state="paused")
+    assert host.health() == {}
+    engine.change("web-1", action, state="running", listed_as="paused")
+    host.cluster.run(lag)
+    engine.containers["web-1"]["listed_as"] = ""
+    assert host.health(after=min(lag, 2) + 0.5) == {"web-1": "passing"}
+    engine.requests.clear()
+    host.cluster.run(20)
+    assert LIST not in engine.requests
+
+
+@pytest.mark.parametrize("is_docker", [False, True])
+def test_a_container_is_an_instance_only_while_it_is_in_a_network(host, engine, is_docker):
+    if is_docker:
+        host.use_docker()
+    engine.run("web-1", WEB)
+    host.instances()
+    engine.connect("web-1")
+    assert host.health() == {}
+    engine.connect("web-1", bridge="172.17.0.3")
+    assert (host.health(), host.agent.problems()) == ({"web-1": "passing"}, [])
+
+
+def test_a_proxy_that_refuses_all_about_networks_withdraws_nothing(host, engine):
+    engine.answers = dict.fromkeys((NETWORK_EVENTS, "/networks"), (403, b"<html>"))
+    host.cluster.reload(socket=SOCKET, timeout="9s")
+    engine.run("web-1", WEB, ports={"80/tcp": ("192.0.2.7", 8080)})
+    assert (host.health(), host.agent.problems()) == ({"web-1": "passing"}, [])
 
 
 def test_a_restart_at_another_port_and_a_new_name_are_followed(host, engine):
@@ -123,7 +158,7 @@ def test_podmans_health_status_counts_although_its_event_comes_before_the_result
     assert host.health(after=1.5) == {"web-1": "passing"}
 
 
-def test_health_checks_that_change_nothing_cause_no_comparison(host, engine):
+def test_health_checks_that_change_nothing_read_only_their_container(host, engine):
     engine.run("web-1", WEB, health="healthy")
     engine.run("unlabelled", health="healthy")
     host.instances()
@@ -132,10 +167,12 @@ def test_health_checks_that_change_nothing_cause_no_comparison(host, engine):
         for action in ("exec_create: true", "exec_start: true", "exec_die", "health_status"):
             engine.event(action, name)
     host.cluster.run(2)
-    assert engine.requests == [f"/containers/{engine.containers['web-1']['id']}/json"]
+    details = [each for each in engine.requests if each != LIST]
+    assert details == [f"/containers/{engine.containers['web-1']['id']}/json"]
 
 
-def test_an_idle_engine_is_only_pinged_and_a_change_reads_only_its_container(host, engine):
+def test_an_idle_docker_is_only_pinged_and_a_change_reads_only_its_container(host, engine):
+    host.use_docker()
     for number in range(20):
         engine.run(f"web-{number}", WEB)
     host.instances()
@@ -197,7 +234,7 @@ def test_others_notice_nothing_of_new_settings_or_a_replaced_plugin(host, engine
     host.cluster.reload(socket=SOCKET, **changed)
     host.cluster.run(5)
     assert len(host.cluster.heard("n2")) == heard
-    assert [each.path for each in engine.connections] == [EVENTS]
+    assert [each.path for each in engine.connections] == [EVENTS, NETWORK_EVENTS]
 
 
 def test_without_the_plugin_its_instances_and_connections_are_gone(host, engine):

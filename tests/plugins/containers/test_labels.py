@@ -7,6 +7,8 @@ from tests.plugins.containers.mock_engine import SOCKET
 WEB = {"serfd.service": "web"}
 TWO = {"80/tcp": 8000, "443/tcp": 4443}
 SERVER_PORT = "traefik.http.services.web.loadbalancer.server.port"
+TCP_PORT = "traefik.tcp.services.shell.loadbalancer.server.port"
+BRIDGE, LAN = {"bridge": "172.17.0.2"}, {"lan": "192.0.2.9"}
 
 
 def described(host):
@@ -27,6 +29,13 @@ def described(host):
         ({"serfd.port": "90"}, {"network": "host", "ports": {}}, ("", 90)),
         ({"serfd.address": "web.example.org"}, {}, ("web.example.org", 8080)),
         ({"serfd.address": "192.0.2.9", "serfd.port": "90"}, {"ports": {}}, ("192.0.2.9", 90)),
+        ({"serfd.address": "192.0.2.9"}, {"networks": BRIDGE | LAN}, ("192.0.2.9", 80)),
+        ({}, {"networks": LAN | BRIDGE}, ("", 8080)),
+        ({SERVER_PORT: "4443"}, {"ports": TWO}, ("", 4443)),
+        ({SERVER_PORT: "80"}, {"ports": {"80/tcp": 81, "81/tcp": 80}}, ("", 81)),
+        ({TCP_PORT: "80", SERVER_PORT: "443"}, {"ports": TWO}, ("", 4443)),
+        ({"serfd.service": '"web"', "serfd.port": " '443' "}, {"ports": TWO}, ("", 4443)),
+        (dict.fromkeys(("serfd.port", "serfd.address", "serfd.weight"), ""), {}, ("", 8080)),
     ],
 )
 def test_where_an_instance_is(host, engine, is_docker, labels, container, expected):
@@ -51,6 +60,8 @@ def test_a_command_that_compose_runs_once_is_no_instance_and_no_problem(host, en
     [
         ({**WEB, "serfd.check.grpc": "true"}, "", False),
         ({**WEB, "serfd.check.grpc": "shop.Cart", "serfd.check.tls": "true"}, "/shop.Cart", True),
+        ({**WEB, "serfd.check.grpc": "yes", "serfd.check.tls": "On"}, "", True),
+        ({"SERVICE_CHECK_GRPC": "true", "SERVICE_CHECK_GRPC_USE_TLS": "no"}, "", False),
         ({"SERVICE_CHECK_GRPC": "true"}, "", False),
         ({"SERVICE_CHECK_GRPC": "true", "SERVICE_CHECK_GRPC_USE_TLS": "true"}, "", True),
     ],
@@ -61,6 +72,44 @@ def test_a_grpc_check_asks_the_published_port(host, engine, labels, service, tls
     assert len(host.instances()) == 1
     (check,) = host.agent.registry._all.checks.values()
     assert (check.settings.grpc, check.settings.tls) == (f"{host.ip}:8080{service}", tls)
+
+
+def test_an_empty_service_declines_the_labels_of_the_image(host, engine):
+    image = {"serfd.tags": "shop", "serfd.443.service": "admin", "SERVICE_NAME": "old"}
+    engine.run("some", image | {"serfd.service": ""}, ports=TWO)
+    engine.run("all", image | {"serfd.service": "", "serfd.443.service": '""'}, ports=TWO)
+    assert (described(host), host.agent.problems()) == ({"some:443": ("admin", "", 4443)}, [])
+
+
+@pytest.mark.parametrize(("kind", "value"), [("http", ""), ("tcp", "false"), ("grpc", "no")])
+def test_a_check_of_the_image_can_be_declined(host, engine, kind, value):
+    engine.run("c", {**WEB, f"serfd.check.{kind}": value, "serfd.check.interval": "2s"})
+    assert host.instances()["c"].checks == ()
+
+
+@pytest.mark.parametrize("tags", ['"a,b"', "'a', 'b'", '["a", "b"]'])
+def test_quotes_belong_only_to_free_text(host, engine, tags):
+    engine.run("c", {**WEB, "serfd.tags": tags, "serfd.meta.motto": '"x"'})
+    engine.run("d", env=['SERVICE_NAME="web"', f"SERVICE_TAGS={tags}", 'SERVICE_MOTTO="x"'])
+    found = [(it.name, it.tags, it.meta) for it in host.instances().values()]
+    assert found == [("web", ("a", "b"), {"motto": '"x"'})] * 2
+
+
+@pytest.mark.parametrize(("security", "expected"), [([], []), (["name=rootless"], ["c"])])
+def test_only_a_podman_without_root_publishes_from_an_internal_network(
+    host, engine, security, expected
+):
+    engine.answers["/info"] = 200, {"SecurityOptions": security}
+    engine.run("c", WEB, networks={"internal": "172.18.0.2"})
+    assert [*host.instances()] == expected
+
+
+def test_an_outage_of_the_engine_does_not_check_an_address_that_the_host_cannot_reach(host, engine):
+    engine.run("c", {**WEB, "serfd.address": LAN["lan"], "serfd.port": "80"}, networks=LAN)
+    host.instances()
+    engine.is_listening_to_checks = False
+    engine.crash()
+    assert host.health(after=20) == {"c": "passing"}
 
 
 def test_labels_give_id_tags_meta_weight_and_further_services(host, engine):
@@ -85,7 +134,7 @@ def test_an_http_check_asks_the_published_port(host, engine, labels):
     engine.answers["/health?deep"] = 503, b""
     engine.run("c", labels)
     assert [*host.health(after=2).values()] == ["critical"]
-    assert engine.requests[-2:] == [f"{host.ip}:8080", "/health?deep"]
+    assert engine.requests[engine.requests.index(f"{host.ip}:8080") + 1] == "/health?deep"
     engine.answers["/health?deep"] = 204, b""
     assert [*host.health(after=16).values()] == ["passing"]
 
@@ -111,7 +160,15 @@ def test_a_program_reports_for_a_ttl(host, engine, labels):
         (WEB, {"ports": TWO}, "it has the ports 80, 443: choose one with the label serfd.port"),
         (WEB, {"ports": {}, "network": "host"}, "name its port with the label serfd.port"),
         (WEB, {"ports": {"80/tcp": ("127.0.0.1", 8080)}}, "published only at 127.0.0.1"),
-        ({**WEB, "serfd.port": "8080"}, {}, "does not publish that port"),
+        (WEB, {"ports": {"80/tcp": ("172.17.0.1", 8080)}}, "only at 172.17.0.1, for this host"),
+        (WEB, {"ports": {"80/tcp": ("::", 8080)}}, "only at ::, but this node's address is"),
+        (WEB, {"networks": LAN}, "it publishes no port (a macvlan"),
+        ({**WEB, "com.docker.swarm.task.id": "x"}, {"ports": {}}, "only ports with mode=host"),
+        ({"serfd.service": "web,api"}, {}, "serfd.service has a comma, expected one name"),
+        ({"serfd.service": '["web"]'}, {}, "begins with a quote or a bracket"),
+        ({}, {"env": ["SERVICE_NAME=web,api"]}, "SERVICE_NAME has a comma"),
+        ({**WEB, "serfd.port": "8080"}, {}, "that port: name the port in the container, 80"),
+        ({**WEB, SERVER_PORT: "81"}, {"ports": {"80/tcp": 81, "81/tcp": None}}, "not publish"),
         ({**WEB, "serfd.port": "99999"}, {}, "serfd.port is '99999', expected a port"),
         ({"serfd.0.service": "web"}, {}, "expected a port"),
         ({**WEB, "serfd.weight": "²"}, {}, "serfd.weight is '²', expected a number"),
@@ -204,3 +261,12 @@ def test_traefiks_labels_are_tags_of_one_instance_with_the_published_port(
     assert {key: it.tags for key, it in host.instances().items() if it.tags} == {
         routed: ("traefik.enable=true", f"{rule}=Host(`a`,`b`) || Path(`/`)", f"{SERVER_PORT}=4443")
     }
+
+
+def test_each_of_traefiks_ports_becomes_the_published_one(host, engine):
+    udp_port = TCP_PORT.replace("tcp", "udp")
+    labels = {SERVER_PORT: "443", TCP_PORT: "8000", udp_port: "5300"}
+    engine.run("c", WEB | labels, ports={**TWO, "53/udp": 5300})
+    assert host.instances()["c"].tags == (
+        f"{SERVER_PORT}=4443", f"{TCP_PORT}=8000", f"{udp_port}=5300",
+    )  # fmt: skip

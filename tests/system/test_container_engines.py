@@ -1,0 +1,95 @@
+"""The plugin `containers` where Docker and Podman differ, with the real ones."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tests.system import docker, podman
+from tests.system.container_hosts import start_serfd
+from tests.system.hosts import switch as switch
+from tests.system.pages import Reader
+from tests.system.podman import IMAGE, SOCKET
+
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
+
+CONFIG = f'[plugins.containers]\nsocket = "{SOCKET}"\n'
+WEB = "-l=serfd.service=web"
+ENGINES = [
+    pytest.param(docker.Docker, marks=pytest.mark.interop(*docker.PROGRAMS)),
+    pytest.param(podman.Podman, marks=pytest.mark.interop(*podman.PROGRAMS)),
+]
+
+
+class Site:
+    """One host with an engine and serfd."""
+
+    def __init__(self, engine, reader):
+        self.engine, self.reader = engine, reader
+
+    def run(self, name, *options):
+        """Start a server that, as the first process, ignores every signal but SIGKILL."""
+        self.engine("run", "-d", f"--name={name}", *options, IMAGE, "httpd", "-f")
+
+    def shows(self, *addresses):
+        command = r"$ set -o pipefail; serfctl services | sed -E 's/.* ([0-9.]+:[0-9]+) .*/\1/'"
+        self.reader.see("".join(f"{line}\n" for line in (command, *addresses)))
+
+    def warns(self, why):
+        self.reader.see(f'$ serfctl status | grep -c "{why}" || true\n1\n')
+
+
+@pytest.fixture(params=ENGINES)
+def site(request, switch, tmp_path):
+    host = switch.hosts[0]
+    with ExitStack() as stack:
+        engine = stack.enter_context(closing(request.param(host, tmp_path / "engine")))
+        engine.serve()
+        reader = Reader(tmp_path, host)
+        stack.callback(reader.close_terminals)
+        start_serfd(reader, 1, CONFIG)
+        yield Site(engine, reader)
+
+
+def test_an_instance_follows_pauses_networks_signals_and_a_stop(site):
+    engine, address = site.engine, "10.9.0.1:8001"
+    engine("network", "create", "shop")
+    site.run("web", "-p=8001:80", "--network=shop", "--stop-signal=SIGQUIT", WEB)
+    site.shows(address)
+    for away, back in (
+        (("pause",), ("unpause",)),
+        (("network", "disconnect", "shop"), ("network", "connect", "shop")),
+    ):
+        engine(*away, "web")
+        site.shows()
+        engine(*back, "web")
+        site.shows(address)
+
+    engine("kill", "--signal=HUP", "web")
+    site.run("later", "-p=8002:80", WEB)  # proves that serfd has seen the signal
+    site.shows(address, "10.9.0.1:8002")
+    with ThreadPoolExecutor() as pool:
+        stop = pool.submit(engine, "stop", "--time=600", "web", check=False)
+        try:
+            site.shows("10.9.0.1:8002")
+            assert not stop.done()
+        finally:
+            engine("kill", "web")
+    engine("start", "web")
+    site.shows(address, "10.9.0.1:8002")
+
+
+def test_an_instance_is_announced_only_where_it_is_reached(site):
+    lan = "--subnet=10.9.0.0/24", "--gateway=10.9.0.254", "--opt=parent=eth0"
+    site.engine("network", "create", "--driver=macvlan", *lan, "lan")
+    site.engine("network", "create", "--internal", "internal")
+    site.engine("network", "create", "--subnet=172.30.0.0/24", "shop")
+    direct = "--ip=10.9.0.200", "-l=serfd.address=10.9.0.200", "-l=serfd.port=80"
+    site.run("direct", "--network=lan", "-p=8001:80", *direct, WEB)
+    site.run("macvlan", "--network=lan", "--ip=10.9.0.201", "-p=8002:80", WEB)
+    site.run("internal", "--network=internal", "-p=8003:80", WEB)
+    site.run("bridge", "--network=shop", "-p=172.30.0.1:8004:80", WEB)
+    site.warns("'macvlan': it publishes no port")
+    site.warns("'internal': it publishes no port")
+    site.warns("'bridge': port 80 is published only at 172.30.0.1")
+    site.shows("10.9.0.200:80")
