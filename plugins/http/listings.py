@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred
 
-from serfd.hooks import Agent, Catalog, HttpAnswer, MaintenanceChange, Member, Selection
+from serfd.hooks import Agent, Catalog, HttpAnswer, MaintenanceChange, Member, Selection, Wakeup
 
 from .router import Refused
 
@@ -93,6 +93,7 @@ class Listings:
         """The most recently used comes last."""
         self._catalog: Catalog | None = None
         self._due: dict[Listing, None] = {}
+        self._turns = Wakeup(agent.reactor)
         self._size = self._waiting = self._index = 0
         self.topics_of: TopicsOf = lambda *_: ()
         """To be replaced by whoever makes lists with `topics`."""
@@ -143,8 +144,9 @@ class Listings:
     async def _apply(self, change: MaintenanceChange) -> None:
         """Let a drain wait until the requests that wait for its change have their answers."""
         self._follow()
-        while any(change.member in it.outdated or not it.is_assembled for it in self._due):
-            await self._agent.sleep(0.01)
+        await self._turns.until(
+            lambda: all(it.is_assembled and change.member not in it.outdated for it in self._due)
+        )
 
     def _candidates(self, listing: Listing) -> Iterable[str]:
         if listing.service:
@@ -198,6 +200,7 @@ class Listings:
         self._follow()
         listing = next(iter(self._due))
         del self._due[listing]
+        self._turns.wake()
         if self._due:
             self._agent.reactor.callLater(0, self._take_turn)
         try:

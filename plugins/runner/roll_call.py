@@ -6,16 +6,13 @@ restarted sends none, and only a question tells these apart.
 
 from collections.abc import Callable, Collection
 from enum import Enum
-from typing import Any, Final
+from functools import partial
+from typing import Final, Literal
 
-import msgspec
-
-from serfd.hooks import Agent
+from serfd.hooks import Agent, Encoding, NoAnswer, Topic
 
 ANSWER_TIME: Final = 0.5
 """Seconds that one round of questions waits for answers."""
-_TICK: Final = 0.02
-_VERSION: Final = 1
 
 
 class Standing(Enum):
@@ -35,7 +32,12 @@ class Standing(Enum):
     """It knows no questions: Serf, or serfd up to 0.3.0."""
 
 
-_ANSWERS: Final = {each.value.encode(): each for each in Standing} | {b"": Standing.ABSENT}
+_TOPIC: Final = Topic(
+    "",
+    tuple[Literal[1], str, str],  # the format's version, the run, the job
+    Encoding[Standing](lambda it: it.value.encode(), lambda text: Standing(text.decode())),
+)
+_UNANSWERED: Final = {NoAnswer.ABSENT: Standing.ABSENT, NoAnswer.TOO_OLD: Standing.OLD}
 
 
 class RollCall:
@@ -44,33 +46,15 @@ class RollCall:
     def __init__(self, agent: Agent, own_standing: Callable[[str, str], Standing]) -> None:
         """`own_standing` gets the id of a run and the name of its job."""
         self._agent = agent
-        self._own_standing = own_standing
-        self._rounds: dict[bytes, dict[str, Standing]] = {}
-        self.close = agent.follow_questions(self._asked, self._answered)
+        self.close = agent.answer(_TOPIC, lambda _, question: own_standing(*question[1:]))
 
     async def ask(self, run: str, job: str, members: Collection[str]) -> dict[str, Standing]:
-        """Return the answers that arrive in time. A run has one round at a time."""
-        question = msgspec.msgpack.encode((_VERSION, run, job))
-        answers = self._rounds[question] = {}
-        try:
-            for member in members:
-                self._agent.ask_member(member, question)
-            deadline = self._agent.reactor.seconds() + ANSWER_TIME
-            while set(members) - answers.keys() and self._agent.reactor.seconds() < deadline:
-                await self._agent.sleep(_TICK)
-            return {name: answers[name] for name in members if name in answers}
-        finally:
-            del self._rounds[question]
-
-    def _asked(self, question: Any) -> None:
-        try:
-            version, run, job = msgspec.msgpack.decode(question.payload, type=tuple[int, str, str])
-        except (msgspec.MsgspecError, UnicodeDecodeError):
-            return
-        if version == _VERSION:
-            self._agent.answer_member(question, self._own_standing(run, job).value.encode())
-
-    def _answered(self, question: Any, answer: bytes | None) -> None:
-        standing = Standing.OLD if answer is None else _ANSWERS.get(answer)
-        if standing is not None and question.payload in self._rounds:
-            self._rounds[question.payload][question.member] = standing
+        """Return the standing of each member that answers in time."""
+        ask = partial(self._agent.ask, topic=_TOPIC, question=(1, run, job), timeout=ANSWER_TIME)
+        asked = {member: ask(member) for member in members}
+        answers = {member: await answer for member, answer in asked.items()}
+        return {
+            member: _UNANSWERED[answer] if isinstance(answer, NoAnswer) else answer
+            for member, answer in answers.items()
+            if answer is not NoAnswer.SILENT
+        }

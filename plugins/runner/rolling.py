@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, TypeAlias, TypeVar
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults
 
-from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Status, Trust
+from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Status, Trust, Wakeup
 
 from .announcer import Announcer
 from .jobs import Job
@@ -38,6 +38,8 @@ class Deploys:
         self.withdrawals = Withdrawals(agent)
         self.announcer = Announcer(agent, gate)
         self.roll_call = RollCall(agent, self._standing)
+        self.own_changes = Wakeup(agent.reactor)
+        """Is woken when this member's instances may have changed."""
         self._jobs = jobs
         self._parts: dict[str, _Part] = {}
         """By the service's name in lower case."""
@@ -48,6 +50,7 @@ class Deploys:
         self._ended.update(dict.fromkeys(self._interrupted, False))
         agent.on_trust_change(self._report_interrupted)
         agent.watch(lambda it: it.name == agent.name, self.withdrawals.list_problems, trusted=False)
+        agent.watch(lambda it: it.name == agent.name, self.own_changes.wake, trusted=False)
 
     def roster(self, job: Job, status: Status = Status.ALIVE) -> list[str]:
         """Return the members that a job is for, in their order."""
@@ -138,7 +141,7 @@ class _Part:
         self._job = job
         self._answer = answer
         self._agent, self._withdrawals = deploys.agent, deploys.withdrawals
-        self._announcer = deploys.announcer
+        self._announcer, self._own_changes = deploys.announcer, deploys.own_changes
         self._roster = deploys.roster(job)
         in_turn = replace(job, at_once=job.at_once or 1, stop_on_failure=True)
         self._slot = deploys.slots.take(run, in_turn, self._roster)
@@ -253,10 +256,9 @@ class _Part:
         agent, job = self._agent, self._job
         # The job may have replaced the instances, as it does with containers.
         deadline = agent.reactor.seconds() + job.healthy_timeout
-        while not self._withdrawals.instances(job.drain):
-            if agent.reactor.seconds() >= deadline:
-                raise CommandError(f"the job has left no instance of {job.drain}")
-            await agent.sleep(ASK_INTERVAL)
+        has_instances = partial(self._withdrawals.instances, job.drain)
+        if not await self._own_changes.until(has_instances, job.healthy_timeout):
+            raise CommandError(f"the job has left no instance of {job.drain}")
         if instances := self._own():
             self._say(f"returning {named(instances)} when it is healthy for {job.healthy_for:g} s")
         undrain = partial(

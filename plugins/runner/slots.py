@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from twisted.internet.defer import Deferred
 
-from serfd.hooks import Agent, Member
+from serfd.hooks import Agent, Member, Wakeup
 
 from .jobs import Job
 
@@ -40,12 +40,15 @@ class Slot:
         """Fires with an empty string when this node may start, else with the reason why not."""
         self.over: Deferred[None] = Deferred()
         """Fires when all other members have finished."""
+        self.changes = Wakeup(agent.reactor)
+        """Is woken when `unfinished` or `failure` has changed."""
         self.advanced()
 
     def ended(self, node: str, *, ok: bool) -> None:
         """Take note that a member has finished, or is gone."""
         if node in self.unfinished:
             self.unfinished.remove(node)
+            self.changes.wake()
             if not ok and self._job.stop_on_failure:
                 self.failure = self.failure or f"it failed on {node}"
                 self._decide(self.failure)
@@ -65,6 +68,7 @@ class Slot:
         """Wait no longer."""
         self._cancel()
         self.failure = self.failure or why
+        self.changes.wake()
         self._decide(why)
         if not self.over.called:
             self.over.callback(None)

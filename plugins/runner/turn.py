@@ -53,8 +53,7 @@ class Turn:
         while not slot.verdict.called:
             # Each member watches only the one before it, so a large cluster is not flooded.
             await self._ask([max(name for name in slot.unfinished if name < me)])
-            if not slot.verdict.called:
-                await self._agent.sleep(ASK_INTERVAL)
+            await slot.changes.until(lambda: slot.verdict.called, ASK_INTERVAL)
         unready = set(slot.unfinished)
         while unready := unready & slot.unfinished:
             self.check()
@@ -63,8 +62,7 @@ class Turn:
                 is_repairing = standing is Standing.REPAIRING and name > me
                 if standing is not Standing.UNAWARE and not is_repairing:
                     unready.remove(name)
-            if unready & slot.unfinished:
-                await self._agent.sleep(ASK_INTERVAL)
+            await slot.changes.until(lambda: slot.unfinished.isdisjoint(unready), ASK_INTERVAL)
         self.check()
 
     def check(self) -> None:
@@ -119,8 +117,9 @@ class Turn:
     async def _old_with_the_job(self, members: Collection[str]) -> set[str]:
         """Return those that have a job of this name, which they run without a drain.
 
-        They get a request with an argument that no job has. It is refused where the job exists,
-        and skipped elsewhere.
+        A runner that is too old for questions answers nothing but requests, and a valid one would
+        run the job. So this one has an argument that no job has: it is refused where the job
+        exists, and skipped elsewhere.
         """
         request, found = self._gate.seal(Start(job=self._job, args={"": ""})), set()
         try:

@@ -8,7 +8,7 @@ and has been running all the time was never down.
 
 from collections.abc import Sequence
 
-from serfd.hooks import Agent, Backlog, Status
+from serfd.hooks import Agent, Backlog, Status, Wakeup
 
 from .ledger import Entry
 
@@ -28,11 +28,13 @@ class FalseAlarms:
         self._backlog = backlog
         self._running_since: dict[str, float | None] = {}
         """For the members that are being asked; None until they have answered."""
+        self._answers = Wakeup(agent.reactor)
 
     def backlog_answered(self, member: str, intact: float) -> None:
         """A member has been running for at least `intact` seconds."""
         if member in self._running_since:
             self._running_since[member] = self._agent.reactor.seconds() - intact
+            self._answers.wake()
 
     async def among(self, failures: Sequence[Entry]) -> list[Entry]:
         """Return the false ones. Call it when the receiver has just been reached."""
@@ -46,7 +48,7 @@ class FalseAlarms:
         for _ in range(ASKED_MAX):
             if silent := [name for name, time in since.items() if time is None]:
                 self._backlog.ask(silent)
-                await agent.sleep(ANSWER_TIME)
+                await self._answers.until(lambda: None not in since.values(), ANSWER_TIME)
         self._running_since = {}
         return [
             each

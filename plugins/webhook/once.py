@@ -40,8 +40,6 @@ MEMBERS_MAX = 64
 """Members in one post."""
 BEFORE_START = (0, 0)
 """The place of the joins of the members that were there when the plugin started."""
-POLL_INTERVAL = 0.01
-"""Seconds between two looks of a hook at an event whose reporter is not known yet."""
 
 
 class Once:
@@ -86,15 +84,15 @@ class Once:
 
     async def delivered(self, event: str, subjects: Sequence[Subject]) -> None:
         """The mailbox has got to an event. Raises RetryLater while it must keep the event."""
-        clock, deadline = self._agent.reactor, self._poster.deadline()
+        deadline = self._poster.deadline()
         entries = [self._entry_of(event, subject) for subject in subjects]
         self._reached = max(self._reached, *(each.place[0] for each in entries))
         # The first answers take a round trip; others take too long for a hook.
-        until = clock.seconds() + min(2 * CLAIM_TIME, self._agent.hook_timeout / 4)
-        while any(map(self._is_undecided, entries)):
-            if clock.seconds() >= until:
-                raise RetryLater(CLAIM_TIME)
-            await self._agent.sleep(POLL_INTERVAL)
+        patience = min(2 * CLAIM_TIME, self._agent.hook_timeout / 4)
+        if not await self._reporters.changes.until(
+            lambda: not any(map(self._is_undecided, entries)), patience
+        ):
+            raise RetryLater(CLAIM_TIME)
         if any(each.stage is Stage.OWN for each in entries):
             if self._posting.locked:
                 await self._posting.run(lambda: None)

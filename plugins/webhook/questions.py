@@ -3,11 +3,12 @@
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from enum import IntEnum
-from typing import Any, NamedTuple
+from functools import partial
+from typing import NamedTuple
 
-import msgspec
+from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.hooks import Agent
+from serfd.hooks import Agent, Encoding, NoAnswer, Topic
 
 from .ledger import DIGEST_SIZE, Ledger, Stage, renew
 
@@ -49,6 +50,14 @@ _STATES = {
 }
 
 
+def _digests(payload: bytes) -> Sequence[bytes]:
+    starts = range(0, min(len(payload), DIGESTS_MAX * DIGEST_SIZE), DIGEST_SIZE)
+    return [payload[start : start + DIGEST_SIZE] for start in starts]
+
+
+_TOPIC = Topic("", Encoding[Sequence[bytes]](b"".join, _digests), list[Answer])
+
+
 class Questions:
     """Asks other members, and answers them from the ledger."""
 
@@ -64,24 +73,34 @@ class Questions:
         self._report = answered
         self._askers: OrderedDict[bytes, str] = OrderedDict()
         """Who has asked first about each event that this node did not know."""
-        self.close = agent.follow_questions(self._asked, self._answered)
+        self._end_answers = agent.answer(_TOPIC, self._answers)
+        self._open: set[Deferred[None]] = set()
 
-    def ask(self, member: str, digests: Sequence[bytes]) -> None:
-        """Ask once; a question or its answer may get lost."""
+    def close(self) -> None:
+        """Ask and answer no more."""
+        self._end_answers()
+        while self._open:
+            self._open.pop().addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+
+    def ask(self, member: str, digests: Sequence[bytes], *, timeout: float, times: int) -> None:
+        """Ask a member up to so many `times` within `timeout`. Silence is not reported."""
         for start in range(0, len(digests), DIGESTS_MAX):
-            self._agent.ask_member(member, b"".join(digests[start : start + DIGESTS_MAX]))
+            some = digests[start : start + DIGESTS_MAX]
+            asked = self._agent.ask(member, _TOPIC, some, timeout=timeout, interval=timeout / times)
+            self._open.add(question := asked.addCallback(partial(self._answered, member, some)))
+            _ = question.addCallback(lambda _, ended: self._open.discard(ended), question)
 
     def take_asker(self, digest: bytes) -> str:
         """Return the member that was told that this node does not know an event; empty if none."""
         return self._askers.pop(digest, "")
 
-    def _asked(self, question: Any) -> None:
+    def _answers(self, asker: str, digests: Sequence[bytes]) -> list[Answer]:
         answers, names_size = [], 0
-        for digest in _digests(question.payload):
-            answer = self._answer(digest, question.member)
+        for digest in digests:
+            answer = self._answer(digest, asker)
             names_size += len(answer.asker)
             answers.append(answer._replace(asker=b"") if names_size > NAMES_SIZE_MAX else answer)
-        self._agent.answer_member(question, msgspec.msgpack.encode(answers))
+        return answers
 
     def _answer(self, digest: bytes, asker: str) -> Answer:
         entry = self._ledger.get(digest)
@@ -96,18 +115,18 @@ class Questions:
     def _age(self, time: float) -> int:
         return int(min(self._agent.reactor.seconds() - time, AGE_MAX) * 1000)
 
-    def _answered(self, question: Any, payload: bytes | None) -> None:
-        digests = _digests(question.payload)
-        answers: Sequence[Answer | None] = [None] * len(digests)
-        if payload is not None:
-            try:
-                answers = msgspec.msgpack.decode(payload, type=list[Answer])
-            except msgspec.DecodeError:  # it is empty if the member does not run this plugin
+    def _answered(
+        self, member: str, digests: Sequence[bytes], outcome: list[Answer] | NoAnswer
+    ) -> None:
+        answers: Sequence[Answer | None]
+        match outcome:
+            case NoAnswer.SILENT:
+                return
+            case NoAnswer.TOO_OLD:
+                answers = [None] * len(digests)
+            case NoAnswer.ABSENT:
                 answers = [Answer(State.UNKNOWN)] * len(digests)
+            case _:
+                answers = outcome
         for digest, answer in zip(digests, answers, strict=False):
-            self._report(question.member, digest, answer)
-
-
-def _digests(payload: bytes) -> list[bytes]:
-    starts = range(0, min(len(payload), DIGESTS_MAX * DIGEST_SIZE), DIGEST_SIZE)
-    return [payload[start : start + DIGEST_SIZE] for start in starts]
+            self._report(member, digest, answer)

@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec import field
 
-from serfd.hooks import Agent, Backlog, Member, Rendezvous, Status, Struct, Trust
+from serfd.hooks import Agent, Backlog, Member, Rendezvous, Status, Struct, Trust, Wakeup
 
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
 from .older_releases import OlderReleases
@@ -26,6 +26,8 @@ from .questions import Answer, Questions, State
 
 INTERVAL = 2.0
 """Seconds after an event at which the second member asks the first, and between two questions."""
+ANSWER_TIME = 10.0
+"""Seconds for which the answer to one of these questions still counts."""
 QUESTIONS_RATE = 100
 """Members that ask a reporter within one second: those that come later in the order wait longer."""
 CLAIM_TIME = 0.5
@@ -60,8 +62,6 @@ class _Inquiry(Struct, eq=False):
     due: float = math.inf
     silences: int = 0
     """Questions since the first of `asked` has last answered."""
-    repeats: int = 0
-    """How often a member that is about to post will still repeat its question."""
     is_shared: bool = False
     """Whether another member has said that it knows the event."""
 
@@ -92,7 +92,9 @@ class Reporters:
         """A heap; an item is outdated unless it has its inquiry's `due`."""
         self._numbers = count()
         self._timer: Any = None
-        self._witnesses: list[str] = []
+        self.changes = Wakeup(agent.reactor)
+        """Is woken when the stage of an entry, or what `is_unexplored` says, may have changed."""
+        self._informants: list[str] = []
         """Two members that are asked about the joins of those that were there before this node."""
 
     def close(self) -> None:
@@ -129,7 +131,7 @@ class Reporters:
         if isinstance(subject, Member) and subject.since is None and entry.event == "member-join":
             # A node that starts sees all members join. One older member can tell it that this
             # is no news, which saves it a ranking and a question for each.
-            self._ask_witness(inquiry)
+            self._ask_informant(inquiry)
         self._plan(inquiry, delay)
 
     def backlog_answered(self, member: str, intact: float, *, is_idle: bool) -> None:
@@ -141,10 +143,10 @@ class Reporters:
 
     # Questions.
 
-    def _ask_witness(self, inquiry: _Inquiry) -> None:
-        if sum(map(self._may_answer, self._witnesses)) < 2:
-            self._witnesses = self.ranking.of(b"", besides=self._agent.name)[:2]
-        others = [name for name in self._witnesses if name != inquiry.entry.about]
+    def _ask_informant(self, inquiry: _Inquiry) -> None:
+        if sum(map(self._may_answer, self._informants)) < 2:
+            self._informants = self.ranking.of(b"", besides=self._agent.name)[:2]
+        others = [name for name in self._informants if name != inquiry.entry.about]
         inquiry.asked = dict.fromkeys(others[:1], False)
 
     def _plan(self, inquiry: _Inquiry, delay: float) -> None:
@@ -165,25 +167,25 @@ class Reporters:
 
     def _work(self) -> None:
         now, steps = self._agent.reactor.seconds(), 0
-        questions: dict[str, list[bytes]] = defaultdict(list)
+        questions: dict[tuple[str, Stage], list[bytes]] = defaultdict(list)
         # A little ahead of time, so that events that came together share their questions.
         while self._agenda and self._agenda[0][0] <= now + STEP_PAUSE and steps < STEPS_MAX:
             due, _, inquiry = heapq.heappop(self._agenda)
             if due == inquiry.due:
                 steps += 1
                 for member in self._step(inquiry):
-                    questions[member].append(inquiry.digest)
+                    questions[member, inquiry.entry.stage].append(inquiry.digest)
         self._set_timer(STEP_PAUSE)
-        for member, digests in questions.items():
-            self._questions.ask(member, digests)
+        self.changes.wake()
+        for (member, stage), digests in questions.items():
+            if stage is Stage.CLAIMING:
+                self._questions.ask(member, digests, timeout=CLAIM_TIME, times=CLAIM_QUESTIONS)
+            else:
+                self._questions.ask(member, digests, timeout=ANSWER_TIME, times=1)
 
     def _step(self, inquiry: _Inquiry) -> list[str]:
         """Take the next step for an event; return the members to ask about it."""
         if inquiry.entry.stage is Stage.CLAIMING:
-            if inquiry.repeats:
-                inquiry.repeats -= 1
-                self._plan(inquiry, CLAIM_TIME / CLAIM_QUESTIONS)
-                return list(inquiry.asked)
             self._decide(inquiry, Stage.OWN)
             return []
         if inquiry.silences >= SILENCES_MAX:
@@ -221,8 +223,8 @@ class Reporters:
         others = [*filter(self._may_answer, others), *self._doubted(besides=entry.about)]
         inquiry.asked = dict.fromkeys(others, False)
         if inquiry.asked:
-            entry.stage, inquiry.repeats = Stage.CLAIMING, CLAIM_QUESTIONS - 1
-            self._plan(inquiry, CLAIM_TIME / CLAIM_QUESTIONS)
+            entry.stage = Stage.CLAIMING
+            self._plan(inquiry, CLAIM_TIME)
         else:
             self._decide(inquiry, Stage.OWN)
 
@@ -259,6 +261,7 @@ class Reporters:
     def _consider(self, inquiry: _Inquiry, member: str, answer: Answer) -> None:
         if member not in inquiry.asked:
             return
+        self.changes.wake()
         entry, now = inquiry.entry, self._agent.reactor.seconds()
         arrived = now - answer.arrived / 1000
         is_first = member == next(iter(inquiry.asked))
@@ -307,4 +310,5 @@ class Reporters:
         self._by_digest[inquiry.digest].remove(inquiry)
         if not self._by_digest[inquiry.digest]:
             del self._by_digest[inquiry.digest]
+        self.changes.wake()
         self._decided(inquiry.entry)

@@ -10,6 +10,8 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred, gatherResults, succeed
 
 from serfd import __version__
+from serfd.agent import asking
+from serfd.agent.drain.topic import DRAINS
 from serfd.agent.history import History
 from serfd.agent.running_node import NodeDriver, RunningNode
 from serfd.agent.services.registry import Registry
@@ -22,7 +24,7 @@ from serfd.events import (
     QueryDone,
 )
 from serfd.gossip.leases.votes import Ballot, Vote, Votes
-from serfd.gossip.questions import DRAIN_TOPIC, Question, Questioner
+from serfd.gossip.questions import Answered, Question, Questioner
 from serfd.logs.ring import LogRing
 from serfd.net.resolve import resolve
 from serfd.problems import Diagnosis, NodeProblem
@@ -131,10 +133,7 @@ class Agent(RunningNode):
         self._may_leave: Deferred[None] | None = None
         """Fires when the plugins are prepared; None before the first leave."""
         self.registry.follow_drained(lambda it: self.resources.set_drained(is_drained=it))
-        node.memberlist.questions.follow(
-            DRAIN_TOPIC,
-            Questioner(lambda it: self.drains.asked(it), lambda *it: self.drains.answered(*it)),
-        )
+        asking.answer(self, DRAINS, lambda *question: self.drains.reply(*question))
 
     @cached_property
     def drains(self) -> "Drains":
@@ -253,19 +252,16 @@ class Agent(RunningNode):
 
         return end
 
-    def ask_member(self, plugin: str, question: Question) -> None:
-        """Send a question to a plugin of one member."""
-        _unless_ending(self._driver.run(self._node.ask_member, plugin, question))
+    def ask_member(self, plugin: str, question: Question, answered: Answered | None = None) -> None:
+        """Send a question to a plugin of one member, once; `asking.ask` builds on this."""
+        _unless_ending(self._driver.run(self._node.ask_member, plugin, question, answered))
 
     def answer_member(self, question: Question, answer: bytes) -> None:
         """Answer a member's question."""
         _unless_ending(self._driver.run(self._node.answer_member, question, answer))
 
     def follow_questions(
-        self,
-        plugin: str,
-        asked: Callable[[Question], None],
-        answered: Callable[[Question, bytes | None], None],
+        self, plugin: str, asked: Callable[[Question], None], answered: Answered
     ) -> Callable[[], None]:
         """Pass on the questions and answers for a plugin; the result ends the calls."""
 

@@ -7,7 +7,7 @@ the field and send an ordinary ack, which tells them from a member that is cut o
 
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from msgspec import MsgspecError, msgpack
 
@@ -24,9 +24,6 @@ from serfd.wire.swim_messages import Ack, Alive, Ping, encode
 QUESTIONS_MAX = 4096
 """Answers that a node waits for; beyond that, it forgets the oldest question."""
 
-DRAIN_TOPIC = "~drain"
-"""Stands in place of a plugin's name in the questions of drains; no plugin can have this name."""
-
 _VERSION = b"\xc1\x01"
 """Begins questions and answers. The coordinate in an ordinary ack begins with 1."""
 
@@ -42,12 +39,24 @@ class Question(NamedTuple):
     """Whether the sender's own rumour goes first, so that the member has its latest tags."""
 
 
+Answered: TypeAlias = Callable[[Question, bytes | None], None]
+"""Gets a question and its answer; None from a member that knows no questions."""
+
+
 class Questioner(NamedTuple):
     """The functions of one plugin, which a `Notify` calls."""
 
     asked: Callable[[Question], None]
-    answered: Callable[[Question, bytes | None], None]
-    """Gets None from a member that knows no questions."""
+    answered: Answered
+    """Gets the answers to the questions that were sent without a function of their own."""
+
+
+class _Open(NamedTuple):
+    """A question whose answer is awaited."""
+
+    topic: bytes
+    question: Question
+    answered: Answered | None
 
 
 class Questions:
@@ -76,23 +85,30 @@ class Questions:
         else:
             self._questioners[as_bytes(plugin)] = questioner
 
-    def ask(self, plugin: str, question: Question) -> None:
-        """Send a question, unless its member is unknown."""
-        if (peer := self._table.get(question.member)) is not None:
-            topic = as_bytes(plugin)
-            ping = self._prober.ping_message(self._open.open((topic, question)), peer.name)
-            field = _VERSION + msgpack.encode((topic, question.payload))
-            parts = [encode(ping._replace(question=field))]
-            if question.with_alive and not self._table.leaving:
-                me = self._table.local
-                alive = Alive(me.incarnation, me.name, me.addr, me.port, me.meta, me.versions)
-                parts.insert(0, encode(alive))
-            self._sender.send(tuple(parts), peer.address)
+    def ask(self, plugin: str, question: Question, answered: Answered | None = None) -> None:
+        """Send a question, unless its member is unknown. One to this node needs no network."""
+        if (peer := self._table.get(question.member)) is None:
+            return
+        topic, me = as_bytes(plugin), self._table.local
+        seq = self._open.open(_Open(topic, question, answered))
+        if peer.name == me.name:
+            self._deliver(topic, Question(me.name, question.payload, seq))
+            return
+        field = _VERSION + msgpack.encode((topic, question.payload))
+        parts = [encode(self._prober.ping_message(seq, peer.name)._replace(question=field))]
+        if question.with_alive and not self._table.leaving:
+            alive = Alive(me.incarnation, me.name, me.addr, me.port, me.meta, me.versions)
+            parts.insert(0, encode(alive))
+        self._sender.send(tuple(parts), peer.address)
 
     def answer(self, question: Question, answer: bytes) -> None:
         """Answer a question that has arrived."""
-        if (peer := self._table.get(question.member)) is not None:
-            self._sender.send((encode(Ack(question.seq, _VERSION + answer)),), peer.address)
+        ack = Ack(question.seq, _VERSION + answer)
+        if question.member == self._table.local.name:
+            if ack.seq in self._open:
+                self._acked(self._open[ack.seq], ack)
+        elif (peer := self._table.get(question.member)) is not None:
+            self._sender.send((encode(ack),), peer.address)
 
     def received(self, ping: Ping, source: Address) -> None:
         """A ping has a question; it is ignored unless it is a member's. Raises WireError."""
@@ -102,19 +118,23 @@ class Questions:
             topic, payload = msgpack.decode(_content(ping.question), type=tuple[bytes, bytes])
         except MsgspecError as error:
             raise WireError(f"an invalid question: {error}") from None
-        question = Question(peer.name, payload, ping.seq)
+        self._deliver(topic, Question(peer.name, payload, ping.seq))
+
+    def _deliver(self, topic: bytes, question: Question) -> None:
         if (questioner := self._questioners.get(topic)) is None:
             self.answer(question, b"")
         else:
             self._context.effects.append(Notify(partial(questioner.asked, question)))
 
-    def _acked(self, subject: tuple[bytes, Question], ack: Ack) -> None:
+    def _acked(self, subject: _Open, ack: Ack) -> None:
         """Pass on the answer in an ack. Raises WireError."""
         self._open.close(ack.seq)
-        topic, question = subject
+        topic, question, answered = subject
         answer = _content(ack.payload) if ack.payload.startswith(_VERSION[:1]) else None
-        if (questioner := self._questioners.get(topic)) is not None:
-            self._context.effects.append(Notify(partial(questioner.answered, question, answer)))
+        if answered is None and topic in self._questioners:
+            answered = self._questioners[topic].answered
+        if answered is not None:
+            self._context.effects.append(Notify(partial(answered, question, answer)))
 
 
 def _content(field: bytes) -> bytes:

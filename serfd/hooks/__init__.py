@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 from serfd.address import is_port
 from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
+from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.agent.drain.values import DrainState, MaintenanceChange
 from serfd.agent.services.node_checks import CheckResult, NodeChecks
@@ -42,6 +43,7 @@ from serfd.installation import install_command
 from serfd.limits import Backoff, Bucket
 from serfd.metrics import METRICS, Metrics
 from serfd.net.netlink import netlink_request
+from serfd.net.wakeup import Wakeup
 from serfd.problems import HistoryEntry, NodeProblem, ProblemSlot
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
@@ -96,6 +98,10 @@ __all__ = [
     "QueryAnswer",
     "QueryDone",
     "BUILT_IN_QUERIES",
+    "Topic",
+    "Encoding",
+    "NoAnswer",
+    "Wakeup",
     "KeyResult",
     "Coordinate",
     "Address",

@@ -111,6 +111,8 @@ class HookCaller:
             self._tasks.has_stopped |= for_good
             return closed
 
+        if for_good:
+            self._agent.end_answers()
         closed = self._ports.close(keep=for_good)
         return self._tasks.cancel(limit).addCallback(ended)
 

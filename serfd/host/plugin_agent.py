@@ -13,6 +13,7 @@ from twisted.internet.task import deferLater
 
 from serfd import __version__
 from serfd.agent.agent import Agent, PluginStats
+from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.view.watches import Watch
@@ -23,6 +24,7 @@ from serfd.events import Event
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
 from serfd.host.plugin_ports import PluginPorts
+from serfd.host.plugin_topics import PluginTopics, Reply, name_on_the_wire
 from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
 from serfd.http.messages import HttpAnswer, HttpRequest
 from serfd.logs.formats import level_number
@@ -60,6 +62,7 @@ class PluginAgent(ClusterAgent):
         super().__init__(agent)
         self._state_root = state_root
         self._subscriptions = Subscriptions()
+        self._topics = PluginTopics(agent, plugin)
         self._threads = PluginThreads(agent, plugin)
         self._ports: PluginPorts
         self.reads: list[str] = []  # the `service` of each reader, for the host
@@ -172,6 +175,30 @@ class PluginAgent(ClusterAgent):
         self.reads.append(service)
         stops = [self._while_running(begin)]
         return end
+
+    # Questions to one member.
+
+    def ask(
+        self, member: str, topic: Topic[Q, A], question: Q,
+        *, timeout: float = TIMEOUT, interval: float = INTERVAL,
+    ) -> "Deferred[A | NoAnswer]":  # fmt: skip
+        """Ask the plugin of the same name on one member; return its answer, or a `NoAnswer`.
+
+        The question goes straight to the member, which may be this node. It is repeated until an
+        answer comes or `timeout` seconds are over (by default 2): four times after `interval`
+        seconds (0.25), then at four times that interval. Raises ValueError if the question is not
+        of the topic's type, or has more than 1,024 bytes.
+        """
+        return self._topics.ask(member, topic, question, timeout=timeout, interval=interval)
+
+    def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> Callable[[], None]:
+        """Answer a topic's questions, until the result is called or the plugin has stopped.
+
+        `reply(member, question)` is called as `later` calls a function, and replaces an earlier one
+        for the topic. It returns the answer, of at most 1,024 bytes, or `NoAnswer.ABSENT` or
+        `NoAnswer.SILENT`. It may be called more than once for one `ask`, because packets get lost.
+        """
+        return self._topics.answer(topic, reply)
 
     # Work that takes time.
 
@@ -358,8 +385,8 @@ class PluginAgent(ClusterAgent):
         return self._agent.follow_votes(session, listener)
 
     def ask_member(self, member: str, payload: bytes, *, topic: str = "") -> None:
-        """Send a question, once, to the plugin of the same name on a member."""
-        self._agent.ask_member(self._questioner(topic), Question(member, payload))
+        """Send a question, once, to the plugin of the same name on a member; `ask` does more."""
+        self._agent.ask_member(name_on_the_wire(self.plugin, topic), Question(member, payload))
 
     def answer_member(self, question: Question, answer: bytes) -> None:
         """Answer such a question."""
@@ -377,10 +404,7 @@ class PluginAgent(ClusterAgent):
         An answer is empty if the member lacks the plugin, and None if it knows no questions.
         Each `topic` is a conversation of its own.
         """
-        return self._agent.follow_questions(self._questioner(topic), asked, answered)
-
-    def _questioner(self, topic: str) -> str:
-        return f"{self.plugin} {topic}" if topic else self.plugin
+        return self._agent.follow_questions(name_on_the_wire(self.plugin, topic), asked, answered)
 
     def at_stop(self, function: Callable[[], None]) -> Callable[[], None]:
         """Call a function when the running plugin's timers end, or the result is called."""
@@ -400,6 +424,12 @@ class PluginAgent(ClusterAgent):
     def serve(self, caller: Caller | None) -> None:
         """Start timers, listeners and log followers, which `caller` calls; with None, stop them."""
         self._subscriptions.serve(caller)
+        if caller is not None:
+            self._topics.serve(caller)
+
+    def end_answers(self) -> None:
+        """Answer no more questions, because the plugin has stopped."""
+        self._topics.serve(None)
 
 
 def _step(function: Callable[..., object], args: Any, kwargs: Any) -> Step:

@@ -8,13 +8,15 @@ its winner can ask for scores that the last holder no longer changes. See docs/s
 import re
 from collections.abc import Callable
 from decimal import Decimal
-from typing import Annotated
+from functools import partial
+from typing import Annotated, Any
 
-from msgspec import Meta, MsgspecError, Struct, msgpack
+from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.gossip.questions import Question
+from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.host.plugin_agent import PluginAgent
+from serfd.net.wakeup import Wakeup
 from serfd.ownership.holder import HolderError, command_output
 from serfd.ownership.lease import Lease
 from serfd.subprocesses.command import Command
@@ -22,6 +24,8 @@ from serfd.wire.ballots import Role
 
 ASK_INTERVAL = 0.2
 """Seconds after which a question is sent again."""
+ANSWER_TIME = 1.0
+"""Seconds for which one question waits for a candidate's program; then the winner asks anew."""
 OFFER = 2.0
 """Seconds for which the winner of the lease waits for a better candidate to take it."""
 OFFER_MARGIN = 0.5
@@ -45,8 +49,8 @@ class _Run(Struct):
     """The program on this node, for one comparison."""
 
     comparison: int
-    question: Question
-    answer: bytes | None = None
+    answer: bytes | NoAnswer = NoAnswer.SILENT
+    """Silent while the program runs."""
     task: "Deferred[None] | None" = None
 
 
@@ -57,6 +61,8 @@ class _Comparison(Struct):
     until: float
     """The end of the wait for scores, and then of the wait for the first of `better`."""
     scores: dict[str, Decimal | None] = {}
+    questions: "dict[str, Deferred[bytes | NoAnswer]]" = {}
+    """By candidate, those whose answer is awaited."""
     better: list[str] | None = None
     """Once the scores are in, the candidates that are still to get an offer, best one first."""
 
@@ -81,7 +87,9 @@ class Scores:
         self._cancel_timer: Callable[[], None] = lambda: None
         self._runs: dict[str, _Run] = {}
         """By the voter that has asked, the last one."""
-        self._unfollow = agent.follow_questions(self._asked, self._answered, topic=name)
+        self._ends_of_runs = Wakeup(agent.reactor)
+        self._topic = Topic(name, _Ask, Encoding[bytes](bytes, bytes))
+        self._end_answers = agent.answer(self._topic, self._reply)
 
     @property
     def is_comparing(self) -> bool:
@@ -90,8 +98,7 @@ class Scores:
 
     def lease_changed(self) -> None:
         """Begin a comparison if this node has won the lease, unless a move has brought it here."""
-        self._cancel_timer()
-        self._comparison = None
+        self._end_comparison()
         if self._lease.is_held and not self._lease.is_chosen:
             until = self._agent.reactor.seconds() + self._timeout
             self._comparison = _Comparison(self._agent.random.getrandbits(48), until)
@@ -99,7 +106,8 @@ class Scores:
 
     def close(self) -> None:
         """Answer no more, and end the programs."""
-        self._unfollow()
+        self._end_answers()
+        self._end_questions()
         for member in list(self._runs):
             self._forget(member)
 
@@ -108,6 +116,16 @@ class Scores:
     def _plan(self, delay: float) -> None:
         self._cancel_timer()
         self._cancel_timer = self._agent.later(delay, self._go_on)
+
+    def _end_comparison(self) -> None:
+        self._cancel_timer()
+        self._end_questions()
+        self._comparison = None
+
+    def _end_questions(self) -> None:
+        """A repetition after the next comparison has begun would restart a candidate's program."""
+        while self._comparison is not None and self._comparison.questions:
+            _cancel(self._comparison.questions.popitem()[1])
 
     def _go_on(self) -> None:
         comparison, now = self._comparison, self._agent.reactor.seconds()
@@ -119,16 +137,19 @@ class Scores:
             late, comparison.until = comparison.better.pop(0), now + OFFER
             self._agent.logger.warning("%s: %s has not taken over", self._name, late)
         if comparison.better == [] or self._lease.is_chosen:
-            self._comparison = None
+            self._end_comparison()
             self._decided()
             return
         # A little later, so that rounding cannot make the timer early.
         self._plan(min(ASK_INTERVAL, comparison.until - now + 1e-6))
         if comparison.better is None:
             for member in self._unanswered(comparison):
-                self._ask(member, _Ask(comparison.number))
+                if member not in comparison.questions:
+                    self._ask_for_score(comparison, member)
         elif (offered_for := min(comparison.until - now, OFFER) - OFFER_MARGIN) > 0:
-            self._ask(comparison.better[0], _Ask(comparison.number, offered_for))
+            # Each offer is sent once, because it says for how long it stands.
+            offer = _Ask(comparison.number, offered_for)
+            _ = self._ask(comparison.better[0], offer, timeout=ASK_INTERVAL)
 
     def _candidates(self) -> list[str]:
         view = self._lease.view
@@ -156,22 +177,25 @@ class Scores:
         better = [name for name, score in scores.items() if score > own]
         return sorted(better, key=scores.__getitem__, reverse=True)
 
-    def _ask(self, member: str, ask: _Ask) -> None:
-        if member == self._agent.name:
-            self._asked(Question(member, msgpack.encode(ask)))
-        else:
-            self._agent.ask_member(member, msgpack.encode(ask), topic=self._name)
+    def _ask(self, member: str, ask: _Ask, *, timeout: float) -> "Deferred[bytes | NoAnswer]":
+        return self._agent.ask(member, self._topic, ask, timeout=timeout, interval=ASK_INTERVAL)
 
-    def _answered(self, question: Question, answer: bytes | None) -> None:
+    def _ask_for_score(self, comparison: _Comparison, member: str) -> None:
+        asked = self._ask(member, _Ask(comparison.number), timeout=ANSWER_TIME)
+        comparison.questions[member] = asked
+        _ = asked.addCallback(partial(self._answered, comparison, member))
+
+    def _answered(self, comparison: _Comparison, member: str, answer: bytes | NoAnswer) -> None:
         """An older release, or a member without the program, has no score."""
-        comparison = self._comparison
-        if comparison is None or question.payload != msgpack.encode(_Ask(comparison.number)):
+        del comparison.questions[member]
+        if answer is NoAnswer.SILENT or (
+            answer is NoAnswer.ABSENT and self._is_starting_up(member)
+        ):
             return
-        if answer == b"" and self._is_starting_up(question.member):
-            return
-        is_number = answer is not None and _is_score(answer)
-        score = Decimal(answer.decode()) if answer and is_number else None
-        comparison.scores[question.member] = score
+        if isinstance(answer, bytes) and _is_score(answer):
+            comparison.scores[member] = Decimal(answer.decode())
+        else:
+            comparison.scores[member] = None
         if comparison.better is None and self._has_all(comparison):
             self._plan(0.0)
 
@@ -183,32 +207,28 @@ class Scores:
 
     # Each candidate.
 
-    def _asked(self, question: Question) -> None:
-        try:
-            ask = msgpack.decode(question.payload, type=_Ask)
-        except MsgspecError:
-            self._answer(question, b"")
-            return
-        view, run = self._lease.view, self._runs.get(question.member)
-        if self._agent.name not in view.ranking or question.member not in view.voters:
-            self._answer(question, b"")
-        elif run is not None and run.comparison == ask.comparison:
-            run.question = question
-            if ask.offered_for and self._lease.holder == question.member:
-                self._lease.choose(ask.offered_for)
-            elif run.answer is not None:
-                self._answer(question, run.answer)
-        elif not ask.offered_for:
+    async def _reply(self, winner: str, ask: _Ask) -> bytes | NoAnswer:
+        view, run = self._lease.view, self._runs.get(winner)
+        if self._agent.name not in view.ranking or winner not in view.voters:
+            return NoAnswer.ABSENT
+        if run is None or run.comparison != ask.comparison:
+            if ask.offered_for:
+                return NoAnswer.SILENT
             for member in list(self._runs):
-                if member == question.member or member not in view.voters:
+                if member == winner or member not in view.voters:
                     self._forget(member)
-            run = self._runs[question.member] = _Run(ask.comparison, question)
+            run = self._runs[winner] = _Run(ask.comparison)
             run.task = self._agent.as_task(self._run(run))
+        elif ask.offered_for and self._lease.holder == winner:
+            self._lease.choose(ask.offered_for)
+            return NoAnswer.SILENT
+        patience = min(ANSWER_TIME, self._agent.hook_timeout / 2)
+        await self._ends_of_runs.until(lambda: run.answer is not NoAnswer.SILENT, patience)
+        return run.answer
 
     def _forget(self, member: str) -> None:
         if (task := self._runs.pop(member).task) is not None:
-            _ = task.addErrback(lambda failure: failure.trap(CancelledError))
-            task.cancel()
+            _cancel(task)
 
     async def _run(self, run: _Run) -> None:
         try:
@@ -219,15 +239,14 @@ class Scores:
         except HolderError as error:
             self._agent.logger.error("%s: rank has failed: %s", self._name, error)
             self._agent.failed(f"{self._name}: rank has failed: {error}")
-            score = b""
-        run.answer = score
-        self._answer(run.question, score)
-
-    def _answer(self, question: Question, answer: bytes) -> None:
-        if question.member == self._agent.name:
-            self._answered(question, answer)
+            run.answer = NoAnswer.ABSENT
         else:
-            self._agent.answer_member(question, answer)
+            run.answer = score
+        self._ends_of_runs.wake()
+
+
+def _cancel(work: "Deferred[Any]") -> None:
+    work.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
 
 
 def _is_score(text: bytes) -> bool:

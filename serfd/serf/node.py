@@ -17,7 +17,7 @@ from serfd.events import Query, QueryDone, Service, Status
 from serfd.gossip.examiner import Listener, TestPing
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.memberlist import Memberlist
-from serfd.gossip.questions import Question, Questioner
+from serfd.gossip.questions import Answered, Question, Questioner
 from serfd.metrics import Metrics
 from serfd.serf.deadlines import AskAgain, Due, HeardOver, PruneDue, QueryOver, SerfContext
 from serfd.serf.joins import Joined
@@ -292,10 +292,12 @@ class Node(NodeView):
         self._memberlist.questions.follow(plugin, questioner)
         return self._finished("follow questions")
 
-    def ask_member(self, now: float, plugin: str, question: Question) -> Command[None]:
-        """Send a question to a plugin of one member."""
+    def ask_member(
+        self, now: float, plugin: str, question: Question, answered: Answered | None = None
+    ) -> Command[None]:
+        """Send a question to a plugin of one member, once."""
         self._time.now = now
-        self._memberlist.questions.ask(plugin, question)
+        self._memberlist.questions.ask(plugin, question, answered)
         return self._finished("ask a member")
 
     def answer_member(self, now: float, question: Question, answer: bytes) -> Command[None]:

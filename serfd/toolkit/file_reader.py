@@ -7,9 +7,7 @@ from serfd.agent.services.node_health import TAG
 from serfd.agent.view.selection import Selection
 from serfd.events import SERVICES_TAG
 from serfd.host.plugin_agent import PluginAgent
-
-POLL = 0.02
-"""Seconds between two looks at the file's state, while a drain waits for it."""
+from serfd.net.wakeup import Wakeup
 
 
 class FileReader:
@@ -28,6 +26,8 @@ class FileReader:
         self._failure = ""
         self._refusal = ""
         self._kept: Collection[str] | None = None
+        self.changes = Wakeup(agent.reactor)
+        """To be woken when the result of `is_current` may have changed."""
 
     def take(self, target: str, service: str, tags: Mapping[str, str]) -> None:
         """Use the file's settings."""
@@ -41,15 +41,18 @@ class FileReader:
     def run_begins(self) -> None:
         """A run reads the members."""
         self._begun += 1
+        self.changes.wake()
 
     def run_failed(self, why: str) -> None:
         """The file could not be written, or not reloaded."""
         self._failure = why
+        self.changes.wake()
 
     def run_succeeded(self, refusal: str = "", kept: Collection[str] | None = None) -> None:
         """With a `refusal` the file has kept its members: `kept`, or None if they are unknown."""
         self._succeeded, self._failure = self._begun, ""
         self._refusal, self._kept = refusal, kept
+        self.changes.wake()
 
     async def _apply(self, change: MaintenanceChange) -> None:
         member = self._agent.member(change.member)
@@ -73,7 +76,7 @@ class FileReader:
                 why = f"{self._target} is being written and reloaded"
             if why != said:
                 change.explain(said := why, is_stuck=has_run and not self._failure)
-            await self._agent.sleep(POLL)
+            await self.changes.wait()
 
     def _keeps(self, change: MaintenanceChange) -> bool:
         may_have = self._kept is None or change.member in self._kept

@@ -287,6 +287,7 @@ class GeneratedFile:
         return self._watch.version, self._me.version, self._agent.trust, self._agent.catalog
 
     def _follow(self, _: object = None) -> None:
+        self._reader.changes.wake()
         if self._used not in (None, self._inputs()):
             self.changed()
 

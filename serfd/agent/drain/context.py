@@ -2,13 +2,17 @@
 
 from typing import TYPE_CHECKING, Protocol
 
+from twisted.internet.defer import Deferred
+
+from serfd.agent import asking
+from serfd.agent.asking import Carrier, NoAnswer
 from serfd.agent.drain.readers import Readers
+from serfd.agent.drain.topic import DRAINS
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.definitions import NODE
 from serfd.agent.services.registry import Registry
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Instance
-from serfd.gossip.questions import DRAIN_TOPIC, Question
 from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Counted
 
@@ -16,7 +20,7 @@ if TYPE_CHECKING:
     from serfd.agent.resources.resources import Resources
 
 
-class AgentParts(Protocol):
+class AgentParts(Carrier, Protocol):
     """The members of `Agent` that drains need besides those of `RunningNode`."""
 
     @property
@@ -24,10 +28,6 @@ class AgentParts(Protocol):
 
     @property
     def resources(self) -> "Resources": ...
-
-    def ask_member(self, plugin: str, question: Question) -> None: ...
-
-    def answer_member(self, question: Question, answer: bytes) -> None: ...
 
     def record(self, kind: str, text: str, member: str = "") -> None: ...
 
@@ -44,9 +44,14 @@ class DrainContext:
         self.claims: dict[int, str] = {}
         """By wait, the instance that it is about to withdraw: no other drain may count on it."""
 
-    def ask(self, member: str, message: wire.Message) -> None:
-        """Send a question, and with it this node's tags, so that nobody waits for gossip."""
-        self.parts.ask_member(DRAIN_TOPIC, Question(member, wire.encode(message), with_alive=True))
+    def ask(
+        self, member: str, message: wire.Message,
+        *, timeout: float = asking.TIMEOUT, interval: float = asking.INTERVAL,
+    ) -> Deferred[wire.Message | NoAnswer | None]:  # fmt: skip
+        """Ask a member, and send it this node's tags, so that nobody waits for gossip."""
+        return asking.ask(
+            self.parts, member, DRAINS, message, timeout=timeout, interval=interval, with_tags=True
+        )
 
     def count(self, service: str, *, without: int | None = None) -> Counted:
         """Return this node's healthy instances of a service, except those of one wait."""

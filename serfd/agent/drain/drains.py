@@ -3,19 +3,18 @@
 docs/spec/draining.md has the protocol.
 """
 
-import logging
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from serfd.agent.asking import INTERVAL, NoAnswer
 from serfd.agent.drain.context import DrainContext
 from serfd.agent.drain.values import DrainState, ShowProgress
 from serfd.agent.drain.wait import DrainWait
-from serfd.checks.verdict import one_line
-from serfd.errors import CommandError, WireError
-from serfd.gossip.questions import Question
+from serfd.errors import CommandError
 from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Apply, Count, Counted, Progress
 
@@ -23,8 +22,6 @@ WAITS_MAX = 512
 """Drains and returns that one node waits for at the same time."""
 WAIT_TIME_MAX = 2 * 86_400.0
 """Seconds that a drain's timeout, its delay, or the time to be healthy may have."""
-
-_log = logging.getLogger("serfd.services")
 
 
 class Drains:
@@ -60,40 +57,25 @@ class Drains:
         for running in tuple(self._running):
             running.cancel()
 
-    # Questions.
-
-    def asked(self, question: Question) -> None:
-        """Answer a member."""
-        member, context = question.member, self._context
-        answer: wire.Message | None = None
-        match _decoded(member, question.payload):
-            case Apply() as apply:
-                answer = context.parts.readers.ask(
-                    member, apply, lambda it: context.ask(member, it)
-                )
+    def reply(self, member: str, message: wire.Message | None) -> wire.Message | NoAnswer:
+        """Return the answer to a member's question."""
+        match message:
+            case Apply():
+                return self._context.parts.readers.ask(member, message, partial(self._tell, member))
             case Count(_, service):
-                answer = context.count(service)
-            case Progress() as progress:
-                self._progressed(member, progress)
+                return self._context.count(service)
+            case Progress():
+                if (wait := self._waits.get(message.wait)) is not None:
+                    wait.progressed(member, message)
             case Counted() | None:
                 pass
-        context.parts.answer_member(question, b"" if answer is None else wire.encode(answer))
-
-    def answered(self, question: Question, payload: bytes | None) -> None:
-        """Pass an answer to the wait that has asked."""
-        asked = wire.decode(question.payload)
-        answer = _decoded(question.member, payload) if payload else None
-        if isinstance(answer, Progress):
-            self._progressed(question.member, answer)
-        elif isinstance(asked, Count) and (wait := self._waits.get(asked.wait)) is not None:
-            wait.counted(question.member, asked.service, answer)
-
-    def _progressed(self, member: str, progress: Progress) -> None:
-        """Take a reader's progress."""
-        if (wait := self._waits.get(progress.wait)) is not None:
-            wait.progressed(member, progress)
+        return NoAnswer.ABSENT
 
     # Steps.
+
+    def _tell(self, member: str, progress: Progress) -> None:
+        """Send progress only once: a repetition could overtake later progress."""
+        _ = self._context.ask(member, progress, timeout=INTERVAL)
 
     def _new_wait(
         self, instance: str, timeout: float, delay: float, progress: ShowProgress | None
@@ -107,7 +89,7 @@ class Drains:
 
     def _run(self, wait: DrainWait, work: Coroutine[Any, Any, DrainState]) -> Deferred[DrainState]:
         def ended(result: DrainState | Failure) -> DrainState | Failure:
-            del self._waits[wait.number]
+            self._waits.pop(wait.number).close()
             self._running.discard(running)
             return result
 
@@ -119,11 +101,3 @@ class Drains:
 def _check_seconds(name: str, seconds: float) -> None:
     if not 0 <= seconds <= WAIT_TIME_MAX:
         raise ValueError(f"{name} is {seconds:g} s, expected between 0 s and two days")
-
-
-def _decoded(member: str, payload: bytes) -> wire.Message | None:
-    try:
-        return wire.decode(payload)
-    except WireError as error:
-        _log.debug("ignoring %s: %s", one_line(member), error)
-        return None

@@ -7,13 +7,14 @@ docs/spec/draining.md has the rules.
 from collections.abc import Iterable, Mapping
 from math import inf
 
+from serfd.agent.asking import NoAnswer
 from serfd.events import Status
-from serfd.wire.drain_messages import Counted, Outcome, Progress
+from serfd.wire.drain_messages import Counted, Message, Outcome, Progress
 
-REPEAT = 0.25
-"""Seconds until an unanswered question is sent again."""
+ROUND_INTERVAL = 0.25
+"""Seconds until more peers are asked, and until a reader is asked for the second time."""
 RENEWAL = 1.0
-"""Seconds until a reader that has answered, or has long been silent, is asked again."""
+"""Seconds between later questions to a reader."""
 SPARE_PEERS = 2
 """Peers that are asked besides those that would suffice, since some may not answer."""
 BURST_MAX = 128
@@ -32,15 +33,21 @@ class PeerRound:
         self._listed: Mapping[str, int] = {}
         self._answers: dict[str, Counted] = {}
         self._asked_at: dict[str, float] = {}
+        self._pending: set[str] = set()
+        """The members whose answer is awaited."""
         self._due = -inf
 
-    def follow(self, listed: Mapping[str, int]) -> None:
+    def update(self, listed: Mapping[str, int]) -> None:
         """Take the number of healthy instances on each member, as gossip has them."""
         self._listed = listed
 
-    def answered(self, member: str, answer: Counted | None) -> None:
-        """Take an answer; None from a member that knows no such question, so gossip decides."""
-        self._answers[member] = answer or Counted(self._listed.get(member, 0), 0)
+    def answered(self, member: str, answer: Message | NoAnswer | None) -> None:
+        """Take the outcome of a question. A member that cannot count has what gossip shows."""
+        self._pending.discard(member)
+        if isinstance(answer, Counted):
+            self._answers[member] = answer
+        elif answer is not NoAnswer.SILENT:
+            self._answers[member] = Counted(self._listed.get(member, 0), 0)
 
     @property
     def staying(self) -> int:
@@ -68,15 +75,18 @@ class PeerRound:
         """Return the members to ask now: of those that are in doubt, the longest unasked."""
         if now < self._due:
             return []
-        self._due = now + REPEAT
+        self._due = now + ROUND_INTERVAL
         doubtful = [
             name
             for name in self._listed
-            if name != self._me and (name not in self._answers or self._answers[name].claimed)
+            if name != self._me
+            and name not in self._pending
+            and (name not in self._answers or self._answers[name].claimed)
         ]
         doubtful.sort(key=lambda name: self._asked_at.get(name, -inf))
         chosen = doubtful[: min(BURST_MAX, self._keep - self.staying + SPARE_PEERS)]
         self._asked_at |= dict.fromkeys(chosen, now)
+        self._pending.update(chosen)
         return chosen
 
     def _hoped_for(self, name: str) -> int:
@@ -102,9 +112,12 @@ class ReaderRound:
         self._gone: set[str] = set()
         """Those in `waiting` that are not alive."""
         self._due: dict[str, float] = {}
-        self._unanswered: dict[str, int] = {}
+        """When each reader may be asked again, if no answer of it is awaited."""
+        self._pending: set[str] = set()
+        self.silent: set[str] = set()
+        """The readers that have not answered the last question."""
 
-    def follow(self, members: Iterable[tuple[str, Status, bool | None]]) -> None:
+    def update(self, members: Iterable[tuple[str, Status, bool | None]]) -> None:
         """Take all members, each with whether it reads the service; None if it does not say."""
         before, self.waiting, self.unconfirmed = self.waiting, {}, dict(self._stuck)
         self._gone.clear()
@@ -128,11 +141,21 @@ class ReaderRound:
             else:
                 self.unconfirmed[name] = f"it is {status.text}"
 
-    def answered(self, member: str, progress: Progress) -> None:
-        """Take a reader's progress."""
+    def answered(self, member: str, answer: Message | NoAnswer | None) -> None:
+        """Take the outcome of a question."""
+        self._pending.discard(member)
+        if isinstance(answer, Progress):
+            self.progressed(member, answer)
+        elif member in self.waiting:
+            self.silent.add(member)
+            if member not in self._gone:
+                self.waiting[member] = SILENT
+
+    def progressed(self, member: str, progress: Progress) -> None:
+        """Take a reader's progress, whether it was asked for or not."""
         if member not in self.waiting:
             return
-        self._unanswered.pop(member, None)
+        self.silent.discard(member)
         if progress.outcome is Outcome.APPLIED:
             del self.waiting[member]
             self.confirmed.add(member)
@@ -144,12 +167,9 @@ class ReaderRound:
 
     def to_ask(self, now: float) -> list[str]:
         """Return the readers to ask now."""
-        due = [name for name in self.waiting if self._due.get(name, -inf) <= now][:BURST_MAX]
+        idle = (name for name in self.waiting if name not in self._pending)
+        due = [name for name in idle if self._due.get(name, -inf) <= now][:BURST_MAX]
         for name in due:
-            unanswered = self._unanswered.get(name, 0)
-            is_new_or_lost = name not in self._due or 0 < unanswered < RENEWAL / REPEAT
-            self._due[name] = now + (REPEAT if is_new_or_lost else RENEWAL)
-            self._unanswered[name] = unanswered + 1
-            if unanswered >= RENEWAL / REPEAT and name not in self._gone:
-                self.waiting[name] = SILENT
+            self._due[name] = now + (RENEWAL if name in self._due else ROUND_INTERVAL)
+        self._pending.update(due)
         return due

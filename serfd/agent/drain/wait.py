@@ -5,28 +5,29 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
+from serfd.agent.asking import INTERVAL
 from serfd.agent.drain.context import DrainContext
-from serfd.agent.drain.rounds import BURST_MAX, SILENT, PeerRound, ReaderRound
+from serfd.agent.drain.rounds import BURST_MAX, RENEWAL, SILENT, PeerRound, ReaderRound
 from serfd.agent.drain.values import DrainState, ShowProgress, Stage
 from serfd.agent.services.definitions import NODE
 from serfd.agent.services.node_health import TAG
 from serfd.checks.verdict import one_line
 from serfd.errors import CommandError, DrainIncomplete, LastInstance
-from serfd.events import Status, Trust
+from serfd.events import Event, MemberEvent, Status, Trust
+from serfd.net.wakeup import Wakeup
 from serfd.wire import drain_messages as wire
-from serfd.wire.drain_messages import Apply, Count, Counted, Progress
+from serfd.wire.drain_messages import Apply, Count, Progress
 
 NAMES_SHOWN_MAX = 20
 """Members that one line about a drain names; it counts the others."""
-TICK = 0.05
-"""Seconds after which a wait looks around again, if no answer has woken it."""
+BURST_PAUSE = 0.01
+"""Seconds between two bursts of questions to readers."""
 PROGRESS_INTERVAL = 0.25
-"""Seconds between two reports of progress within one stage."""
+"""Seconds between two reports of progress within one stage, and the longest pause."""
 RECHECK_INTERVAL = 1.0
 """Seconds between the runs of a failing check while somebody waits for it."""
 
@@ -61,7 +62,10 @@ class DrainWait:
         self._handover_delay = "handing over what it holds"
         self._is_handing_over = False
         """The handover has the same deadline, and only then says what it lacks."""
-        self._alarm: Any = None
+        self._wakeup = Wakeup(node.reactor)
+        self._questions: set[Deferred[None]] = set()
+        """Those whose answer is awaited."""
+        self._unsubscribe = node.subscribe(self._happened)
 
     async def drain(
         self, reason: str, keep: int, *, force: bool, until_restart: bool
@@ -79,7 +83,8 @@ class DrainWait:
             )
         finally:
             del self._context.claims[self.number]
-        storing = _outcome_of(stored)
+            self._end_questions()
+        storing = self._outcome_of(stored)
         handover = self._hand_over() if self.instance == NODE else None
         try:
             await self._await_readers(is_withdrawn=True, is_forced=force or is_broken)
@@ -97,24 +102,51 @@ class DrainWait:
             stored = self._registry.set_maintenance(self.instance, enable=False)
         else:
             stored = self._registry.end_maintenance_when_passing(self.instance)
-        storing = _outcome_of(stored)
+        storing = self._outcome_of(stored)
         while True:
             await self._await_checks(self._obstacle)
             if await self._await_readers(is_withdrawn=False, is_forced=False):
                 return await self._finish(storing, is_withdrawn=False)
 
-    def counted(self, member: str, service: str, answer: wire.Message | None) -> None:
-        """Take a peer's answer."""
-        if service in self._peers:
-            self._peers[service].answered(member, answer if isinstance(answer, Counted) else None)
-            self._wake()
-
     def progressed(self, member: str, progress: Progress) -> None:
-        """Take a reader's progress."""
+        """Take the progress that a reader has sent unasked."""
         if progress.incarnation == self._incarnation:
-            self._readers.answered(member, progress)
-        if not self._readers.waiting:
-            self._wake()
+            self._readers.progressed(member, progress)
+            self._wake_if_done(self._readers)
+
+    def close(self) -> None:
+        """Ask and listen no more, because the wait has ended."""
+        self._end_questions()
+        self._unsubscribe()
+
+    def _happened(self, event: Event) -> None:
+        if isinstance(event, MemberEvent) and any(
+            it.name == self._node.name for it in event.members
+        ):
+            self._wakeup.wake()
+
+    # Questions.
+
+    def _ask(
+        self, member: str, message: wire.Message, round_: PeerRound | ReaderRound,
+        *, interval: float = INTERVAL,
+    ) -> None:  # fmt: skip
+        def ended(_: object) -> None:
+            self._questions.discard(question)
+            self._wake_if_done(round_)
+
+        asked = self._context.ask(member, message, interval=interval)
+        self._questions.add(question := asked.addCallback(partial(round_.answered, member)))
+        _ = question.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(ended)
+
+    def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
+        """Any peer may decide its round. Of the readers, which may be thousands, only the last."""
+        if isinstance(round_, PeerRound) or not round_.waiting:
+            self._wakeup.wake()
+
+    def _end_questions(self) -> None:
+        while self._questions:
+            self._questions.pop().cancel()
 
     # The peers.
 
@@ -141,7 +173,7 @@ class DrainWait:
             if each.is_healthy and (counts := listed.get(each.service.name.lower())) is not None:
                 counts[each.member.name] = counts.get(each.member.name, 0) + 1
         for service, peers in self._peers.items():
-            peers.follow(listed[service])
+            peers.update(listed[service])
 
     def _ask_peers(self, rounds: Mapping[str, PeerRound], keep: int) -> dict[str, str]:
         waiting: dict[str, str] = {}
@@ -149,7 +181,7 @@ class DrainWait:
             if peers.is_refused:
                 raise LastInstance(self._refusal(service, keep))
             for member in () if peers.is_granted else peers.to_ask(self._now):
-                self._context.ask(member, Count(self.number, service))
+                self._ask(member, Count(self.number, service), peers)
             waiting |= peers.waiting
         return waiting
 
@@ -169,7 +201,9 @@ class DrainWait:
             until = self._now + seconds
             while self._now < until and not self._fault():
                 why = f"its checks must pass for {seconds:g} s"
-                await self._pause("checks", {self._node.name: why}, then=self._meanwhile())
+                await self._pause(
+                    "checks", {self._node.name: why}, then=self._meanwhile(), until=until
+                )
             if seconds and not self._fault():
                 self._registry.recheck(self.instance)
                 while self._registry.is_rechecking(self.instance):
@@ -226,7 +260,7 @@ class DrainWait:
                 self._handover_delay = "; ".join(kept)
             else:
                 self._kept = kept
-            self._wake()
+            self._wakeup.wake()
 
         self._kept, self._is_handing_over = None, True
         self._registry.give_up_resources()
@@ -242,12 +276,14 @@ class DrainWait:
         hashes = wire.hashes_of([each.service.name for each in self._context.own(self.instance)])
         while self._holds(is_withdrawn=is_withdrawn):
             if version != (version := node.members_version):
-                readers.follow(self._members(hashes))
+                readers.update(self._members(hashes))
             for member in (asked := readers.to_ask(self._now)):
-                if member == node.name:
-                    self._ask_own_readers(apply)
-                else:
-                    self._context.ask(member, apply)
+                self._ask(
+                    member,
+                    apply,
+                    readers,
+                    interval=RENEWAL if member in readers.silent else INTERVAL,
+                )
             waiting = dict(readers.waiting)
             if self._kept is None:
                 waiting.setdefault(node.name, self._handover_delay)
@@ -255,9 +291,11 @@ class DrainWait:
             if not (node.trust or is_hopeless):  # it may not know all readers
                 waiting[node.name] = node.trust.reason
             if not waiting:
+                self._end_questions()
                 return True
-            seconds = TICK / 5 if len(asked) == BURST_MAX else TICK
-            await self._pause("readers", waiting, then=self._meanwhile(), seconds=seconds)
+            until = self._now + BURST_PAUSE if len(asked) == BURST_MAX else inf
+            await self._pause("readers", waiting, then=self._meanwhile(), until=until)
+        self._end_questions()
         return False
 
     def _members(self, hashes: frozenset[bytes]) -> Iterator[tuple[str, Status, bool | None]]:
@@ -267,11 +305,6 @@ class DrainWait:
                 yield name, status, True
             else:
                 yield name, status, None if reads is None else not hashes.isdisjoint(reads)
-
-    def _ask_own_readers(self, apply: Apply) -> None:
-        name = self._node.name
-        first = self._context.parts.readers.ask(name, apply, partial(self.progressed, name))
-        self._readers.answered(name, first)
 
     def _holds(self, *, is_withdrawn: bool) -> bool:
         """Whether the change that the readers are to apply still holds. Raises CommandError."""
@@ -285,8 +318,8 @@ class DrainWait:
 
     async def _finish(self, storing: list[Failure | None], *, is_withdrawn: bool) -> DrainState:
         until, self._deadline = self._now + self._delay, inf
-        while (left := until - self._now) > 0:
-            await self._pause("delay", {}, seconds=min(left, 5 * TICK))
+        while self._now < until:
+            await self._pause("delay", {}, until=until)
             if is_withdrawn:
                 self._holds(is_withdrawn=True)
         while not storing:
@@ -309,9 +342,12 @@ class DrainWait:
         return now
 
     async def _pause(
-        self, stage: Stage, waiting: Mapping[str, str], *, then: str = "", seconds: float = TICK
+        self, stage: Stage, waiting: Mapping[str, str], *, then: str = "", until: float = inf
     ) -> None:
-        """Show the progress and wait a moment. `then` ends the error if the time is up."""
+        """Show the progress, and wait for a change or `until` a time.
+
+        Raises DrainIncomplete if the time is up; its message ends with `then`.
+        """
         is_over = self._now >= self._deadline and not self._is_handing_over
         is_due = self._now >= self._shown_at + PROGRESS_INTERVAL
         if stage != self._stage:
@@ -328,13 +364,14 @@ class DrainWait:
             text = f"after {self._timeout:g} s, still waiting for {_named(waiting)}. {then}"
             _log.warning("maintenance of %s: %s", self._what, text)
             raise DrainIncomplete(text)
-        woken: Deferred[None] = Deferred(lambda _: self._alarm.cancel())
-        self._alarm = self._node.reactor.callLater(seconds, woken.callback, None)
-        await woken
+        deadline = self._deadline if self._now < self._deadline else inf
+        await self._wakeup.wait(min(PROGRESS_INTERVAL, min(until, deadline) - self._now))
 
-    def _wake(self) -> None:
-        if self._alarm is not None and self._alarm.active():
-            self._alarm.reset(0)
+    def _outcome_of(self, stored: Deferred[None]) -> list[Failure | None]:
+        """Return a list that gets the outcome, so that a slow disk holds up no question."""
+        outcome: list[Failure | None] = []
+        _ = stored.addBoth(outcome.append).addCallback(self._wakeup.wake)
+        return outcome
 
     def _state(self, stage: Stage, waiting: Mapping[str, str]) -> DrainState:
         readers = self._readers
@@ -359,10 +396,3 @@ def _named(members: Collection[str]) -> str:
     text = ", ".join(", ".join(names) + why for why, names in by_reason.items())
     more = len(members) - NAMES_SHOWN_MAX
     return f"{text} and {more} more" if more > 0 else text
-
-
-def _outcome_of(stored: Deferred[None]) -> list[Failure | None]:
-    """Return a list that gets the outcome, so that a slow disk holds up no question."""
-    outcome: list[Failure | None] = []
-    _ = stored.addBoth(outcome.append)
-    return outcome

@@ -5,22 +5,19 @@ sends an empty answer.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Annotated, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Any, NamedTuple, Protocol
 
-import msgpack
-import msgspec
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
+from serfd.agent import asking
+from serfd.agent.asking import Carrier, NoAnswer, Topic
 from serfd.agent.resources.reports import Report
 from serfd.bounded import BoundedMap
-from serfd.gossip.questions import Question
 
-TOPIC: Final = "/resources"
-"""Takes the place of a plugin's name in the questions."""
-ATTEMPTS = 5
-INTERVAL = 0.25
-"""Seconds after which a question is sent again."""
+ANSWER_TIME = 1.25
+"""Seconds after which a member counts as silent."""
 PART_SIZE = 1000
 """Bytes of reports in one answer, which then fits into a packet."""
 REPORTS_SIZE_MAX = 1 << 20
@@ -30,28 +27,11 @@ ASKED_AT_ONCE_MAX = 64
 READERS_MAX = 16
 """Members that can read a node's reports at the same time, if these need several packets."""
 
-T = TypeVar("T")
 
-
-class Asker(Protocol):
+class Asker(Carrier, Protocol):
     """What is needed of the `Agent`."""
 
-    reactor: Any
     random: Any
-
-    def ask_member(self, plugin: str, question: Question) -> None:
-        """Send a question."""
-
-    def answer_member(self, question: Question, answer: bytes) -> None:
-        """Answer one."""
-
-    def follow_questions(
-        self,
-        plugin: str,
-        asked: Callable[[Question], None],
-        answered: Callable[[Question, bytes | None], None],
-    ) -> Callable[[], None]:
-        """Get questions and answers."""
 
 
 class Ask(Struct, frozen=True, array_like=True):
@@ -73,6 +53,9 @@ class _Part(Struct, array_like=True):
     content: bytes
 
 
+_TOPIC = Topic("/resources", Ask, _Part)
+
+
 class Survey(NamedTuple):
     """The answers of several members."""
 
@@ -81,19 +64,14 @@ class Survey(NamedTuple):
     older: list[str]
 
 
-class _SilentError(Exception):
-    """The member has sent no answer, or none that can be read."""
-
-
 class ResourceQuestions:
-    """Repeats questions that get lost, and puts long answers together."""
+    """Splits long answers into parts that fit a packet, and puts them together again."""
 
     def __init__(self, agent: Asker, name: str, reply: Callable[[Ask], Sequence[Report]]) -> None:
         """`reply` returns the reports of this node, whose name is `name`."""
         self._agent, self._name, self._reply = agent, name, reply
-        self._waiting: dict[Question, Deferred[bytes | None]] = {}
         self._being_read: BoundedMap[tuple[str, int], bytes] = BoundedMap(READERS_MAX)
-        agent.follow_questions(TOPIC, self._asked, self._answered)
+        asking.answer(agent, _TOPIC, self._part_for)
 
     async def survey(self, members: Iterable[str], ask: Ask) -> Survey:
         """Ask members for their reports."""
@@ -101,15 +79,15 @@ class ResourceQuestions:
 
         async def ask_each() -> None:
             for member in remaining:
-                try:
-                    reports = await self._reports_of(member, ask)
-                except _SilentError:
-                    result.silent.append(member)
-                    continue
-                if reports is None:
-                    result.older.append(member)
-                else:
-                    result.reports[member] = reports
+                match await self._reports_of(member, ask):
+                    case NoAnswer.SILENT:
+                        result.silent.append(member)
+                    case NoAnswer.TOO_OLD:
+                        result.older.append(member)
+                    case NoAnswer.ABSENT:
+                        result.reports[member] = ()
+                    case reports:
+                        result.reports[member] = reports
 
         askers = [Deferred.fromCoroutine(ask_each()) for _ in range(ASKED_AT_ONCE_MAX)]
         try:
@@ -118,72 +96,29 @@ class ResourceQuestions:
             error.subFailure.raiseException()
         return result
 
-    async def _reports_of(self, member: str, ask: Ask) -> Sequence[Report] | None:
+    async def _reports_of(self, member: str, ask: Ask) -> Sequence[Report] | NoAnswer:
         if member == self._name:
             return self._reply(ask)
         serial, content = self._agent.random.getrandbits(48), b""
-        try:
-            while True:
-                payload = _pack(msgspec.structs.replace(ask, serial=serial, offset=len(content)))
-                answer = await self._exchange(Question(member, payload))
-                if not answer:
-                    return None if answer is None else ()
-                part = _unpack(answer, _Part)
-                content += part.content
-                if len(content) >= part.total or not part.content:
-                    return _unpack(content, list[Report])
-        except ValueError:
-            raise _SilentError from None
+        while True:
+            question = replace(ask, serial=serial, offset=len(content))
+            part = await asking.ask(self._agent, member, _TOPIC, question, timeout=ANSWER_TIME)
+            if isinstance(part, NoAnswer):
+                return part
+            content += part.content
+            if len(content) >= part.total or not part.content:
+                try:
+                    return asking.unpack(content, list[Report])
+                except ValueError:
+                    return NoAnswer.SILENT
 
-    async def _exchange(self, question: Question) -> bytes | None:
-        answer: Deferred[bytes | None] = Deferred()
-        self._waiting[question] = answer
-        later = self._agent.reactor.callLater
-        timers = [
-            later(attempt * INTERVAL, self._agent.ask_member, TOPIC, question)
-            for attempt in range(ATTEMPTS)
-        ]
-        timers.append(later(ATTEMPTS * INTERVAL, answer.errback, _SilentError()))
-        try:
-            return await answer
-        finally:
-            self._waiting.pop(question, None)
-            for timer in timers:
-                if timer.active():
-                    timer.cancel()
-
-    def _answered(self, question: Question, answer: bytes | None) -> None:
-        if (waiting := self._waiting.pop(question, None)) is not None:
-            waiting.callback(answer)
-
-    def _asked(self, question: Question) -> None:
-        try:
-            ask = _unpack(question.payload, Ask)
-        except ValueError:
-            return
-        reader = (question.member, ask.serial)
+    def _part_for(self, member: str, ask: Ask) -> _Part | NoAnswer:
+        reader = (member, ask.serial)
         content = self._being_read.get(reader)
         if content is None:
-            if ask.offset:
-                return  # the rest of other reports would not fit the parts that the reader has
-            content = _pack(self._reply(ask))
+            if ask.offset:  # the rest of other reports would not fit the parts that the reader has
+                return NoAnswer.SILENT
+            content = asking.pack(self._reply(ask))
             if len(content) > PART_SIZE:
                 self._being_read[reader] = content
-        part = _Part(len(content), content[ask.offset : ask.offset + PART_SIZE])
-        self._agent.answer_member(question, _pack(part))
-
-
-def _pack(value: object) -> bytes:
-    """Unlike msgspec's own encoder, this one takes names that are not UTF-8."""
-    plain = msgspec.to_builtins(value, builtin_types=(bytes,))
-    packed: bytes = msgpack.packb(plain, unicode_errors="surrogateescape")
-    return packed
-
-
-def _unpack(packed: bytes, kind: type[T]) -> T:
-    """Raises ValueError."""
-    try:
-        plain = msgpack.unpackb(packed, unicode_errors="surrogateescape")
-        return msgspec.convert(plain, kind, builtin_types=(bytes,))
-    except (msgpack.UnpackException, msgspec.MsgspecError, TypeError) as error:
-        raise ValueError(error) from None
+        return _Part(len(content), content[ask.offset : ask.offset + PART_SIZE])

@@ -105,7 +105,7 @@ class Resources:
         return self._is_drained
 
     def set_drained(self, *, is_drained: bool) -> None:
-        """Begin or end that."""
+        """Start or stop handing this node's resources to other candidates."""
         if is_drained is not self._is_drained:
             self._is_drained = is_drained
             running = {each for each, report in self._reports.items() if report.state != RELEASED}

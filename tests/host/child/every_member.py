@@ -12,10 +12,11 @@ from twisted.internet.protocol import Factory
 from twisted.protocols.wire import Echo
 
 from serfd.gossip.leases.votes import Ballot
-from serfd.hooks import HttpAnswer, HttpRequest, NodeProblem, Selection, hookimpl
+from serfd.hooks import HttpAnswer, HttpRequest, NodeProblem, Selection, Topic, hookimpl
 
 KEY, OTHER_KEY = "A" * 22 + "==", "B" * 21 + "A=="
 BALLOT = Ballot(b"key", 7, 1, 1.0)
+TOPIC = Topic("count", list[str], dict[str, int])
 
 USES = {
     "name plugin version hook_timeout": lambda a: (a.name, a.plugin, a.version, a.hook_timeout),
@@ -56,6 +57,9 @@ USES = {
             lambda question: a.answer_member(question, b"yes"), lambda _, answer: note(answer)
         ),
         lambda: a.ask_member("n1", b"really?"),
+    ),
+    "ask answer": lambda a: (
+        a.answer(TOPIC, lambda member, words: {member: len(words)}) and a.ask("n1", TOPIC, ["a"])
     ),
     "resources": lambda a: a.resources.survey(),
     "install_key": lambda a: a.install_key(OTHER_KEY),

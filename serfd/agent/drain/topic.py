@@ -1,0 +1,26 @@
+"""`DRAINS`: the topic of the questions about drains, which every daemon answers."""
+
+import logging
+
+from serfd.agent.asking import Encoding, Topic
+from serfd.errors import WireError
+from serfd.wire import drain_messages as wire
+
+_log = logging.getLogger("serfd.services")
+
+
+def _encode(message: wire.Message | None) -> bytes:
+    return b"" if message is None else wire.encode(message)
+
+
+def _decode(payload: bytes) -> wire.Message | None:
+    try:
+        return wire.decode(payload)
+    except WireError as error:
+        _log.debug("ignoring %s", error)
+        return None
+
+
+_MESSAGES = Encoding(_encode, _decode)
+DRAINS = Topic("~drain", _MESSAGES, _MESSAGES)
+"""No plugin can have this name. None stands for a message of a kind that this release lacks."""
