@@ -6,6 +6,7 @@ PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3; 
 BIN := .venv/bin
 # The latest release.
 RELEASE ?= 1c5f72d9
+# The newest Python that serfd supports. If it is empty, the stages that need it are left out.
 NEWEST ?= $(or $(wildcard build/python/bin/python),python3.14)
 # Where the Debian package gets its Python libraries: `own` or `debian`.
 LIBRARIES ?= own
@@ -24,9 +25,9 @@ FEW_EXAMPLES = --hypothesis-profile fast
 
 # The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time.
 TEST_STAGES = test-fast+static test-daemons
-CI_STAGES = $(TEST_STAGES) test-slow test-regressions lowest+newest test-programs
-ALL_STAGES = $(CI_STAGES) test-series sim+sweep lowest-rest+newest-rest wheel test-release test-system \
-	test-systemd
+CI_STAGES = $(TEST_STAGES) test-slow test-regressions lowest$(and $(NEWEST),+newest) test-programs
+ALL_STAGES = $(CI_STAGES) test-series sim+sweep lowest-rest$(and $(NEWEST),+newest-rest) wheel \
+	test-release test-system test-systemd
 
 # What `make ci` takes from the long tests. `make test-all` runs the others.
 REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
