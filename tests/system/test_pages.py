@@ -95,6 +95,21 @@ def test_services(reader: Reader) -> None:
     reader.follow("services.md", skipped={}, here={"systemctl restart web": "touch health"})
 
 
+def test_removing_hosts(reader: Reader) -> None:
+    for number in (1, 2, 3):
+        reader.start(f"web{number}", f"10.0.0.{number + 6}", 'profile = "local"\n')
+    reader.type("kill -9 $(cat web3.pid)")
+    reader.see("$ serfctl members -status failed | cut -c -4\nweb3\n")
+    on_web2 = "SERF_RPC_ADDR=10.0.0.8:7373 serfctl"
+    reader.follow(
+        "hosts.md",
+        here={"serfctl maint": f"{on_web2} maint", "serfctl leave": f"{on_web2} leave"}
+        | {"systemctl": ":"},
+        skipped={"serfctl init": "test_production runs the same commands"},
+    )
+    reader.see("$ serfctl members | awk '{print $1, $3}' | sort\nweb1 alive\nweb2 left\n")
+
+
 def test_encryption(reader: Reader) -> None:
     reader.env["OLD"] = key = "AAECAwQFBgcICQoLDA0ODw=="
     reader.start("web1", "10.0.0.7", f'encrypt_key = "{key}"\n')
@@ -120,6 +135,7 @@ def test_http(reader: Reader) -> None:
     reader.follow(
         "plugins/http.md",
         skipped={
+            "ssh -N": "needs a laptop; plugins/test_http_access.py has the name `localhost`",
             "$ curl '127.0.0.1:7380/v1/members?status=alive&near=": "distances decide the order",
             "$ curl '127.0.0.1:7380/v1/members?tag=role:web&fields=name&index": "waits 5 minutes",
             "$ curl -N 127.0.0.1:7380/v1/events": "does not end: plugins/test_http_events.py",
