@@ -2,7 +2,8 @@
 
 The next owner knows nothing of them and would reset them, with the requests that they carry. So
 this machine first ignores new connections, whose clients try again a second later and then reach
-the next owner, and waits for the others.
+the next owner, and waits for the others. Those to a container's published port are only forwarded
+here, and count too.
 """
 
 import math
@@ -10,14 +11,19 @@ from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
+from twisted.python.failure import Failure
+
 from serfd.hooks import Agent, HolderError, run_command
+
+from . import conntrack
 
 LOOK_INTERVAL: Final = 0.05
 """Seconds between two looks at the connections."""
 PROGRAM_TIME_MAX: Final = 0.5
 """Seconds for each of the last two programs, which may run when `linger` has passed."""
 
-# The element expires by itself, so a serfd that is killed meanwhile blocks nothing for good.
+# The element expires by itself, so a serfd that is killed meanwhile blocks nothing for good. The
+# chains come before connection tracking (-200), and so before DNAT rewrites the address.
 _RULES: Final = """
 table inet {table}
 delete table inet {table}
@@ -26,8 +32,12 @@ table inet {table} {{
         type ipv{version}_addr; flags timeout;
         elements = {{ {ip} timeout {seconds}s }}
     }}
-    chain input {{
-        type filter hook input priority -10;
+    chain from_others {{
+        type filter hook prerouting priority -300;
+        {family} daddr @moving tcp flags & (syn | ack) == syn drop
+    }}
+    chain from_here {{
+        type filter hook output priority -300;
         {family} daddr @moving tcp flags & (syn | ack) == syn drop
     }}
 }}
@@ -48,6 +58,9 @@ class Linger:
             "src", source,
         )  # fmt: skip
         self._is_blocking = False
+        self._forwarded: Sequence[bytes] = ()
+        """The forwarded connections at the last look."""
+        self._is_blind = False
 
     async def wait(self, seconds: float, close_connections: str | tuple[str, ...]) -> None:
         """Return when no connection is left, or after `seconds`."""
@@ -64,16 +77,16 @@ class Linger:
         try:
             await self._run(("nft", "-f", "-"), left(), stdin=rules)
             self._is_blocking = True
-            if await self._run(("ss", *self._open), left()):
+            if await self._has_connections(left()):
                 await run_command(agent, self._name, close_connections, left())
         except HolderError as error:
             self._failed(error)
         try:
-            while self._is_blocking and await self._run(("ss", *self._open), PROGRAM_TIME_MAX):
+            while self._is_blocking and await self._has_connections(PROGRAM_TIME_MAX):
                 if agent.reactor.seconds() >= deadline:
                     # While the address is still here, so that idle clients learn of it at once.
                     agent.logger.warning("%s: resetting the connections that remain", self._name)
-                    await self._run(("ss", "--kill", *self._open), PROGRAM_TIME_MAX)
+                    await self._end_connections()
                     return
                 await agent.sleep(LOOK_INTERVAL)
         except HolderError as error:
@@ -84,6 +97,33 @@ class Linger:
         if self._is_blocking:
             argv = ("nft", "delete", "table", "inet", self._table)
             _ = self._agent.run(argv, timeout=PROGRAM_TIME_MAX).addErrback(lambda _: None)
+
+    async def _has_connections(self, timeout: float) -> bool:
+        """Raises HolderError."""
+        agent = self._agent
+        looking = agent.in_thread(conntrack.forwarded, self._ip).addTimeout(timeout, agent.reactor)
+        _ = looking.addCallbacks(self._found, self._not_found)
+        sockets = await self._run(("ss", *self._open), timeout)
+        await looking
+        return bool(sockets or self._forwarded)
+
+    async def _end_connections(self) -> None:
+        """Raises HolderError."""
+        agent = self._agent
+        # Their end will not pass here, so for days every later move would wait for them.
+        forgetting = agent.in_thread(conntrack.forget, self._ip, self._forwarded)
+        _ = forgetting.addTimeout(PROGRAM_TIME_MAX, agent.reactor).addErrback(lambda _: None)
+        await self._run(("ss", "--kill", *self._open), PROGRAM_TIME_MAX)
+        await forgetting
+
+    def _found(self, forwarded: Sequence[bytes]) -> None:
+        self._forwarded = forwarded
+
+    def _not_found(self, failure: Failure) -> None:
+        """The last look stands, and the sockets are still waited for."""
+        if not self._is_blind:
+            self._is_blind = True
+            self._failed(HolderError(f"cannot list forwarded connections: {failure.value!r}"))
 
     def _failed(self, error: HolderError) -> None:
         self._agent.logger.error("%s: linger: %s", self._name, error)

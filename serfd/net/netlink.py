@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 
 _MESSAGE = struct.Struct("=LHHLL")
 _ATTRIBUTE = struct.Struct("=HH")
+_NETLINK_ROUTE = 0
 _ERROR, _DONE = 2, 3
 _REQUEST, _ACK, _DUMP = 0x1, 0x4, 0x300
 _ANSWER_MAX = 1 << 16
@@ -15,12 +16,18 @@ _ANSWER_MAX = 1 << 16
 
 
 def netlink_request(
-    kind: int, head: bytes, attributes: Mapping[int, bytes] = {}, *, flags: int = _DUMP
+    kind: int,
+    head: bytes,
+    attributes: Mapping[int, bytes] = {},
+    *,
+    flags: int = _DUMP,
+    protocol: int = _NETLINK_ROUTE,
 ) -> list[tuple[bytes, dict[int, bytes]]]:
     """Send a request of rtnetlink(7); return the head and the attributes of each entry.
 
     `kind` is an RTM_ number and `head` its structure, such as ifaddrmsg. `flags` are NLM_F_ bits;
-    the default asks for all entries. Raises OSError.
+    the default asks for all entries. Another `protocol` of netlink(7) has its own numbers and
+    structures. Raises OSError.
     """
     body = head
     for number, value in attributes.items():
@@ -28,7 +35,7 @@ def netlink_request(
         body += _ATTRIBUTE.pack(size, number) + value + bytes(-size % 4)
     header = _MESSAGE.pack(_MESSAGE.size + len(body), kind, flags | _REQUEST | _ACK, 0, 0)
     entries: list[tuple[bytes, dict[int, bytes]]] = []
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:
         kernel.send(header + body)
         while True:
             for what, entry in _frames(_MESSAGE, kernel.recv(_ANSWER_MAX)):

@@ -2,10 +2,13 @@
 
 import signal
 import socket
+from contextlib import closing
+from ipaddress import ip_address
 
 import pytest
 
-from tests.system.hosts import switch
+from plugins.vip.conntrack import forwarded
+from tests.system.hosts import Host, switch
 from tests.system.processes import LIMIT, until
 from tests.system.test_vip import ADDRESS, ADDRESS_6, nodes, start
 
@@ -53,3 +56,51 @@ def test_old_connections_end_first_and_new_ones_reach_the_next_owner(
                 old.recv(1)
         new_server.accept()[0].close()
     until("the rule is gone", lambda: not first.host.run("nft", "list", "tables"))
+
+
+@pytest.fixture
+def container(nodes):
+    """A network behind the first host, which publishes its port 80 as the engines do."""
+    host = nodes[0].host
+    with closing(Host()) as inner:
+        host.ip(f"link add inner up type veth peer name eth0 netns {inner.pid}")
+        inner.ip("link set eth0 up")
+        for outer, own, size in (("172.17.0.1", "172.17.0.2", 24), ("fd17::1", "fd17::2", 64)):
+            family, flags = ("ip6", "nodad") if ":" in own else ("ip", "")
+            host.ip(f"addr add {outer}/{size} dev inner {flags}")
+            inner.ip(f"addr add {own}/{size} dev eth0 {flags}")
+            inner.ip(f"route add default via {outer}")
+            rule = "type nat hook prerouting priority -100; "
+            rule += f"fib daddr type local tcp dport 80 dnat to {own};"
+            host.run("nft", f"table {family} published {{ chain in {{ {rule} }}; }}")
+        settings = "/proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"
+        host.run("sh", "-c", f"echo 1 | tee {settings}")
+        yield inner
+
+
+@pytest.mark.parametrize(("address", "is_closed"), [(ADDRESS_6, True), (ADDRESS, False)])
+def test_connections_to_a_published_port_count_too(nodes, container, tmp_path, address, is_closed):
+    first, second, client = nodes
+    asked = tmp_path / "asked"
+    start(
+        [first, second], address, lifetime="20s", linger="9s" if is_closed else "2s",
+        close_connections=["touch", str(asked)],
+    )  # fmt: skip
+    with (
+        container.call(listener) as old_server,
+        second.host.call(listener) as new_server,
+        client.host.call(connect, address) as old,
+        old_server.accept()[0] as served,
+        client.host.call(socket.socket, old.family) as new,
+    ):
+        first.agent.signal(signal.SIGUSR2)
+        until("the server is asked to close its connections", asked.exists)
+        new.setblocking(False)
+        new.connect_ex((address, 80))
+        if is_closed:
+            served.sendall(b"answer")
+            served.close()
+            assert old.makefile("rb").read() == b"answer"
+        new_server.accept()[0].close()
+        assert ("resetting the connections" in first.agent.log()) != is_closed
+        until("none is tracked", lambda: not first.host.call(forwarded, ip_address(address)))

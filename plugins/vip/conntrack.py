@@ -1,0 +1,78 @@
+"""The connections that this machine forwards from an address, as to a container's published port.
+
+They have no socket here, so only the kernel's connection tracking knows them. The numbers are those
+of linux/netfilter/nfnetlink_conntrack.h. A large table takes a while: call these in a thread.
+"""
+
+import errno
+import socket
+import struct
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address
+
+from serfd.hooks import netlink_request
+
+_NETLINK_NETFILTER = 12
+_GET, _DELETE = 0x101, 0x102
+_ATTRIBUTE = struct.Struct("=HH")
+_NESTED = 0x8000
+_TUPLE_ORIG, _STATUS, _PROTOINFO, _STATUS_MASK = 1 | _NESTED, 3, 4 | _NESTED, 26
+_TUPLE_IP = _PROTOINFO_TCP = 1 | _NESTED
+_DESTINATION = {4: 2, 6: 4}
+"""By the version of IP."""
+_TCP_STATE, _TCP_FLAGS_REPLY = 1, 5
+_SYN_RECV, _CLOSE_WAIT, _LAST_ACK = 2, 5, 6
+_HAS_CLOSED_FIRST = 0x04
+_DST_NAT = 0x20
+
+
+def forwarded(ip: IPv4Address | IPv6Address) -> list[bytes]:
+    """Return a key for each open TCP connection to `ip` that DNAT sends on. Raises OSError."""
+    only_dnat = dict.fromkeys((_STATUS, _STATUS_MASK), _DST_NAT.to_bytes(4))  # since Linux 5.15
+    try:
+        entries = netlink_request(_GET, _head(ip), only_dnat, protocol=_NETLINK_NETFILTER)
+    except OSError as error:
+        if error.errno in (errno.EPROTONOSUPPORT, errno.EINVAL):
+            return []  # a kernel without this interface
+        raise
+    return [
+        entry[_TUPLE_ORIG]
+        for _, entry in entries
+        if int.from_bytes(entry[_STATUS]) & _DST_NAT
+        and _inside(entry, _TUPLE_ORIG, _TUPLE_IP)[_DESTINATION[ip.version]] == ip.packed
+        and _is_open(_inside(entry, _PROTOINFO, _PROTOINFO_TCP))
+    ]
+
+
+def forget(ip: IPv4Address | IPv6Address, keys: Iterable[bytes]) -> None:
+    """Stop tracking these connections, if they still exist."""
+    for key in keys:
+        with suppress(OSError):
+            original = {_TUPLE_ORIG: key}
+            netlink_request(_DELETE, _head(ip), original, flags=0, protocol=_NETLINK_NETFILTER)
+
+
+def _is_open(tcp: Mapping[int, bytes]) -> bool:
+    """A connection is over once the client has acknowledged the server's end, as in FIN-WAIT-2."""
+    if not tcp:
+        return False
+    state = tcp[_TCP_STATE][0]
+    if state == _CLOSE_WAIT:
+        return not tcp[_TCP_FLAGS_REPLY][0] & _HAS_CLOSED_FIRST
+    return _SYN_RECV <= state <= _LAST_ACK
+
+
+def _head(ip: IPv4Address | IPv6Address) -> bytes:
+    return bytes([socket.AF_INET6 if ip.version == 6 else socket.AF_INET, 0, 0, 0])
+
+
+def _inside(attributes: Mapping[int, bytes], *path: int) -> Mapping[int, bytes]:
+    """Return the attributes that are nested at `path`; none if it is missing."""
+    for step in path:
+        rest, found = attributes.get(step, b""), {}
+        while rest:
+            size, kind = _ATTRIBUTE.unpack_from(rest)
+            found[kind], rest = rest[_ATTRIBUTE.size : size], rest[size + 3 & ~3 :]
+        attributes = found
+    return attributes
