@@ -399,13 +399,12 @@ class Template:
         catalog, found = self._catalog(), []
         for backend in self._backends.of(instances, default_port):
             member, service = backend.instance.member, backend.instance.service
-            has_several = len(catalog.services_of(member, service.name)) > 1
-            label = f"{member.name}:{service.id}" if has_several else member.name
+            if len(catalog.services_of(member, service.name)) > 1:
+                label = self._words.word(f"{member.name}:{service.id}", (member.name, service.id))
+            else:
+                label = self._words.word_for_instance(member.name, service.id)
             found.append(one := ShownInstance(backend.instance, backend.weight))
-            one.update(
-                host=backend.ip, port=backend.port, address=backend.address,
-                label=self._words.word(label, key=(member.name, service.id)),
-            )  # fmt: skip
+            one.update(host=backend.ip, port=backend.port, address=backend.address, label=label)
         return found
 
     def _is_port(self, value: object) -> bool:
@@ -489,6 +488,13 @@ class Words:
     def __init__(self) -> None:
         self._words: dict[Hashable, str] = {}
         self._taken: set[str] = set()
+        self._named_after: dict[str, str] = {}
+        """By member, the id of the instance that has the member's own word."""
+
+    def word_for_instance(self, member: str, instance: str) -> str:
+        """Return the member's word; for its instances after the first, that word with a number."""
+        is_first = self._named_after.setdefault(member, instance) == instance
+        return self.word(member, None if is_first else (member, instance))
 
     def word(self, value: str, key: Hashable = None) -> str:
         """The filter `word`: replace all but letters, digits, `_`, `.`, `:`, `-` by `_`.

@@ -2,6 +2,7 @@
 
 import http.client
 import re
+import select
 import socket
 from collections import Counter
 from contextlib import suppress
@@ -16,12 +17,14 @@ from serfd.toolkit.host_names import HostNames
 from tests.interop import load_balancers
 from tests.interop.load_balancers import haproxy, nginx
 from tests.plugins.values import bundled, member
-from tests.system.processes import run, until
+from tests.system.processes import LIMIT, run, until
 
 pytestmark = pytest.mark.interop("haproxy", "nginx")
 
 TUTORIAL = Path(__file__).parents[2] / "docs/tutorial.md"
 ODD = ("a b", "a_b", "x" * 255, "#", "{{ 1 }}", "};", '"', "$HOME", "\\", "é", "'")
+KEY, ACCEPT = b"dGhlIHNhbXBsZSBub25jZQ==\r\n", b"s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"
+"""The example of a WebSocket's handshake in RFC 6455."""
 
 
 def getaddrinfo(name, port, **options):
@@ -110,6 +113,54 @@ def test_requests_are_shared_by_weight(make, tmp_path):
         servers.end()
     assert 15 <= shares[light["id"]] <= 25
     assert shares[light["id"]] + shares[heavy["id"]] == 80
+
+
+def test_a_server_has_its_members_name_on_the_balancer_itself_too(tmp_path):
+    balancer = haproxy(tmp_path)
+    written(balancer, [host("first", 9, {"port": 80}), host("second", 2, {"port": 80})])
+    assert re.findall(r"^ +server (\S+)", balancer.target.read_text(), re.M) == ["first", "second"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("make", [haproxy, nginx])
+def test_a_websocket_outlasts_the_timeouts_of_requests(make, tmp_path):
+    balancer = make(tmp_path)
+    short = {"timeout client 30s": "timeout client 1s", "timeout server 30s": "timeout server 1s"}
+    if make is nginx:
+        short = {"http {": "http {\n    proxy_read_timeout 1s;"}
+    balancer.changes = {**balancer.changes, **short}
+    upgrade = b"Upgrade: websocket\r\nConnection: upgrade\r\n"
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(LIMIT)
+        written(
+            balancer, [host("n1", 1, {"port": server.getsockname()[1], "address": "127.0.0.1"})]
+        )
+        with balancer.running(), until("it listens", lambda: connected(balancer)) as client:
+            client.sendall(
+                b"GET / HTTP/1.1\r\nHost: a\r\nSec-WebSocket-Key: " + KEY + upgrade + b"\r\n"
+            )
+            request = b""
+            while not request:  # HAProxy's checks send nothing
+                served = server.accept()[0]
+                with suppress(ConnectionResetError):
+                    request = served.recv(9999)
+                if not request:
+                    served.close()
+            with served:
+                assert {*upgrade.lower().split(b"\r\n")} <= {*request.lower().split(b"\r\n")}
+                served.sendall(
+                    b"HTTP/1.1 101 OK\r\nSec-WebSocket-Accept: " + ACCEPT + upgrade + b"\r\n"
+                )
+                assert client.recv(9999).startswith(b"HTTP/1.1 101")
+                assert not select.select([client], [], [], 1.5)[0], "it was closed"
+                served.sendall(b"frame")
+                assert client.recv(9) == b"frame"
+
+
+def connected(balancer):
+    with suppress(ConnectionRefusedError):
+        return socket.create_connection(("127.0.0.1", balancer.port), LIMIT)
+    return None
 
 
 def test_nginx_ends_connections_with_a_response_while_a_reload_is_announced(tmp_path):

@@ -280,6 +280,12 @@ def test_the_examples_render(path):
     assert "web_1_2" in text
 
 
+def test_one_instance_shares_its_members_word_and_labels_stay_unique(render):
+    host = replace(member("a", 2, {}), services=tuple(Service(id=n, name=n, port=1) for n in "xy"))
+    labels = "{% for each in (services.x + services.y) | backends %} {{ each.label }}{% endfor %}"
+    assert render("{{ members[0].name | word }}" + labels, host) == "a a a_2"
+
+
 @pytest.mark.parametrize(
     ("healths", "weights", "backends"),
     [
