@@ -189,17 +189,17 @@ class Plugin:
         self._agent.logger.warning("%d user events were dropped and will not be posted", count)
 
     async def _happened(self, event: str, what: Sequence[Member] | UserEvent) -> None:
-        subjects = [what] if isinstance(what, UserEvent) else what
-        if not self._is_wanted(event, subjects[0]):
+        if isinstance(what, UserEvent):
+            if not self._is_wanted(event, what):
+                return
+        elif not (what := [each for each in what if self._is_wanted(event, each)]):
             return
         if self._once is not None:
-            await self._once.delivered(event, subjects)
-        elif isinstance(what, UserEvent):
-            await self._post(event, what)
-        elif self._format.is_per_member:
+            await self._once.delivered(event, [what] if isinstance(what, UserEvent) else what)
+        elif self._format.is_per_member and not isinstance(what, UserEvent):
             await self._post_each(event, what)
-        elif members := self._format.news(event, what):
-            await self._post(event, members)
+        else:
+            await self._post(event, what)
 
     async def _post_each(self, event: str, members: Sequence[Member]) -> None:
         """Post one member, and get the event again for the next: each has a whole hook's time."""
@@ -222,10 +222,10 @@ class Plugin:
             raise
 
     def _is_wanted(self, event: str, subject: Member | UserEvent) -> bool:
-        if self._alerts is not None and event != "user":
+        if self._alerts is not None and isinstance(subject, Member):
             # Whoever wants alerts wants them resolved.
             is_raised = not {"*", "member-failed"}.isdisjoint(self._settings.events)
-            return is_raised and event in alerts.EVENTS
+            return is_raised and event in alerts.EVENTS and self._alerts.is_news(event, subject)
         name = subject.name if isinstance(subject, UserEvent) else ""
         return not {"*", event, f"{event}:", f"{event}:{name}"}.isdisjoint(self._settings.events)
 

@@ -11,6 +11,7 @@ lists the members that have failed.
 
 import math
 import re
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from serfd.hooks import (
 )
 
 from .formats import Format, encode, text_of, timestamp
+from .ledger import renew
 from .reports import Report
 from .sentences import lines_of, plain, tags_of
 
@@ -75,6 +77,10 @@ class Alerts(Format):
         self._timeout = timeout
         self._raised: dict[str, Raised] = {}
         """By the name of the member, as it is gossiped."""
+        self._failed: set[str] = set()
+        """The members whose failure this node knows of, whoever has reported it."""
+        self._ends: OrderedDict[tuple[str, float | None], None] = OrderedDict()
+        """The name and `since` of the members that have returned or left after such a failure."""
         self._file = StateFile(None, self._stored, agent.in_thread, agent.reactor)
         self._due = math.inf
         """When the next repetition begins."""
@@ -98,6 +104,7 @@ class Alerts(Format):
             self._raised = self._file.load(_parse) or {}
             for alert in self._raised.values():
                 alert.is_listed = False
+        self._failed = {each.name for each in agent.members(status=Status.FAILED)}
         agent.follow(self._arrived)
         self._repeat_after(CHANGE_DELAY)
 
@@ -110,15 +117,14 @@ class Alerts(Format):
         await self._file.stop()
         self._file.problem.set(None)
 
-    def news(self, event: str, members: Sequence[Member]) -> Sequence[Member]:
-        """A node that starts has not seen the return of the members that it meets."""
-        if event != "member-join":
-            return members
-        return [
-            each
-            for each in members
-            if each.since is not None or each.name == self.node or each.name in self._raised
-        ]
+    def is_news(self, event: str, member: Member) -> bool:
+        """Whether a change raises an alert, or resolves one that this node or another has raised.
+
+        Alertmanager notifies of each resolved alert that is new to it, even one that never fired.
+        """
+        if event == "member-failed" or member.status is Status.FAILED:
+            return True
+        return member.name in self._raised or (member.name, member.since) in self._ends
 
     def body(self, report: Report) -> bytes:
         """Return the alerts of an event, and note those that must be repeated."""
@@ -182,8 +188,15 @@ class Alerts(Format):
     # Repetitions.
 
     def _arrived(self, event: object) -> None:
-        members = event.members if isinstance(event, MemberEvent) else ()
-        if any(member.name in self._raised for member in members):
+        if not isinstance(event, MemberEvent):
+            return
+        for member in event.members:
+            if event.name == "member-failed":
+                self._failed.add(member.name)
+            elif event.name in EVENTS and member.name in self._failed:
+                self._failed.remove(member.name)
+                renew(self._ends, (member.name, member.since), None)
+        if any(member.name in self._raised for member in event.members):
             self._repeat_after(CHANGE_DELAY)
 
     def _repeat_after(self, delay: float) -> None:

@@ -2,11 +2,10 @@
 
 import json
 from base64 import b64encode
-from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from serfd.hooks import Member, UserEvent, readable
+from serfd.hooks import Instance, Member, UserEvent, readable
 
 from .reports import Report
 
@@ -21,10 +20,6 @@ class Format:
         self.node = node
         """The name of the node that reports."""
 
-    def news(self, event: str, members: Sequence[Member]) -> Sequence[Member]:
-        """Return the members whose change is worth a post."""
-        return members
-
     def body(self, report: Report) -> bytes:
         """Return the body for an attempt that is made now."""
         return encode(fields_of(report, self.node))
@@ -37,17 +32,25 @@ def fields_of(report: Report, node: str) -> dict[str, Any]:
         event = report.what
         payload = {"payload": b64encode(event.payload).decode(), "text": text_of(event)}
         return {**fields, "name": event.name, "ltime": event.ltime, **payload}
-    members = [
-        {
-            "name": member.name,
-            "ip": member.ip,
-            "port": member.port,
-            "tags": dict(member.tags),
-            "status": member.status.text,
-        }
-        for member in report.what
-    ]
-    return {**fields, "members": members}
+    return {**fields, "members": [_member(member) for member in report.what]}
+
+
+def _member(member: Member) -> dict[str, Any]:
+    fields: dict[str, Any] = {
+        "name": member.name,
+        "ip": member.ip,
+        "port": member.port,
+        "tags": dict(member.tags),
+        "status": member.status.text,
+    }
+    if member.services:
+        fields["services"] = [_instance(Instance(member, each)) for each in member.services]
+    return fields
+
+
+def _instance(instance: Instance) -> dict[str, Any]:
+    service, address = instance.service, instance.address
+    return {"id": service.id, "name": service.name, "address": address, "health": instance.health}
 
 
 def encode(value: object) -> bytes:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TypeAlias
 
-from serfd.hooks import Member, UserEvent, is_printable
+from serfd.hooks import SERVICES_TAG, Instance, Member, Service, Status, UserEvent, is_printable
 
 from .formats import text_of
 from .reports import Report
@@ -16,6 +16,12 @@ VALUE_MAX = 200
 Quote: TypeAlias = Callable[[str], str]
 """Prepares a string that the members have chosen, so that it stays text."""
 
+HEALTH_WORDS = {
+    "passing": "passing",
+    "warning": "in warning",
+    "critical": "critical",
+    "maint": "in maintenance",
+}
 _VERBS = {
     "member-join": "has joined",
     "member-leave": "has left",
@@ -39,8 +45,14 @@ def lines_of(report: Report, quote: Quote) -> list[str]:
 
 
 def tags_of(member: Member) -> str:
-    """Return `dc=east, role=web`."""
-    return ", ".join(f"{tag}={value}" for tag, value in sorted(member.tags.items()))
+    """Return `dc=east, role=web`, without the tags that would mean nothing, or mislead.
+
+    The tag `health` covers only the checks of the whole node, and is stale once the node is gone.
+    """
+    tags = {tag: value for tag, value in member.tags.items() if tag != SERVICES_TAG}
+    if tags.get("health") == "passing" and (member.status is not Status.ALIVE or _unwell(member)):
+        del tags["health"]
+    return ", ".join(f"{tag}={value}" for tag, value in sorted(tags.items()))
 
 
 def plain(value: str) -> str:
@@ -64,4 +76,18 @@ def as_code(value: str) -> str:
 
 def _line(event: str, member: Member, quote: Quote) -> str:
     line = f"{quote(member.name)} ({member.address}) {_VERBS[event]}"
-    return f"{line}: {quote(tags_of(member))}" if member.tags else line
+    details = [tags_of(member)]
+    if event in ("member-join", "member-update"):
+        details.append(_services_of(member))
+    shown = "; ".join(map(quote, filter(None, details)))
+    return f"{line}: {shown}" if shown else line
+
+
+def _services_of(member: Member) -> str:
+    """Return `shop is critical`: the instances that do not pass, or else all."""
+    instances = [Instance(member, each) for each in _unwell(member) or member.services]
+    return ", ".join(f"{each.service.id} is {HEALTH_WORDS[each.health]}" for each in instances)
+
+
+def _unwell(member: Member) -> list[Service]:
+    return [each for each in member.services if each.health != "passing"]

@@ -65,6 +65,7 @@ class PluginAgent(ClusterAgent):
         self._topics = PluginTopics(agent, plugin)
         self._threads = PluginThreads(agent, plugin)
         self._ports: PluginPorts
+        self._unfinished: list[Callable[[], str]] = []
         self.reads: list[str] = []  # the `service` of each reader, for the host
         self.plugin = plugin
         """The plugin's name in the configuration: `notebook` for `[plugins.notebook]`."""
@@ -405,6 +406,19 @@ class PluginAgent(ClusterAgent):
         Each `topic` is a conversation of its own.
         """
         return self._agent.follow_questions(name_on_the_wire(self.plugin, topic), asked, answered)
+
+    def report_unfinished(self, work: Callable[[], str]) -> Callable[[], None]:
+        """Let the testing kit wait while `work()` names something, until the result is called."""
+
+        def begin() -> Callable[[], None]:
+            self._unfinished.append(work)
+            return partial(self._unfinished.remove, work)
+
+        return self._while_running(begin)
+
+    def unfinished(self) -> str:
+        """Name some work that goes on outside of hooks; empty if there is none."""
+        return next(filter(None, (work() for work in self._unfinished)), "")
 
     def at_stop(self, function: Callable[[], None]) -> Callable[[], None]:
         """Call a function when the running plugin's timers end, or the result is called."""

@@ -38,10 +38,10 @@ class SerfCluster:
 
     Methods for plugins and ports mean the node `n1`, unless `on` names another or several.
 
-    Each method lets time pass until every node knows of what it did and the plugins' hooks have
-    finished. A hook that fails meanwhile makes the method raise HookFailed. The methods raise
-    AssertionError if something does not happen in the time the protocol allows, and ValueError for
-    an invalid name or value.
+    Each method lets time pass until every node knows of what it did, the plugins' hooks have
+    finished, and generated files are written. A hook that fails meanwhile makes the method raise
+    HookFailed. The methods raise AssertionError if something does not happen in the time the
+    protocol allows, and ValueError for an invalid name or value.
     """
 
     def __init__(
@@ -395,7 +395,7 @@ class SerfCluster:
         self._wait.run(seconds)
 
     def settle(self) -> None:
-        """Let time pass until no command, message or hook is in progress."""
+        """Let time pass until no command, message, hook or generated file is in progress."""
         self._wait.settle()
 
     # Other nodes.

@@ -11,6 +11,7 @@ from serfd.errors import CommandError
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand
 from serfd.testing.log import HookFailed, PluginLog
+from serfd.testing.virtual_child import as_built
 from serfd.testing.virtual_daemon import VirtualDaemon
 
 __all__ = ["Waiter"]
@@ -48,7 +49,7 @@ class Waiter:
         self._raise_hook_failures()
 
     def settle(self) -> None:
-        """Let time pass until no command, message or hook is in progress."""
+        """Let time pass until no command, message, hook or generated file is in progress."""
         limit = self._longest_hook_timeout() + GRACE
         self.until(lambda: self._unrest() is None, "everything has settled", limit=limit)
 
@@ -118,6 +119,9 @@ class Waiter:
             if not daemon.reactor.is_held:
                 for busy in daemon.host.busy():
                     return f"{busy} is busy on {daemon.agent.name}"
+                for plugin in daemon.plugins:
+                    if work := as_built(plugin).agent.unfinished():
+                        return f"{plugin.name} is working on {work} on {daemon.agent.name}"
         return self._simulation.unrest
 
     def _raise_hook_failures(self) -> None:

@@ -42,6 +42,8 @@ VERIFY_INTERVAL = Seconds(30.0)
 """How often the file is compared with what was rendered."""
 RELOAD_RETRY = Backoff(first=1.0, longest=60.0)
 """The pauses after failed reloads."""
+AWAITED = Seconds(30.0)
+"""The testing kit does not wait for a file whose `wait` is longer than this."""
 OUTPUT_SHOWN_MAX = 350
 """Characters from the end of a failed check's or reload's output that `serfctl status` shows."""
 
@@ -178,6 +180,8 @@ class GeneratedFile:
         self._settings = _common(settings)
         self._render = render
         self._stop_timer: Callable[[], None] | None = None
+        self._is_retrying = False
+        """Whether that timer is for another attempt after a failure."""
         self._changed_since: float | None = None
         """The time of the first change that is not in the file yet and not being worked on."""
         self._work = _Work.NONE
@@ -200,6 +204,7 @@ class GeneratedFile:
             self._me.close,
             agent.on_trust_change(self._verify),  # which a reload of the daemon calls too
             agent.every(VERIFY_INTERVAL, self._verify),
+            agent.report_unfinished(self._unfinished),
         ]
         self._kept = self._new_kept_list()
         """The last trusted members in the file, which restore it while none is selected."""
@@ -309,8 +314,16 @@ class GeneratedFile:
             return self._edit.before
         return found
 
-    def _schedule(self, delay: float) -> None:
+    def _unfinished(self) -> str:
+        """Return the file's name while a change is on its way into it. A retry may never end."""
+        is_planned = self._stop_timer is not None and not self._is_retrying
+        is_soon = self._changed_since is None or self._settings.wait <= AWAITED
+        is_busy = self._work is not _Work.NONE or (is_planned and is_soon)
+        return self._settings.target if is_busy else ""
+
+    def _schedule(self, delay: float, *, is_retry: bool = False) -> None:
         self._cancel_timer()
+        self._is_retrying = is_retry
         self._stop_timer = self._agent.later(delay, self._start_work)
 
     def _cancel_timer(self) -> None:
@@ -363,7 +376,7 @@ class GeneratedFile:
             self._reader.run_succeeded(self._refusal if self._is_outdated else "", names)
         # A change that came in the meantime has set the timer already, to an earlier time.
         if retry is not None and self._stop_timer is None and self._work is not _Work.STOPPING:
-            self._schedule(retry)
+            self._schedule(retry, is_retry=True)
 
     # The content.
 

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 SETTLED = 60.0
 """Seconds, longer than any of these plugins waits before it writes."""
 
@@ -17,6 +19,26 @@ def test_hosts_lists_the_members_that_are_alive(serf_cluster, tmp_path):
     assert lines[0] == "127.0.0.1 localhost"
     named = {line.split()[1] for line in lines[1:] if not line.startswith("#")}
     assert named == {"n1", "n2", "n4"}
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_the_kit_waits_until_a_file_is_written_and_reloaded(serf_cluster, tmp_path, own_process):
+    target, copy = tmp_path / "hosts", tmp_path / "copy"
+    cluster = serf_cluster(2)
+    reload = ["cp", str(target), str(copy)]
+    cluster.load("hosts", target=target, wait="5s", reload=reload, own_process=own_process)
+    assert "n2" in copy.read_text()
+    cluster.join("n9")
+    assert "n9" in copy.read_text()
+
+
+def test_the_kit_waits_neither_for_retries_nor_for_a_long_wait(serf_cluster, tmp_path):
+    target = tmp_path / "hosts"
+    cluster = serf_cluster(2)
+    with cluster.errors_allowed():
+        cluster.load("hosts", target=target, wait="1h", wait_max="1h", reload=["false"])
+        cluster.join("n9")
+    assert cluster.now < 30
 
 
 def test_prometheus_sd_adds_new_members_with_their_ports(serf_cluster, tmp_path):

@@ -93,6 +93,19 @@ def test_a_leave_an_update_and_the_members_that_a_node_meets_raise_nothing(start
     assert {each["labels"]["member"] for each in firing.last.values()} <= {"n1", "n3"}
 
 
+@pytest.mark.parametrize("once", [False, True])
+def test_a_member_that_never_had_an_alert_resolves_none(start, receiver, once):
+    cluster, _, table = start(on=["n1", "n2", "n3", "n4"], once=once)
+    cluster.join("n5")
+    cluster.load("webhook", on="n5", **table)
+    cluster.leave("n3")
+    cluster.restart("n3")
+    cluster.leave("n4")
+    cluster.forget("n4")
+    cluster.run(10)
+    assert receiver.posts() == []
+
+
 def test_an_alert_arrives_after_its_post_was_given_up_and_after_a_restart_of_alertmanager(
     start, receiver
 ):

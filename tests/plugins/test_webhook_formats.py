@@ -6,11 +6,12 @@ import tomllib
 from urllib.parse import parse_qs
 
 import pytest
+from msgspec.structs import replace
 
 from plugins.webhook import posting, sentences
 from plugins.webhook.reports import Report
 from plugins.webhook.template import Template
-from serfd.hooks import ConfigError, Status, UserEvent
+from serfd.hooks import ConfigError, Service, Status, UserEvent
 from tests.plugins.agents import built
 from tests.plugins.test_webhook import PAGE, Hosted
 from tests.plugins.values import member
@@ -45,6 +46,24 @@ def test_slack_gets_a_line_for_each_member(host, receiver):
         "`n2` (10.0.0.8:7946) has failed\n`n3` (10.0.0.9:7946) has failed: `a.b=c, role=web`"
     )
     assert post["blocks"][-1]["elements"][0]["text"].startswith("Reported by n1 at 20")
+
+
+@pytest.mark.parametrize(
+    ("health", "details"),
+    [
+        ("critical", "dc=east; shop is critical"),
+        ("passing", "dc=east, health=passing; api is passing, shop is passing"),
+    ],
+)
+def test_an_update_names_the_services_instead_of_their_tag(host, receiver, health, details):
+    services = Service(id="api", name="api"), Service(id="shop", name="shop", health=health)
+    tags = {"dc": "east", "health": "passing", "svc~": "1hgN"}
+    n2 = replace(member("n2", 8, tags), services=services)
+    host(format="slack").happens("member-update", n2)
+    assert sections(receiver.post()) == [f"n2 (10.0.0.8:7946) has changed: {details}"]
+    host().happens("member-update", n2)
+    shop = receiver.post()["members"][0]["services"][1]
+    assert shop == {"id": "shop", "name": "shop", "address": "10.0.0.8:0", "health": health}
 
 
 @pytest.mark.parametrize(
