@@ -24,6 +24,7 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from serfd.hooks import (
+    Agent,
     Backends,
     Catalog,
     FilePlugin,
@@ -44,6 +45,7 @@ try:
         Environment,
         FileSystemLoader,
         StrictUndefined,
+        TemplateNotFound,
         TemplateSyntaxError,
         Undefined,
         nodes,
@@ -159,6 +161,12 @@ class Plugin(FilePlugin):
 
     _reported: frozenset[str] = frozenset()
     _withdraw_problem: Callable[[], None] | None = None
+
+    def __init__(self, agent: Agent, settings: Settings) -> None:
+        super().__init__(agent, settings)
+        # For `serfd --check`, which renders nothing. No error: the file may be installed later.
+        if fault := self._template.fault():
+            agent.logger.warning("%s cannot be rendered: %s", settings.target, fault)
 
     @cached_property
     def _backends(self) -> Backends:
@@ -361,6 +369,16 @@ class Template:
         self._environment.tests["defined"] = _is_defined
         self._environment.tests["undefined"] = lambda value: not _is_defined(value)
 
+    def fault(self) -> str:
+        """Return why the template cannot be read or compiled; empty if it can."""
+        try:
+            self._environment.get_template(self._name)
+        except TemplateNotFound:
+            return f"{self._path}: there is no such file"
+        except Exception as error:  # noqa: BLE001 - as when it is rendered
+            return self._explained(error)
+        return ""
+
     def render(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
         """Render these members. Raises RenderError with the template's file and line."""
         own = shown(me)
@@ -376,10 +394,8 @@ class Template:
             text = self._text(variables)
         except RenderError:
             raise
-        except TemplateSyntaxError as error:
-            raise RenderError(f"{error.filename}:{error.lineno}: {error.message}") from error
         except Exception as error:
-            raise RenderError(f"{self._place(error)}: {type(error).__name__}: {error}") from error
+            raise RenderError(self._explained(error)) from error
         self.left_out = frozenset(self._backends.left_out)
         self._log_left_out(members)
         return text.encode()
@@ -440,6 +456,14 @@ class Template:
                 )
             self._environment.check_time()
         return "".join(parts)
+
+    def _explained(self, error: Exception) -> str:
+        """Return an error with the template's file and line."""
+        if isinstance(error, RenderError):
+            return str(error)
+        if isinstance(error, TemplateSyntaxError):
+            return f"{error.filename}:{error.lineno}: {error.message}"
+        return f"{self._place(error)}: {type(error).__name__}: {error}"
 
     def _place(self, error: Exception) -> str:
         """Return the file and line of the template at which rendering failed."""

@@ -327,6 +327,31 @@ def test_a_service_that_is_not_set_is_empty_and_undefined(tmp_path, expression, 
         )
 
 
+@pytest.mark.parametrize(
+    ("content", "fault"),
+    [
+        (b"{{ members | length }} {{ unknown }}", None),
+        (None, ": there is no such file"),
+        (b"\n{% for each in members %}", ":2: Unexpected end of template"),
+        (b"{{ members | lenght }}", ":1: No filter named 'lenght'"),
+        (b"caf\xe9", ": "),
+    ],
+)
+def test_building_the_plugin_warns_of_a_template_that_can_never_be_rendered(
+    serf_cluster, tmp_path, content, fault
+):
+    path, target = tmp_path / "t.j2", tmp_path / "out"
+    if content is not None:
+        path.write_bytes(content)
+    cluster = serf_cluster(1)
+    cluster.load("template", template=path, target=target)
+    warnings = [line for line in cluster.log.splitlines() if "cannot be rendered" in line]
+    assert len(warnings) == (fault is not None)
+    for line in warnings:
+        assert line.startswith(f"WARNING serfd.plugins.template: {target} cannot be rendered: ")
+        assert f"{path}{fault}" in line
+
+
 def test_an_instance_that_is_no_backend_is_a_problem_until_it_is_mended(serf_cluster, tmp_path):
     template, target = tmp_path / "list.j2", tmp_path / "list"
     template.write_text("{% for it in services[service] | backends %}{{ it.label }} {% endfor %}")
