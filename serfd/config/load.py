@@ -22,6 +22,7 @@ from serfd.config.settings import (
     is_misplaced,
 )
 from serfd.errors import ConfigError
+from serfd.package_files import bundled_plugins
 from serfd.text import nearest
 
 T = TypeVar("T")
@@ -35,6 +36,8 @@ _TABLES: Mapping[str, type[Struct]] = {
     "mdns": MdnsConfig,
     "rpc_tls": TlsFiles,
 }
+OWN_TABLES = (*_TABLES, "services", "tags")
+"""The tables of a configuration besides those of plugins."""
 
 
 def load(
@@ -96,8 +99,8 @@ def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: typ
     if unknown := invalid.unknown_key:
         near = nearest(unknown, _keys_at(place, kind))
         hint = f"; did you mean {near!r}?" if near else ""
-        if place and kind is Config and unknown in Config.__struct_fields__:
-            hint = f". {ABOVE_TABLES}"
+        if kind is Config:
+            hint = _where_it_belongs(unknown, place) or hint
         return f"unknown key {unknown!r}" + (f" in [{place}]" if place else "") + hint
     if not invalid.is_wrong_value:
         return invalid.what + (f" - at `{place}`" if place else "")
@@ -105,6 +108,18 @@ def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: typ
     is_tag = place.startswith("tags.")
     hint = f". {ABOVE_TABLES}" if is_tag and is_misplaced(place.removeprefix("tags.")) else ""
     return f"{invalid.what}{shown} - at `{place}`{hint}"
+
+
+def _where_it_belongs(key: str, place: str) -> str:
+    """Return a sentence about a key that is unknown at its place; empty if it is so everywhere."""
+    if key in Config.__struct_fields__:
+        return f". {ABOVE_TABLES}"
+    for table, kind in _TABLES.items():
+        if key in kind.__struct_fields__ and (not place or place in _TABLES):
+            return f". It belongs in [{table}]"
+    if not place and key.isidentifier() and {key, f"{key}.py"} & {*os.listdir(bundled_plugins())}:
+        return f". That is a plugin: write [plugins.{key}]"
+    return ""
 
 
 def _keys_at(place: str, top: Any) -> Sequence[str]:

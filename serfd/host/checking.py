@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from serfd.config import msgspec_errors
 from serfd.config.durations import Seconds, parse_duration
+from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError
 from serfd.host.specs import HOOKS, PROJECT
 from serfd.text import nearest
@@ -242,7 +243,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
             key = next(iter(table))
             raise ConfigError(
                 f"plugin {name!r}: takes no settings, found {key!r} in {section}"
-                f"{hint(key, HOST_KEYS + PROCESS_KEYS)}"
+                f"{_key_hint(key, HOST_KEYS + PROCESS_KEYS)}"
             )
         return None
     if not (isinstance(kind, type) and issubclass(kind, Struct)):
@@ -258,7 +259,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         if key not in known:
             raise ConfigError(
                 f"plugin {name!r}: unknown key {key!r} in {section}"
-                f"{hint(key, (*known, *HOST_KEYS, *PROCESS_KEYS))}"
+                f"{_key_hint(key, (*known, *HOST_KEYS, *PROCESS_KEYS))}"
             )
     try:
         _check_defaults(kind)
@@ -303,7 +304,7 @@ def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:
     if invalid.missing_key:
         return f"missing key {invalid.missing_key!r} in {where}"
     if invalid.unknown_key:
-        return f"unknown key {invalid.unknown_key!r} in {where}"
+        return f"unknown key {invalid.unknown_key!r} in {where}{_key_hint(invalid.unknown_key, ())}"
     what = invalid.what
     if not invalid.is_wrong_value:
         return f"{where}: {what}" if key else what
@@ -320,6 +321,11 @@ def hint(found: str, known: Iterable[str]) -> str:
     """Return `; did you mean 'url'?` if a known name is similar to what was found."""
     near = nearest(found, known, cutoff=0.5)
     return f"; did you mean {near!r}?" if near else ""
+
+
+def _key_hint(key: str, known: Iterable[str]) -> str:
+    """Return where a key belongs if it is one of serfd's own settings; otherwise a `hint`."""
+    return f". {ABOVE_TABLES}" if key in Config.__struct_fields__ else hint(key, known)
 
 
 def _place(function: Any) -> str:

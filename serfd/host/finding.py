@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from msgspec import Struct, structs
 
+from serfd.config.load import OWN_TABLES
 from serfd.errors import ConfigError, UnavailableError
-from serfd.host.checking import Definition, hint, hook_options
+from serfd.host.checking import Definition, hook_options
 from serfd.host.plugin_modules import Source, offer_to_workers
 from serfd.host.specs import HOOKS
 from serfd.text import nearest
@@ -27,6 +28,12 @@ ENTRY_POINTS = "serfd.plugins"
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]*")
 _INIT = "__init__.py"
+_SERVED_BY = {
+    "docker": "containers", "podman": "containers", "haproxy": "template", "nginx": "template",
+    "slack": "webhook", "alertmanager": "webhook", "consul": "http", "keepalived": "vip",
+    "cron": "runner",
+}  # fmt: skip
+"""The bundled plugin that works with a program, or takes its place."""
 
 T = TypeVar("T")
 
@@ -151,8 +158,15 @@ class Places:
         where = [*map(str, self._folders), "installed packages", str(self._bundled)]
         raise ConfigError(
             f"plugin {file!r}, switched on by [plugins.{name}], was not found; looked in "
-            f"{', '.join(where)}{hint(file, self._names())}"
+            f"{', '.join(where)}{self._hint(file)}"
         )
+
+    def _hint(self, name: str) -> str:
+        """Return what may have been meant by the name of a plugin that does not exist."""
+        if name in OWN_TABLES:
+            return f"; did you mean [{name}], which is no plugin?"
+        near = _SERVED_BY.get(name.lower()) or nearest(name, self._names())
+        return f"; did you mean {near!r}?" if near else ""
 
     def _names(self) -> list[str]:
         folders = (*self._folders, self._bundled)

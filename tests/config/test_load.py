@@ -70,6 +70,13 @@ def test_settings_in_a_file_replace_the_defaults(tmp_path: Path, text: str, conf
             '[gossip]\nprobe_intervall = "1s"',
             "unknown key 'probe_intervall' in [gossip]; did you mean 'probe_interval'?",
         ),
+        ('probe_interval = "1s"', "unknown key 'probe_interval'. It belongs in [gossip]"),
+        (
+            "[gossip]\ndisable_ipv6 = true",
+            "unknown key 'disable_ipv6' in [gossip]. It belongs in [mdns]",
+        ),
+        ("[dns]", "unknown key 'dns'. That is a plugin: write [plugins.dns]"),
+        ("[hosts]", "unknown key 'hosts'. That is a plugin: write [plugins.hosts]"),
         # Wrong types.
         ('protocol = "5"', "Expected `int`, got `str`, found '5' - at `protocol`"),
         ("protocol = true", "Expected `int`, got `bool`, found True - at `protocol`"),

@@ -28,6 +28,11 @@ def test_settings_are_typed_and_have_defaults(plugins):
             {"url": "x", "durabel": True},
             "plugin 'webhook': unknown key 'durabel' in [plugins.webhook]; did you mean 'durable'?",
         ),
+        (
+            {"url": "x", "fail_after": "1s"},
+            "plugin 'webhook': unknown key 'fail_after' in [plugins.webhook]. Settings belong "
+            "above the first [table] of the file",
+        ),
         ({}, "plugin 'webhook': missing key 'url' in [plugins.webhook]"),
         (
             {"url": 7},
@@ -100,7 +105,14 @@ def test_errors_in_nested_settings_name_their_place(plugins, table, text):
     assert text in plugins.error(a=table)
 
 
-@pytest.mark.parametrize(("key", "hint"), [("x", ""), ("durabel", "; did you mean 'durable'?")])
+@pytest.mark.parametrize(
+    ("key", "hint"),
+    [
+        ("x", ""),
+        ("durabel", "; did you mean 'durable'?"),
+        ("bind", ". Settings belong above the first [table] of the file"),
+    ],
+)
 def test_without_settings_the_table_must_be_empty(plugins, key, hint):
     plugins.write("a", EMPTY)
     assert plugins.error(a={key: 1}) == (

@@ -64,6 +64,8 @@ def test_an_error_in_a_file_is_reported_with_its_place(plugins, source, text):
     [
         ("webhok", "was not found; looked in {own}, installed packages, {bundled}; "
          "did you mean 'webhook'?"),
+        ("docker", "{bundled}; did you mean 'containers'?"),
+        ("gossip", "{bundled}; did you mean [gossip], which is no plugin?"),
         ("../own/webhook", "is not a plugin's name"),
         ("", "is not a plugin's name"),
     ],
