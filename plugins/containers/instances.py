@@ -37,9 +37,11 @@ class Offer(NamedTuple):
             check = {"tcp": str(self.endpoint), "interval": "5s", "status": "passing"}
             table = {**table, "check": check}
         if not health:
-            return ProvidedInstance(table)
+            return ProvidedInstance(table, keeps_maintenance=True)
         note = f"the container is {health}"
-        return ProvidedInstance(table, "passing" if health == "healthy" else "critical", note)
+        return ProvidedInstance(
+            table, "passing" if health == "healthy" else "critical", note, keeps_maintenance=True
+        )
 
 
 def offers_of(

@@ -11,7 +11,7 @@ from .encoding import answer_json
 from .registration import id_of, refusals
 from .router import Call, Refused, Route, seconds_of
 
-_PATHS = {"/v1/maintenance/{id}": "an instance", "/v1/maintenance": "the node"}
+_PATHS = {"/v1/maintenance/{id}": "an instance or a service", "/v1/maintenance": "the node"}
 _WAIT = {
     "wait": "`1`: answer when the readers have applied the change; status 504 after the timeout.",
     "timeout": "With `wait`, how long to wait for them; default `1m`.",

@@ -85,6 +85,9 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     drain: str = ""
     """A service: each member in turn drains its instances, runs the job, and returns them."""
 
+    everywhere: bool = False
+    """With `drain`: also run on members that match `tags` and have no instance, to install it."""
+
     healthy_min: Annotated[int, Meta(ge=0)] = 1
     """With `drain`: so many instances on other members must stay healthy."""
 
@@ -152,7 +155,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                 raise ValueError(f"{key} must be between 0 s and a day")
         for field in structs.fields(self):
             is_set = getattr(self, field.name) != field.default
-            if field.name in (*keys, "healthy_min") and is_set and not self.drain:
+            if field.name in (*keys, "healthy_min", "everywhere") and is_set and not self.drain:
                 raise ValueError(f"{field.name} needs drain")
 
     @property

@@ -15,13 +15,13 @@ ANSWER_TIME: Final = 0.5
 """Seconds that one round of questions waits for answers."""
 
 
-class Standing(Enum):
+class DeployState(Enum):
     """A member's part in one run; the values are on the wire."""
 
     WAITING = "waiting"
     WORKING = "working"
     REPAIRING = "repairing"
-    """Working out of turn, on instances that an earlier deploy has left withdrawn."""
+    """It goes before the others, because it serves nothing and needs the job."""
     DONE = "done"
     FAILED = "failed"
     ABSENT = "absent"
@@ -35,21 +35,21 @@ class Standing(Enum):
 _TOPIC: Final = Topic(
     "",
     tuple[Literal[1], str, str],  # the format's version, the run, the job
-    Encoding[Standing](lambda it: it.value.encode(), lambda text: Standing(text.decode())),
+    Encoding[DeployState](lambda it: it.value.encode(), lambda text: DeployState(text.decode())),
 )
-_UNANSWERED: Final = {NoAnswer.ABSENT: Standing.ABSENT, NoAnswer.TOO_OLD: Standing.OLD}
+_UNANSWERED: Final = {NoAnswer.ABSENT: DeployState.ABSENT, NoAnswer.TOO_OLD: DeployState.OLD}
 
 
 class RollCall:
     """Asks, and answers the questions of others."""
 
-    def __init__(self, agent: Agent, own_standing: Callable[[str, str], Standing]) -> None:
-        """`own_standing` gets the id of a run and the name of its job."""
+    def __init__(self, agent: Agent, own_state: Callable[[str, str], DeployState]) -> None:
+        """`own_state` gets the id of a run and the name of its job."""
         self._agent = agent
-        self.close = agent.answer(_TOPIC, lambda _, question: own_standing(*question[1:]))
+        self.close = agent.answer(_TOPIC, lambda _, question: own_state(*question[1:]))
 
-    async def ask(self, run: str, job: str, members: Collection[str]) -> dict[str, Standing]:
-        """Return the standing of each member that answers in time."""
+    async def ask(self, run: str, job: str, members: Collection[str]) -> dict[str, DeployState]:
+        """Return the state of each member that answers in time."""
         ask = partial(self._agent.ask, topic=_TOPIC, question=(1, run, job), timeout=ANSWER_TIME)
         asked = {member: ask(member) for member in members}
         answers = {member: await answer for member, answer in asked.items()}

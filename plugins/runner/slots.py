@@ -29,6 +29,8 @@ class Slot:
         """`before` and `after` are the other members, by when they start."""
         self._agent = agent
         self._job = job
+        self.at_once = job.at_once
+        self._is_timed = True
         self._before = set(before)
         self.unfinished = {*before, *after}
         self.failure = ""
@@ -57,12 +59,17 @@ class Slot:
     def advanced(self) -> None:
         """See what is possible now, and wait for the next report."""
         self._cancel()
-        if len(self._before & self.unfinished) < self._job.at_once:
+        if len(self._before & self.unfinished) < self.at_once:
             self._decide("")
-        if self.unfinished:
-            self._cancel = self._agent.later(self._job.timeout + MARGIN, self._overdue)
-        else:
+        if not self.unfinished:
             self.stop("")
+        elif self._is_timed:
+            self._cancel = self._agent.later(self._job.timeout + MARGIN, self._overdue)
+
+    def await_no_report(self) -> None:
+        """Let none be overdue any more: the others are silent because they wait for this node."""
+        self._is_timed = False
+        self._cancel()
 
     def stop(self, why: str) -> None:
         """Wait no longer."""

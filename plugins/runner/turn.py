@@ -13,7 +13,7 @@ from serfd.hooks import Agent, CommandError
 
 from .announcer import Announcer
 from .messages import RUN, Gate, Progress, Start
-from .roll_call import RollCall, Standing
+from .roll_call import DeployState, RollCall
 from .slots import Slot
 
 ASK_INTERVAL: Final = 0.25
@@ -32,13 +32,14 @@ class Turn:
     """This member's place in one run."""
 
     def __init__(
-        self, agent: Agent, run: str, job: str, roster: Sequence[str],
+        self, agent: Agent, run: str, job: str, service: str, roster: Sequence[str],
         *, slot: Slot, roll_call: RollCall, announcer: Announcer, gate: Gate,
     ) -> None:  # fmt: skip
         self._agent = agent
         self._run = run
         self._job = job
-        self._roster = roster
+        self._service = service
+        self.roster = roster
         self._slot = slot
         self._roll_call = roll_call
         self._announcer = announcer
@@ -47,23 +48,37 @@ class Turn:
         self._old: set[str] = set()
         """The members that have the job but answer no questions: only their reports count."""
 
-    async def wait(self) -> None:
-        """Return when it has come, and all who are still to run are ready. Raises Stopped."""
+    async def wait(self, *, is_repair: bool) -> None:
+        """Return when it has come, and all who are still to run are ready. Raises Stopped.
+
+        Members that repair go before all others, and among themselves the last by name goes first.
+        """
         slot, me = self._slot, self._agent.name
-        while not slot.verdict.called:
+        while not (is_repair or slot.verdict.called):
             # Each member watches only the one before it, so a large cluster is not flooded.
             await self._ask([max(name for name in slot.unfinished if name < me)])
             await slot.changes.until(lambda: slot.verdict.called, ASK_INTERVAL)
-        unready = set(slot.unfinished)
-        while unready := unready & slot.unfinished:
+        unready, repairing = set(slot.unfinished), set[str]()
+        places = slot.at_once if is_repair else 1
+
+        def has_come() -> bool:
+            return slot.unfinished.isdisjoint(unready) and len(repairing & slot.unfinished) < places
+
+        while not has_come():
             self.check()
-            for name, standing in (await self._ask(unready)).items():
-                # Of two members that repair, the later by name does not wait for the earlier.
-                is_repairing = standing is Standing.REPAIRING and name > me
-                if standing is not Standing.UNAWARE and not is_repairing:
-                    unready.remove(name)
-            await slot.changes.until(lambda: slot.unfinished.isdisjoint(unready), ASK_INTERVAL)
+            nearest = sorted(repairing & slot.unfinished)[:places]
+            for name, state in (await self._ask({*unready & slot.unfinished, *nearest})).items():
+                if state is not DeployState.UNAWARE:
+                    unready.discard(name)
+                if state is DeployState.REPAIRING and name > me:
+                    repairing.add(name)
+            await slot.changes.until(has_come, ASK_INTERVAL)
+        slot.await_no_report()
         self.check()
+
+    def close(self) -> None:
+        """This member's part has ended."""
+        self._slot.stop("")
 
     def check(self) -> None:
         """Raise Stopped if the deploy must not go on."""
@@ -74,42 +89,49 @@ class Turn:
     async def is_another_working(self) -> bool:
         """Whether another member has instances withdrawn that it will return."""
         found = (await self._ask(self._slot.unfinished)).values()
-        return Standing.WORKING in found or Standing.REPAIRING in found
+        return DeployState.WORKING in found or DeployState.REPAIRING in found
 
-    async def _ask(self, members: Collection[str]) -> dict[str, Standing]:
+    async def _ask(self, members: Collection[str]) -> dict[str, DeployState]:
         """Ask members, and draw the conclusions."""
         members = sorted(members)
         answers = await self._roll_call.ask(self._run, self._job, members)
-        old = {name for name, each in answers.items() if each is Standing.OLD} - self._old
+        old = {name for name, each in answers.items() if each is DeployState.OLD} - self._old
         if old:
             self._old |= await self._old_with_the_job(old)
-            answers |= dict.fromkeys(old - self._old, Standing.ABSENT)
+            answers |= dict.fromkeys(old - self._old, DeployState.ABSENT)
         for name in members:
             if name in self._slot.unfinished:
                 self._conclude(name, answers.get(name))
         return answers
 
-    def _conclude(self, member: str, standing: Standing | None) -> None:
+    def _conclude(self, member: str, state: DeployState | None) -> None:
         now = self._agent.reactor.seconds()
-        match standing:
-            case Standing.WAITING | Standing.WORKING | Standing.REPAIRING:
+        match state:
+            case DeployState.WAITING | DeployState.WORKING | DeployState.REPAIRING:
                 self._doubted_since.pop(member, None)
                 self._slot.advanced()
-            case Standing.OLD:
+            case DeployState.OLD:
                 self._doubted_since.pop(member, None)
-            case Standing.DONE | Standing.FAILED:
-                self._slot.ended(member, ok=standing is Standing.DONE)
-            case Standing.ABSENT:
-                self._end_for(member, "it has an instance, but not this job with `drain`", ok=True)
-            case Standing.UNAWARE | None:
+            case DeployState.DONE | DeployState.FAILED:
+                self._slot.ended(member, ok=state is DeployState.DONE)
+            case DeployState.ABSENT:
+                self._end_for(
+                    member, f"{self._why_chosen(member)}, but not this job with `drain`", ok=True
+                )
+            case DeployState.UNAWARE | None:
                 if now - self._doubted_since.setdefault(member, now) >= REQUEST_TIME_MAX:
                     lost = "it has missed or refused the request, or serfd has restarted there"
-                    self._end_for(member, lost if standing else "it does not answer", ok=False)
+                    self._end_for(member, lost if state else "it does not answer", ok=False)
+
+    def _why_chosen(self, name: str) -> str:
+        member = self._agent.member(name)
+        has_instance = member and self._agent.catalog.services_of(member, self._service)
+        return "it has an instance" if has_instance else "it has matching tags"
 
     def _end_for(self, member: str, why: str, *, ok: bool) -> None:
         """Report for a member that will not; `ok`: the others go on without it."""
-        if member == self._roster[0]:
-            self._announcer.roster(self._run, self._roster)
+        if member == self.roster[0]:
+            self._announcer.roster(self._run, self.roster)
         self._announcer.progress(Progress(id=self._run, node=member, state="failed", text=why))
         self._announcer.done(self._run, member, ok=ok)
         self._slot.ended(member, ok=ok)

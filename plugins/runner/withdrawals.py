@@ -1,25 +1,39 @@
-"""`Withdrawals`: the maintenance that rolling deploys begin on this member.
+"""`Withdrawals`: what rolling deploys have withdrawn on this member, and how that is made known.
 
-Its reason says which run has begun it and how that went. serfd stores the reason with the
-maintenance, so no crash can leave an instance withdrawn without saying why.
+serfd stores each withdrawal with its run and its step, so no crash can leave an instance withdrawn
+without saying why.
 """
 
-import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from serfd.hooks import Agent, NodeProblem
+from msgspec.structs import replace
+
+from serfd.hooks import Agent, Member, NodeProblem, Withdrawal
+
+from .jobs import Job
+from .steps import Step
 
 NODE: Final = ""
 """Stands for the whole member where the id of an instance is expected."""
-UNDER_WAY: Final = "is under way"
+INTERRUPTED: Final = "interrupted"
+"""The step of a withdrawal whose run has ended with serfd."""
 
-_REASON: Final = re.compile(r"deploy ([0-9a-f]{16}) (.*)")
+_TAG_PREFIX: Final = "deploy~"
+_ENDINGS: Final[Mapping[str, str]] = {Step.FAILED: "has failed", INTERRUPTED: "was interrupted"}
 
 
-def reason(run: str, job: str, how: str) -> str:
-    """Return the reason of a run's maintenance."""
-    return f"deploy {run} {how} (job {job})"
+def is_left_without_instance(member: Member, service: str) -> bool:
+    """Whether a deploy has withdrawn a service on a member that has no instance of it now."""
+    return _TAG_PREFIX + service.lower() in member.tags
+
+
+def at_step(withdrawal: Withdrawal, step: str) -> Withdrawal:
+    """Return it with another step. docs/spec/draining.md prescribes the reason's form."""
+    how = _ENDINGS.get(step, "is under way")
+    return replace(
+        withdrawal, step=str(step), reason=f"deploy {withdrawal.run} {how} (job {withdrawal.job})"
+    )
 
 
 def named(instances: Iterable[str]) -> str:
@@ -28,61 +42,97 @@ def named(instances: Iterable[str]) -> str:
 
 
 class Withdrawals:
-    """Tells a deploy's maintenance from an operator's, and reports what is left of it."""
+    """Finds the withdrawals of deploys, and shows those that stay as problems and tags."""
 
-    def __init__(self, agent: Agent) -> None:
+    def __init__(self, agent: Agent, jobs: Mapping[str, Job]) -> None:
         self._agent = agent
-        self._problems: dict[str, Callable[[], None]] = {}
-        """By cause, the function that ends each."""
+        self._services = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
+        """By job."""
+        self._problems: dict[tuple[str, str], Callable[[], None]] = {}
+        """By cause and remedy, the function that ends each."""
+        self.close = agent.registry.follow_withdrawals(self._make_known)
+        agent.watch(lambda it: it.name == agent.name, self._make_known, trusted=False)
+        self._make_known()
 
     def instances(self, service: str) -> list[str]:
-        """Return what a deploy must drain. An instance that tags imply has only its member's."""
+        """Return the ids that a deploy drains; `NODE` if tags imply the service."""
         me = self._agent.me
         found = self._agent.catalog.services_of(me, service)
         return [each.id for each in found if each in me.services] or ([NODE] if found else [])
 
-    def held_by_others(self, instances: Sequence[str]) -> list[str]:
-        """Return those whose maintenance no deploy has begun, and so none may end."""
-        reasons = self._agent.registry.maintenance()
-        foreign = {each for each, why in reasons.items() if not _REASON.fullmatch(why)}
-        return [each for each in instances if each in foreign or NODE in foreign]
+    def new(self, run: str, job: str) -> Withdrawal:
+        """Return the withdrawal with which a run begins to drain this member."""
+        service = self._services[job]
+        scope = "" if NODE in self.instances(service) else service
+        return at_step(Withdrawal(author="deploy", service=scope, run=run, job=job), Step.DRAINING)
 
-    def left_behind(self) -> dict[str, str]:
-        """Return the instances that a deploy has withdrawn, each with the reason."""
-        reasons = self._agent.registry.maintenance()
-        return {each: why for each, why in reasons.items() if _REASON.fullmatch(why)}
+    def of(self, service: str) -> list[Withdrawal]:
+        """Return what deploys of a service, in lower case, have withdrawn."""
+        instances = self.instances(service)
+        return [
+            each
+            for each in self._all()
+            if service in (each.service, self._services.get(each.job))
+            or (not each.service and each.instance in instances)
+        ]
 
-    def mark(self, instances: Iterable[str], why: str) -> None:
-        """Withdraw instances, or give their maintenance another reason."""
-        for each in instances:
-            stored = self._agent.registry.set_maintenance(each, enable=True, reason=why)
-            _ = stored.addErrback(lambda _: None)  # the registry reports a file that fails
-        self.list_problems()
+    def in_maintenance(self, service: str) -> list[str]:
+        """Return the ids that stay away, whoever has withdrawn them; without any, the service."""
+        withdrawn = self._agent.registry.maintenance()
+        if instances := self.instances(service):
+            return [each for each in instances if each in withdrawn or NODE in withdrawn]
+        return [service] if self.of(service) else []
 
-    def release(self, instances: Iterable[str]) -> None:
-        """End the maintenance that a deploy has begun for these instances."""
-        for each in self.left_behind().keys() & set(instances):
-            _ = self._agent.registry.set_maintenance(each, enable=False).addErrback(lambda _: None)
+    def put(self, withdrawal: Withdrawal) -> None:
+        """Begin a withdrawal, or replace that of an earlier step or run."""
+        stored = self._agent.registry.withdraw(withdrawal)
+        _ = stored.addErrback(lambda _: None)  # the registry reports a file that fails
+
+    def release(self, withdrawal: Withdrawal) -> None:
+        """End a deploy's withdrawal, and no other."""
+        _ = self._agent.registry.release(withdrawal).addErrback(lambda _: None)
 
     def mark_interrupted(self) -> dict[str, list[str]]:
-        """Note that the runs under way have ended; return the instances of each by its id."""
+        """Note that the runs under way have ended; return what each has withdrawn, by its id."""
         found: dict[str, list[str]] = {}
-        for instance, why in self.left_behind().items():
-            if (parts := _REASON.fullmatch(why)) and parts[2].startswith(UNDER_WAY):
-                found.setdefault(parts[1], []).append(instance)
-                self.mark([instance], why.replace(UNDER_WAY, "was interrupted", 1))
+        for each in self._all():
+            if each.step not in _ENDINGS:
+                found.setdefault(each.run, []).append(each.scope.name)
+                self.put(at_step(each, INTERRUPTED))
         return found
 
-    def list_problems(self, _: object = None) -> None:
-        """Make each instance that a finished run has left withdrawn a problem in `status`."""
-        causes = {
-            f"{named([instance])} stays in maintenance: {why}": instance
-            for instance, why in self.left_behind().items()
-            if not why.split(" ", 2)[2].startswith(UNDER_WAY)
-        }
-        for cause in self._problems.keys() - causes.keys():
-            self._problems.pop(cause)()
-        for cause in causes.keys() - self._problems.keys():
-            which = f" -service {causes[cause]}" if causes[cause] else ""
-            remedy = f"run the job again, or repair it and type serfctl maint -disable -wait{which}"
-            self._problems[cause] = self._agent.report_problem(NodeProblem("deploy", cause, remedy))
+    def _all(self) -> list[Withdrawal]:
+        return [each for each in self._agent.registry.withdrawals() if each.author == "deploy"]
+
+    def _make_known(self, _: object = None) -> None:
+        withdrawals = self._all()
+        services = {each.service or self._services.get(each.job, "") for each in withdrawals}
+        missing = {each for each in services if each and not self.instances(each)}
+        self._list_problems([each for each in withdrawals if each.step in _ENDINGS], missing)
+        self._set_tags({_TAG_PREFIX + each: "no-instance" for each in sorted(missing)})
+
+    def _list_problems(self, left: Iterable[Withdrawal], missing: set[str]) -> None:
+        problems = set()
+        for each in left:
+            name, is_missing = each.scope.name, each.service in missing
+            command = "serfctl maint -disable" + (f" -service {name}" if name else "")
+            cause = f"{named([name])} stays in maintenance: {each.reason}"
+            if is_missing:
+                remedy = f"it has no instance now: run the job again, or give it up with {command}"
+            else:
+                remedy = f"run the job again, or repair it and type {command} -wait"
+            problems.add((cause, remedy))
+        for problem in self._problems.keys() - problems:
+            self._problems.pop(problem)()
+        for problem in sorted(problems - self._problems.keys()):
+            self._problems[problem] = self._agent.report_problem(NodeProblem("deploy", *problem))
+
+    def _set_tags(self, wanted: Mapping[str, str]) -> None:
+        """Tell the other members, who must wait for this one in the next deploy."""
+        agent = self._agent
+        current = {tag: it for tag, it in agent.me.tags.items() if tag.startswith(_TAG_PREFIX)}
+        if wanted != current:
+            changed = agent.update_tags(wanted, delete=list(current), store_first=False)
+            _ = changed.addErrback(
+                lambda why: agent.logger.warning("Failed to tag a deploy's target: %s", why.value)
+            )

@@ -23,6 +23,7 @@ from serfd.serf.query_values import QueryParams
 
 if TYPE_CHECKING:
     from serfd.agent.drain.values import DrainState
+    from serfd.agent.services.withdrawals import Withdrawal
 
 _log = logging.getLogger("serfd.agent")
 
@@ -161,8 +162,8 @@ class ClusterAgent(ClusterView):
         return self._agent.registry
 
     def drain(
-        self, instance: str = "", *, reason: str = "", keep: int = 1, force: bool = False,
-        until_restart: bool = False, timeout: float = 60.0, delay: float = 2.0,
+        self, instance: "str | Withdrawal" = "", *, reason: str = "", keep: int = 1,
+        force: bool = False, until_restart: bool = False, timeout: float = 60.0, delay: float = 2.0,
         progress: "Callable[[DrainState], object] | None" = None,
     ) -> "Deferred[DrainState]":  # fmt: skip
         """Begin maintenance; fires when all readers have applied that, and `delay` has passed.
@@ -172,8 +173,9 @@ class ClusterAgent(ClusterView):
         is cancelled. Raises LookupError for an unknown id.
 
         Args:
-            instance: the id of an instance of this node; empty: the whole node, which also hands
-                over the resources that it holds.
+            instance: the id of an instance of this node, or the name of a service; empty: the whole
+                node, which also hands over the resources that it holds. A `Withdrawal` also names
+                its author, and stands for `reason` and `until_restart`.
             reason: why, for people.
             keep: how many other healthy instances of each service must stay.
             force: ignore `keep`, and do not wait for readers that keep a last instance.
@@ -188,14 +190,16 @@ class ClusterAgent(ClusterView):
         )  # fmt: skip
 
     def undrain(
-        self, instance: str = "", *, healthy_for: float | None = None, timeout: float = 60.0,
-        delay: float = 0.0, progress: "Callable[[DrainState], object] | None" = None,
+        self, instance: "str | Withdrawal" = "", *, healthy_for: float | None = None,
+        timeout: float = 60.0, delay: float = 0.0,
+        progress: "Callable[[DrainState], object] | None" = None,
     ) -> "Deferred[DrainState]":  # fmt: skip
         """Run the checks afresh, end maintenance when they pass, and wait for the readers.
 
         If the wait ends early, maintenance still ends as soon as the checks pass. With
         `healthy_for`, they must pass for that many seconds, and if the wait ends before that,
-        maintenance stays on. The rest is as in `drain`.
+        maintenance stays on. A name ends the withdrawals of all authors. A `Withdrawal` ends only
+        itself, and `healthy_for` is then at least 0. The rest is as in `drain`.
         """
         return self._agent.drains.undrain(
             instance, healthy_for=healthy_for, timeout=timeout, delay=delay, progress=progress

@@ -189,6 +189,10 @@ class Connection:
 
     query = method(commands.query, answers)
 
+    def limit_silence(self, seconds: float) -> None:
+        """Let the `answers` that are being read end with NoAnswer after so much silence."""
+        self._notice, self._limit = None, seconds
+
     def until_done(self, request: Request[Any, Any]) -> Iterator[dict[str, Any]]:
         """Start a command that waits; yield its records, without the one that ends them."""
         seq = self._ask(request.command, request.body).seq

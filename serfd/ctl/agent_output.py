@@ -70,7 +70,7 @@ def status_of(
         "failed": [
             {"name": member_name(member), "addr": address_text(member)} for member in failed
         ],
-        "maintenance": maintenance_of(members, report.get("Maintenance", {})),
+        "maintenance": maintenance_of(members, report),
         "services": services_of(instances),
     }
     status |= {key: value for key, value in serf.items() if key.startswith("fail_after")}

@@ -261,7 +261,7 @@ COMMANDS = {
             options=(
                 Option("enable", help="begin maintenance", flag=True),
                 Option("disable", help="end maintenance", flag=True),
-                Option("service", "ID", "an instance on this node; default: the whole node"),
+                Option("service", "NAME", "an instance's id or a service; default: the node"),
                 Option("reason", "TEXT", "why, for the log"),
                 Option("wait", help="wait until the readers have applied the change", flag=True),
                 Option("timeout", "DURATION", "wait this long for them", default="1m"),

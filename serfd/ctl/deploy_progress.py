@@ -30,6 +30,7 @@ class Deploy:
         self._total: int | None = None
         self._steps: dict[str, int] = {}
         self._ended: set[str] = set()
+        self._reported: set[str] = set()
         self._drained: set[str] = set()
 
     @property
@@ -44,6 +45,10 @@ class Deploy:
     def is_over(self, finished: Container[str]) -> bool:
         """Whether nothing more is to come, though members without the plugin have not answered."""
         return self.is_known and all(name in finished for name in self._members)
+
+    def will_answer(self, member: str) -> bool:
+        """Whether a member has reported its own end, and so has sent an answer too."""
+        return member in self._reported
 
     def answered(self, member: str, outcome: Mapping[str, Any]) -> None:
         """Take a member's answer to the query."""
@@ -91,6 +96,8 @@ class Deploy:
         self._steps[name] = step
         if state != "working":
             self._ended.add(name)
+            if step:  # not if another member reports for it
+                self._reported.add(name)
         return [(name, state, str(progress.get("text", "")))]
 
     def _set_drained(self, member: str, *, is_drained: bool) -> None:

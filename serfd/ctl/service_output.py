@@ -45,16 +45,22 @@ def services_of(instances: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, A
 
 
 def maintenance_of(
-    members: Sequence[Mapping[str, Any]], reasons: Mapping[str, str]
+    members: Sequence[Mapping[str, Any]], report: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the members that are in maintenance as a whole, and this node's `reasons`."""
+    """Return the members in maintenance as a whole, and what `problems` reports of this node's."""
+    reasons = report.get("Maintenance", {})
     nodes = [
         member_name(each)
         for each in members
         if each["Status"] != "left" and (each.get("Tags") or {}).get("health") == "maint"
     ]
     here = [{"id": instance, "reason": reason} for instance, reason in sorted(reasons.items())]
-    return {"nodes": sorted(nodes), "here": here}
+    withdrawals = [
+        {"instance": "", "service": "", "reason": "", **each}
+        for each in report.get("Withdrawals", ())
+    ]
+    found = {"nodes": sorted(nodes), "here": here}
+    return {**found, "withdrawals": withdrawals} if withdrawals else found
 
 
 def unwell_instances(instances: Sequence[Mapping[str, Any]]) -> dict[str, str]:
@@ -67,10 +73,15 @@ def unwell_instances(instances: Sequence[Mapping[str, Any]]) -> dict[str, str]:
 def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return the rows about maintenance, and one for each service, the least healthy first."""
     maintenance = status["maintenance"]
-    here = []
-    for each in maintenance["here"]:
-        what = f"{each['id']} on this node" if each["id"] else "this node"
-        here.append(f"{what}: {each['reason'] or 'no reason given'}")
+    withdrawals = maintenance.get("withdrawals", ())
+    here = [_withdrawal_text(each) for each in withdrawals]
+    # An older agent reports no withdrawals, and a tag that was set by hand is none.
+    has_node = any(not (each["instance"] or each["service"]) for each in withdrawals)
+    here += [
+        _withdrawal_text({"instance": each["id"], "service": "", "reason": each["reason"]})
+        for each in maintenance["here"]
+        if not (withdrawals and (each["id"] or has_node))
+    ]
     explained = [status["node"]] if any(not each["id"] for each in maintenance["here"]) else []
     nodes = [name for name in maintenance["nodes"] if name not in explained]
     rows = _under("Maintenance:", [_some(nodes), *here] if nodes else here)
@@ -81,6 +92,16 @@ def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
 def _counts(service: Mapping[str, Any]) -> tuple[int, int]:
     healthy = service["passing"] + len(service["warning"])
     return healthy, healthy + len(service["critical"]) + len(service["maint"])
+
+
+def _withdrawal_text(withdrawal: Mapping[str, Any]) -> str:
+    what = f"service {withdrawal['service']}" if withdrawal["service"] else withdrawal["instance"]
+    where = f"{what} on this node" if what else "this node"
+    if returned := withdrawal.get("returned"):
+        where += f", except {', '.join(returned)}"
+    if withdrawal.get("is_ending"):
+        where += ", until the checks pass"
+    return f"{where}: {withdrawal['reason'] or 'no reason given'}"
 
 
 def _healthy_share(service: Mapping[str, Any]) -> tuple[float, int]:

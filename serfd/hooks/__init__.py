@@ -14,6 +14,7 @@ from serfd.agent.drain.values import DrainState, MaintenanceChange
 from serfd.agent.services.node_checks import CheckResult, NodeChecks
 from serfd.agent.services.provisions import ProvidedInstance
 from serfd.agent.services.registry import CheckStatus
+from serfd.agent.services.withdrawals import Withdrawal
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.differences import differences
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
@@ -116,6 +117,7 @@ __all__ = [
     "matcher",
     "Selection",
     "Watch",
+    "Withdrawal",
     "Service",
     "Instance",
     "Catalog",

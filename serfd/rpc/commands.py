@@ -271,6 +271,7 @@ def problems(session: Session) -> Body:
     return {
         "Problems": msgspec.to_builtins(agent.problems()),
         "Maintenance": dict(agent.registry.maintenance()),
+        "Withdrawals": msgspec.to_builtins(agent.registry.withdrawals()),
     }
 
 
@@ -340,7 +341,7 @@ def report(session: Session, check: str, status: str, note: str) -> None:
 
 
 async def maintenance(session: Session, instance: str, enable: bool, reason: str) -> None:  # noqa: FBT001 -- a row's field
-    """Withdraw an instance or the whole node, or bring it back."""
+    """Withdraw an instance, a service or the whole node, or bring it back."""
     with _argument_errors():
         await session.agent.registry.set_maintenance(instance, enable=enable, reason=reason)
 

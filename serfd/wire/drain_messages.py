@@ -57,6 +57,8 @@ class Apply(Struct, frozen=True, array_like=True, tag=1):
     instance: str
     """Empty: the whole node."""
     is_withdrawn: bool
+    service: str = ""
+    """If all instances of a service are withdrawn, its name: `instance` may not exist then."""
 
 
 class Outcome(IntEnum):

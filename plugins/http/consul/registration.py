@@ -80,6 +80,7 @@ class ConsulRegistration:
         if enable is None:
             raise Refused(400, f"enable is {call.option('enable')!r}, expected true or false")
         instance = id_of(call) if call.values else ""
+        self._registry.check_exists(instance)  # Consul takes no service's name here
         return self._registry.set_maintenance(instance, enable=enable, reason=call.option("reason"))
 
     def _report(self, status: str, call: Call) -> None:

@@ -9,8 +9,8 @@ from serfd.agent.asking import Carrier, NoAnswer
 from serfd.agent.drain.readers import Readers
 from serfd.agent.drain.topic import DRAINS
 from serfd.agent.running_node import RunningNode
-from serfd.agent.services.definitions import NODE
 from serfd.agent.services.registry import Registry
+from serfd.agent.services.withdrawals import WHOLE_NODE, Scope
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Instance
 from serfd.wire import drain_messages as wire
@@ -41,8 +41,8 @@ class DrainContext:
         self.parts = parts
         self.catalog = Catalog()
         """Without this node's rules, so that all members count the same instances."""
-        self.claims: dict[int, str] = {}
-        """By wait, the instance that it is about to withdraw: no other drain may count on it."""
+        self.claims: dict[int, Scope] = {}
+        """By wait, what it is about to withdraw: no other drain may count on it."""
 
     def ask(
         self, member: str, message: wire.Message,
@@ -56,16 +56,18 @@ class DrainContext:
     def count(self, service: str, *, without: int | None = None) -> Counted:
         """Return this node's healthy instances of a service, except those of one wait."""
         claims = dict(self.claims)
-        ids = {each.service.id for each in self.own(NODE, service) if each.is_healthy}
+        ids = {each.service.id for each in self.own(WHOLE_NODE, service) if each.is_healthy}
         if without is not None:
-            own = claims.pop(without)
-            ids = set() if own == NODE else ids - {own}
-        claimed = len(ids) if NODE in claims.values() else len(ids.intersection(claims.values()))
-        return Counted(len(ids) - claimed, claimed)
+            ids -= {each.service.id for each in self.own(claims.pop(without))}
+        claimed = ids & {each.service.id for scope in claims.values() for each in self.own(scope)}
+        return Counted(len(ids - claimed), len(claimed))
 
-    def own(self, instance: str, service: str = "") -> list[Instance]:
-        """Return one instance of this node or, for the node, all."""
+    def own(self, scope: Scope, service: str = "") -> list[Instance]:
+        """Return this node's instances in a scope. Those that tags imply are only in the node's."""
         me = self.node.member(self.node.name)
         assert me is not None
         found = self.catalog.instances([me], service)
-        return [each for each in found if instance in (NODE, each.service.id)]
+        if scope == WHOLE_NODE:
+            return found
+        ids = self.registry.instances_in(scope)
+        return [each for each in found if each.service.id in ids]

@@ -12,8 +12,10 @@ from twisted.python.failure import Failure
 
 from serfd.agent.asking import INTERVAL, NoAnswer
 from serfd.agent.drain.context import DrainContext
+from serfd.agent.drain.target import DrainTarget
 from serfd.agent.drain.values import DrainState, ShowProgress
 from serfd.agent.drain.wait import DrainWait
+from serfd.agent.services.withdrawals import Withdrawal
 from serfd.errors import CommandError
 from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Apply, Count, Counted, Progress
@@ -33,8 +35,8 @@ class Drains:
         self._running: set[Deferred[DrainState]] = set()
 
     def drain(
-        self, instance: str, *, reason: str, keep: int, force: bool, until_restart: bool,
-        timeout: float, delay: float, progress: ShowProgress | None,
+        self, instance: str | Withdrawal, *, reason: str, keep: int, force: bool,
+        until_restart: bool, timeout: float, delay: float, progress: ShowProgress | None,
     ) -> Deferred[DrainState]:  # fmt: skip
         """See `ClusterAgent.drain`."""
         if keep < 0:
@@ -44,8 +46,8 @@ class Drains:
         return self._run(wait, work)
 
     def undrain(
-        self, instance: str, *, healthy_for: float | None, timeout: float, delay: float,
-        progress: ShowProgress | None,
+        self, instance: str | Withdrawal, *, healthy_for: float | None, timeout: float,
+        delay: float, progress: ShowProgress | None,
     ) -> Deferred[DrainState]:  # fmt: skip
         """See `ClusterAgent.undrain`."""
         _check_seconds("healthy_for", healthy_for or 0)
@@ -65,7 +67,7 @@ class Drains:
             case Count(_, service):
                 return self._context.count(service)
             case Progress():
-                if (wait := self._waits.get(message.wait)) is not None:
+                for wait in self._waits.values():
                     wait.progressed(member, message)
             case Counted() | None:
                 pass
@@ -78,14 +80,18 @@ class Drains:
         _ = self._context.ask(member, progress, timeout=INTERVAL)
 
     def _new_wait(
-        self, instance: str, timeout: float, delay: float, progress: ShowProgress | None
+        self,
+        instance: str | Withdrawal,
+        timeout: float,
+        delay: float,
+        progress: ShowProgress | None,
     ) -> DrainWait:
         _check_seconds("timeout", timeout)
         _check_seconds("delay", delay)
-        self._context.registry.check_exists(instance)
+        target = DrainTarget(self._context, instance)
         if len(self._waits) >= WAITS_MAX:
             raise CommandError(f"this node waits for {WAITS_MAX} drains already: the limit")
-        return DrainWait(self._context, instance, timeout, delay, progress)
+        return DrainWait(self._context, target, timeout, delay, progress)
 
     def _run(self, wait: DrainWait, work: Coroutine[Any, Any, DrainState]) -> Deferred[DrainState]:
         def ended(result: DrainState | Failure) -> DrainState | Failure:

@@ -171,7 +171,7 @@ class Readers:
         member = self._node.member(request.member)
         if member is None or not self._has_arrived(member, request.apply):
             return progress(Outcome.PENDING, "the change has not reached it")
-        services = self._affected(member, request.apply.instance)
+        services = self._affected(member, request.apply)
         self._start_jobs(request, services)
         running = {reader.plugin for reader in self._attached}
         for plugin, reads in self._declared.items():
@@ -192,12 +192,17 @@ class Readers:
             return member.status is Status.ALIVE and not self._node.lacks_services(member.name)
         if not apply.instance:
             return member.tags.get(TAG) == MAINTENANCE
-        return all(it.health == MAINTENANCE for it in member.services if it.id == apply.instance)
+        return all(
+            each.health == MAINTENANCE
+            for each in member.services
+            if each.id == apply.instance or each.name.lower() == apply.service
+        )
 
-    def _affected(self, member: Member, instance: str) -> set[str]:
+    def _affected(self, member: Member, apply: Apply) -> set[str]:
         """Return the names by which readers are affected, the empty one among them."""
-        if instance:
-            return {"", *(each.name.lower() for each in member.services if each.id == instance)}
+        if apply.instance:
+            names = (each.name.lower() for each in member.services if each.id == apply.instance)
+            return {"", apply.service, *names}
         return {"", *Catalog(self._watches.rules).names_of(member)}
 
     def _start_jobs(self, request: _Request, services: set[str]) -> None:

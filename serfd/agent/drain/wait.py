@@ -12,11 +12,11 @@ from twisted.python.failure import Failure
 from serfd.agent.asking import INTERVAL
 from serfd.agent.drain.context import DrainContext
 from serfd.agent.drain.rounds import BURST_MAX, RENEWAL, SILENT, PeerRound, ReaderRound
+from serfd.agent.drain.target import DrainTarget
 from serfd.agent.drain.values import DrainState, ShowProgress, Stage
-from serfd.agent.services.definitions import NODE
-from serfd.agent.services.node_health import TAG
+from serfd.agent.services.withdrawals import WHOLE_NODE
 from serfd.checks.verdict import one_line
-from serfd.errors import CommandError, DrainIncomplete, LastInstance
+from serfd.errors import DrainIncomplete, LastInstance
 from serfd.events import Event, MemberEvent, Status, Trust
 from serfd.net.wakeup import Wakeup
 from serfd.wire import drain_messages as wire
@@ -38,15 +38,15 @@ class DrainWait:
     """One call of `drain` or `undrain`."""
 
     def __init__(
-        self, context: DrainContext, instance: str, timeout: float, delay: float,
+        self, context: DrainContext, target: DrainTarget, timeout: float, delay: float,
         progress: ShowProgress | None,
     ) -> None:  # fmt: skip
         self._context = context
         self._node = node = context.node
         self._registry = context.registry
-        self.instance = instance
+        self._target = target
         self.number = node.random.getrandbits(63)
-        self._what = repr(instance) if instance else "this node"
+        self._what = target.what
         self._timeout, self._delay = timeout, delay
         self._deadline = self._now + timeout
         self._progress = progress
@@ -54,9 +54,8 @@ class DrainWait:
         self._shown_at = self._stage_began = -inf
         self._stage: Stage | None = None
         self._peers: dict[str, PeerRound] = {}
-        self._readers = ReaderRound(is_forced=False)
-        self._incarnation: int | None = None
-        """Names the change that the readers are asked about: an instance may return twice."""
+        self._readers: dict[Apply, ReaderRound] = {}
+        """One round for each instance of the change that the readers are asked about."""
         self._kept: list[str] | None = []
         """None while the node hands over its resources."""
         self._handover_delay = "handing over what it holds"
@@ -73,46 +72,47 @@ class DrainWait:
         """Make sure that others stay, withdraw the instance, and wait for the readers."""
         # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
         # it would only hold up the repair.
-        own = self._context.own(self.instance)
-        is_broken = bool(own) and all(each.health == "critical" for each in own)
+        target = self._target
+        is_broken = target.is_broken()
         try:
-            self._context.claims[self.number] = self.instance
+            self._context.claims[self.number] = target.scope
             await self._count_peers(keep)
-            stored = self._registry.set_maintenance(
-                self.instance, enable=True, reason=reason, until_restart=until_restart
-            )
+            stored = target.withdraw(reason, until_restart=until_restart)
         finally:
             del self._context.claims[self.number]
             self._end_questions()
         storing = self._outcome_of(stored)
-        handover = self._hand_over() if self.instance == NODE else None
+        handover = self._hand_over() if target.scope == WHOLE_NODE else None
         try:
             await self._await_readers(is_withdrawn=True, is_forced=force or is_broken)
         finally:
             if handover is not None:
                 handover.cancel()
         if self._kept and not force:
-            raise DrainIncomplete(f"{'; '.join(self._kept)}. Maintenance stays on")
+            raise DrainIncomplete("; ".join(self._kept) + target.consequence())
         return await self._finish(storing, is_withdrawn=True)
 
     async def undrain(self, healthy_for: float | None) -> DrainState:
         """End maintenance when the checks pass afresh, and wait for the readers."""
-        if healthy_for is not None:
-            await self._await_steady_checks(healthy_for)
-            stored = self._registry.set_maintenance(self.instance, enable=False)
+        target = self._target
+        if healthy_for is None and target.own is None:
+            stored = self._registry.end_maintenance_when_passing(target.scope.name)
         else:
-            stored = self._registry.end_maintenance_when_passing(self.instance)
+            await self._await_steady_checks(healthy_for or 0.0)
+            stored = target.release()
         storing = self._outcome_of(stored)
         while True:
-            await self._await_checks(self._obstacle)
+            await self._await_checks(target.obstacle)
             if await self._await_readers(is_withdrawn=False, is_forced=False):
                 return await self._finish(storing, is_withdrawn=False)
 
     def progressed(self, member: str, progress: Progress) -> None:
         """Take the progress that a reader has sent unasked."""
-        if progress.incarnation == self._incarnation:
-            self._readers.progressed(member, progress)
-            self._wake_if_done(self._readers)
+        for apply, readers in self._readers.items():
+            # The incarnation tells two changes of one wait apart: an instance may return twice.
+            if (apply.wait, apply.incarnation) == (progress.wait, progress.incarnation):
+                readers.progressed(member, progress)
+                self._wake_if_done(readers)
 
     def close(self) -> None:
         """Ask and listen no more, because the wait has ended."""
@@ -153,7 +153,7 @@ class DrainWait:
     async def _count_peers(self, keep: int) -> None:
         """Return when `keep` other instances are sure to stay. Raises LastInstance."""
         node, context = self._node, self._context
-        services = {it.service.name.lower() for it in context.own(self.instance) if it.is_healthy}
+        services = {it.service.name.lower() for it in self._target.instances() if it.is_healthy}
         for service in sorted(services) if keep else ():
             self._peers[service] = peers = PeerRound(node.name, keep)
             peers.answered(node.name, context.count(service, without=self.number))
@@ -165,7 +165,7 @@ class DrainWait:
                     self._list_instances()
                 waiting = self._ask_peers(open_rounds, keep)
             if not all(each.is_granted for each in open_rounds.values()):
-                await self._pause("peers", waiting, then="Maintenance has not begun")
+                await self._pause("peers", waiting)
 
     def _list_instances(self) -> None:
         listed: dict[str, dict[str, int]] = {each: {self._node.name: 0} for each in self._peers}
@@ -188,68 +188,40 @@ class DrainWait:
     def _refusal(self, service: str, keep: int) -> str:
         if keep > 1:
             return f"without {self._what}, {service} would have fewer than {keep} healthy instances"
-        verb = "is" if self.instance else "has"
+        verb = "is" if self._target.scope.instance else "has"
         return f"{self._what} {verb} the last healthy instance of {service}"
 
     # The checks.
 
     async def _await_steady_checks(self, seconds: float) -> None:
         """Return when the checks have passed at the start and the end of that time, and between."""
-        self._registry.recheck(self.instance)
+        target, registry = self._target, self._registry
+        self._recheck()
         while True:
-            await self._await_checks(self._fault)
+            await self._await_checks(target.fault)
             until = self._now + seconds
-            while self._now < until and not self._fault():
+            while self._now < until and not target.fault():
                 why = f"its checks must pass for {seconds:g} s"
-                await self._pause(
-                    "checks", {self._node.name: why}, then=self._meanwhile(), until=until
-                )
-            if seconds and not self._fault():
-                self._registry.recheck(self.instance)
-                while self._registry.is_rechecking(self.instance):
-                    waiting = {self._node.name: self._fault()}
-                    await self._pause("checks", waiting, then=self._meanwhile())
-            if not self._fault():
+                await self._pause("checks", {self._node.name: why}, until=until)
+            if seconds and not target.fault():
+                self._recheck()
+                while any(map(registry.is_rechecking, target.checked())):
+                    await self._pause("checks", {self._node.name: target.fault()})
+            if not target.fault():
                 return
+
+    def _recheck(self) -> None:
+        for instance in self._target.checked():
+            self._registry.recheck(instance)
 
     async def _await_checks(self, fault: Callable[[], str]) -> None:
         due = self._now + RECHECK_INTERVAL
         while why := fault():
             if self._now >= due:
                 due = self._now + RECHECK_INTERVAL
-                self._registry.hurry_checks(self.instance)
-            await self._pause("checks", {self._node.name: why}, then=self._meanwhile())
-
-    def _fault(self) -> str:
-        self._check_exists()
-        return self._registry.check_fault(self.instance)
-
-    def _obstacle(self) -> str:
-        """Return why readers would not use the instance now. Raises CommandError."""
-        fault, registry = self._fault(), self._registry
-        if self.instance in registry.maintenance() and not registry.is_ending(self.instance):
-            raise CommandError(f"the maintenance of {self._what} was begun again meanwhile")
-        if fault:
-            return fault
-        if self.instance != NODE and NODE in registry.maintenance():
-            return "the whole node is in maintenance"
-        if self._node.tags.get(TAG) == "critical":
-            return "the checks of the whole node do not pass"
-        unwell = [it for it in self._context.own(self.instance) if not it.is_healthy]
-        is_late = any(it.service.id not in registry.maintenance() for it in unwell)
-        if is_late or registry.is_ending(self.instance):
-            return "its health is not announced yet"
-        return ""
-
-    def _check_exists(self) -> None:
-        if self.instance != NODE and not self._context.own(self.instance):
-            raise CommandError(f"the instance {self._what} was removed meanwhile")
-
-    def _meanwhile(self) -> str:
-        if self._registry.is_ending(self.instance):
-            return "Maintenance will end when the checks pass"
-        is_on = self.instance in self._registry.maintenance()
-        return "Maintenance stays on" if is_on else "Maintenance has ended"
+                for instance in self._target.checked():
+                    self._registry.hurry_checks(instance)
+            await self._pause("checks", {self._node.name: why})
 
     # The readers.
 
@@ -269,22 +241,22 @@ class DrainWait:
 
     async def _await_readers(self, *, is_withdrawn: bool, is_forced: bool) -> bool:
         """Return True when all have applied the change, False if the instance is unwell again."""
-        node, version = self._node, None
-        self._readers = readers = ReaderRound(is_forced=is_forced)
-        apply = Apply(self.number, node.incarnation(node.name), self.instance, is_withdrawn)
-        self._incarnation = apply.incarnation
-        hashes = wire.hashes_of([each.service.name for each in self._context.own(self.instance)])
+        node, version, target = self._node, None, self._target
+        incarnation = node.incarnation(node.name)
+        service = target.scope.service if is_withdrawn else ""
+        self._readers = {}
+        for instance in target.changed(is_withdrawn=is_withdrawn):
+            number = node.random.getrandbits(63) if self._readers else self.number
+            apply = Apply(number, incarnation, instance, is_withdrawn, service)
+            self._readers[apply] = ReaderRound(is_forced=is_forced)
+        names = {each.service.name for each in target.instances()} | {target.scope.service}
+        hashes = wire.hashes_of(names - {""})
         while self._holds(is_withdrawn=is_withdrawn):
             if version != (version := node.members_version):
-                readers.update(self._members(hashes))
-            for member in (asked := readers.to_ask(self._now)):
-                self._ask(
-                    member,
-                    apply,
-                    readers,
-                    interval=RENEWAL if member in readers.silent else INTERVAL,
-                )
-            waiting = dict(readers.waiting)
+                for readers in self._readers.values():
+                    readers.update(self._members(hashes))
+            is_burst = self._ask_readers()
+            waiting = {k: why for it in self._readers.values() for k, why in it.waiting.items()}
             if self._kept is None:
                 waiting.setdefault(node.name, self._handover_delay)
             is_hopeless = is_forced and node.trust in (Trust.ISOLATED, Trust.LEFT)
@@ -293,10 +265,20 @@ class DrainWait:
             if not waiting:
                 self._end_questions()
                 return True
-            until = self._now + BURST_PAUSE if len(asked) == BURST_MAX else inf
-            await self._pause("readers", waiting, then=self._meanwhile(), until=until)
+            until = self._now + BURST_PAUSE if is_burst else inf
+            await self._pause("readers", waiting, until=until)
         self._end_questions()
         return False
+
+    def _ask_readers(self) -> bool:
+        """Ask those that are due; return whether more are due than one burst may have."""
+        count = 0
+        for apply, readers in self._readers.items():
+            for member in readers.to_ask(self._now) if count < BURST_MAX else ():
+                interval = RENEWAL if member in readers.silent else INTERVAL
+                self._ask(member, apply, readers, interval=interval)
+                count += 1
+        return count >= BURST_MAX
 
     def _members(self, hashes: frozenset[bytes]) -> Iterator[tuple[str, Status, bool | None]]:
         for name, status, meta in self._node.metadata():
@@ -309,11 +291,8 @@ class DrainWait:
     def _holds(self, *, is_withdrawn: bool) -> bool:
         """Whether the change that the readers are to apply still holds. Raises CommandError."""
         if not is_withdrawn:
-            return not self._obstacle()
-        is_gone = self.instance != NODE and not self._context.own(self.instance)
-        is_on = self.instance in self._registry.maintenance()
-        if not is_gone and (not is_on or self._registry.is_ending(self.instance)):
-            raise CommandError(f"the maintenance of {self._what} was ended meanwhile")
+            return not self._target.obstacle()
+        self._target.check_withdrawn()
         return True
 
     async def _finish(self, storing: list[Failure | None], *, is_withdrawn: bool) -> DrainState:
@@ -341,13 +320,8 @@ class DrainWait:
         now: float = self._node.reactor.seconds()
         return now
 
-    async def _pause(
-        self, stage: Stage, waiting: Mapping[str, str], *, then: str = "", until: float = inf
-    ) -> None:
-        """Show the progress, and wait for a change or `until` a time.
-
-        Raises DrainIncomplete if the time is up; its message ends with `then`.
-        """
+    async def _pause(self, stage: Stage, waiting: Mapping[str, str], *, until: float = inf) -> None:
+        """Show the progress, and wait for a change or `until` a time. Raises DrainIncomplete."""
         is_over = self._now >= self._deadline and not self._is_handing_over
         is_due = self._now >= self._shown_at + PROGRESS_INTERVAL
         if stage != self._stage:
@@ -361,7 +335,8 @@ class DrainWait:
                 self._shown_at = self._now
                 self._progress(self._shown)
         if is_over:
-            text = f"after {self._timeout:g} s, still waiting for {_named(waiting)}. {then}"
+            then = self._target.consequence(has_begun=stage != "peers")
+            text = f"after {self._timeout:g} s, still waiting for {_named(waiting)}{then}"
             _log.warning("maintenance of %s: %s", self._what, text)
             raise DrainIncomplete(text)
         deadline = self._deadline if self._now < self._deadline else inf
@@ -374,17 +349,19 @@ class DrainWait:
         return outcome
 
     def _state(self, stage: Stage, waiting: Mapping[str, str]) -> DrainState:
-        readers = self._readers
+        rounds = self._readers.values()
+        confirmed = sorted(set.intersection(*(it.confirmed for it in rounds)) if rounds else ())
+        unconfirmed = {name: why for it in rounds for name, why in it.unconfirmed.items()}
         if waiting:
             text = f"waiting for {_named(waiting)}"
         elif stage == "delay":
             text = f"waiting {self._delay:g} s more, for requests in flight"
         else:
-            text = f"confirmed by {_named(readers.confirmed) or 'no reader'}"
-            if readers.unconfirmed:
-                text += f"; {_named(readers.unconfirmed)} cannot confirm"
-        confirmed, kept = tuple(sorted(readers.confirmed)), tuple(self._kept or ())
-        return DrainState(stage, dict(waiting), confirmed, dict(readers.unconfirmed), kept, text)
+            text = f"confirmed by {_named(confirmed) or 'no reader'}"
+            if unconfirmed:
+                text += f"; {_named(unconfirmed)} cannot confirm"
+        kept = tuple(self._kept or ())
+        return DrainState(stage, dict(waiting), tuple(confirmed), unconfirmed, kept, text)
 
 
 def _named(members: Collection[str]) -> str:

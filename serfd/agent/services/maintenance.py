@@ -1,9 +1,10 @@
-"""`Maintenance`: the instances that are withdrawn on purpose, or the whole node, and why."""
+"""`Maintenance`: begins and ends withdrawals, logs them, and keeps the node's tag in step."""
 
 import logging
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from msgspec.structs import replace
 from twisted.python.failure import Failure
 
 from serfd.agent.running_node import RunningNode
@@ -11,20 +12,18 @@ from serfd.agent.services.check_owner import Record
 from serfd.agent.services.definitions import NODE
 from serfd.agent.services.node_health import NodeHealth
 from serfd.agent.services.services_file import StoredMaintenance
+from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, WithdrawalSet
 from serfd.checks.verdict import one_line
 
 _log = logging.getLogger("serfd.services")
 
 
 class Maintenance:
-    """Begins and ends maintenance. The registry stores `reasons`, and publishes the instances.
+    """The registry stores `withdrawals`, and publishes the instances.
 
     The node is in maintenance while it has the tag health=maint, which people can also set and
-    delete by hand. A tag set by hand becomes one of `reasons`, and so outlasts a restart, only
-    while a plugin checks the node. Without one, it is a tag like any other.
-
-    Maintenance is *lasting*, or lasts *until the restart*, or is *ending*: it ends by itself as
-    soon as the checks pass. A restart turns the second kind into the third.
+    delete by hand. A tag set by hand becomes an operator's withdrawal, and so outlasts a restart,
+    only while a plugin checks the node. Without one, it is a tag like any other.
     """
 
     def __init__(
@@ -34,15 +33,12 @@ class Maintenance:
         record: Record,
         changed_by_hand: Callable[[], None],
     ) -> None:
-        """`changed_by_hand` is called when `reasons` has followed the tag, and must be stored."""
+        """`changed_by_hand` is called when `withdrawals` follows the tag, and must be stored."""
         self._node = node
         self._health = health
         self._record = record
         self._changed_by_hand = changed_by_hand
-        self.reasons: dict[str, str] = {}
-        """By the id of the instance, or `NODE`; a reason may be empty."""
-        self._until_restart: set[str] = set()
-        self.ending: set[str] = set()
+        self.withdrawals = WithdrawalSet()
         self.is_drained = False
         """Whether the node holds no resources for as long as its maintenance lasts."""
         self.drained_changed: Callable[[], None] = lambda: None
@@ -50,59 +46,66 @@ class Maintenance:
         """The empty files by which the health plugin of 0.2.0 and 0.3.0 remembered the tag."""
 
     def current(self) -> Mapping[str, str]:
-        """Return `reasons`, and the node also if its tag is not remembered."""
+        """Return the reason by the id of the instance, or `NODE`; a reason may be empty."""
         by_hand = {NODE: ""} if self._health.is_in_maintenance else {}
-        return {**by_hand, **self.reasons}
+        return by_hand | {k: it.reason for k, it in self.withdrawals.by_instance().items()}
+
+    def ending(self) -> list[Withdrawal]:
+        """Return the withdrawals that end as soon as the checks pass; the node's come last."""
+        return [each for each in self.withdrawals if each.is_ending][::-1]
 
     def stored(self) -> StoredMaintenance:
         """Return what must outlast a restart."""
-        temporary = self._until_restart | self.ending
-        return StoredMaintenance(
-            lasting={k: v for k, v in self.reasons.items() if k not in temporary},
-            until_restart={k: v for k, v in self.reasons.items() if k in temporary},
-            is_drained=self.is_drained,
-        )
+        withdrawals = self.withdrawals
+        services = withdrawals.services_of_covered()
+        return StoredMaintenance(tuple(withdrawals), services, is_drained=self.is_drained)
 
     def resume(self, stored: StoredMaintenance) -> None:
-        """Continue the maintenance that was stored."""
-        self.reasons = {**stored.until_restart, **stored.lasting}
-        self.ending = stored.until_restart.keys() - stored.lasting.keys()
-        if NODE in self.reasons:
-            self._health.begin_maintenance(is_lasting=NODE not in self.ending)
+        """Continue what was stored. A shutdown is over, so its withdrawals begin to end."""
+        resumed = [replace(each, is_ending=not each.is_lasting) for each in stored.withdrawals]
+        self.withdrawals = WithdrawalSet(resumed, stored.services)
+        if self.withdrawals.of(WHOLE_NODE):
+            self._write_tag()
             self.set_drained(is_drained=stored.is_drained)
 
-    def begin(self, instance: str, reason: str, *, until_restart: bool = False) -> None:
-        """Withdraw an instance or the node; if it is withdrawn already, replace the reason."""
-        # An operator withdraws a broken host and reboots it. The shutdown drains it until the
-        # restart, which must not bring it back.
-        is_temporary = instance in self._until_restart or instance in self.ending
-        if until_restart and instance in self.current() and not is_temporary:
-            return
-        self._forget_kind(instance)
-        if until_restart:
-            self._until_restart.add(instance)
-        self.reasons[instance] = one_line(reason)
-        begins = "begins, until the restart" if until_restart else "begins"
-        self._log(instance, f"{begins}: {self.reasons[instance] or 'no reason given'}")
-        if instance == NODE:
-            self._health.begin_maintenance(is_lasting=not until_restart)
+    def begin(self, withdrawal: Withdrawal) -> None:
+        """Add a withdrawal, or replace its author's for that scope. Raises CommandError."""
+        scope = withdrawal.scope
+        if scope == WHOLE_NODE and withdrawal.author != "operator" and self._is_only_a_tag:
+            # The end of this withdrawal must not delete a tag that somebody has set by hand.
+            if not withdrawal.is_lasting:
+                return
+            self.withdrawals.add(Withdrawal(author="operator"))
+        withdrawal = replace(withdrawal, reason=one_line(withdrawal.reason))
+        before = [it.reason for it in self.withdrawals.of(scope) if it.author == withdrawal.author]
+        self.withdrawals.add(withdrawal)
+        if withdrawal.author != "deploy" or before != [withdrawal.reason]:
+            begins = "begins, until the restart" if withdrawal.author == "shutdown" else "begins"
+            self._log(scope, f"{begins}: {withdrawal.reason or 'no reason given'}")
+        if scope == WHOLE_NODE:
+            self._write_tag()
 
-    def end(self, instance: str) -> None:
-        """Let the checks decide again."""
-        self.reasons.pop(instance, None)
-        self._forget_kind(instance)
-        self._log(instance, "ends")
-        if instance == NODE:
-            self.set_drained(is_drained=False)  # first: `follow_tag` gets the change of the tag
-            self._health.end_maintenance()
-            self._remove_old_files()
+    def end(self, withdrawal: Withdrawal) -> None:
+        """End its author's withdrawal for that scope, if there is one, and no other."""
+        if self.withdrawals.remove(withdrawal):
+            self._ended(withdrawal.scope)
 
-    def end_when_passing(self, instance: str) -> None:
-        """Let maintenance, if there is any, end as soon as the checks pass."""
-        if (reason := self.current().get(instance)) is not None:
-            self.reasons[instance] = reason
-            self._until_restart.discard(instance)
-            self.ending.add(instance)
+    def end_all(self, scope: Scope) -> None:
+        """Let the checks decide again, whoever has withdrawn the scope."""
+        self.withdrawals.exempt(scope.instance)
+        for each in self.withdrawals.within(scope):
+            self.withdrawals.remove(each)
+        self._ended(scope)
+
+    def end_all_when_passing(self, scope: Scope) -> None:
+        """Let whatever withdraws the scope end as soon as the checks pass."""
+        ending = self.withdrawals.within(scope)
+        if scope == WHOLE_NODE and self._is_only_a_tag:
+            ending.append(Withdrawal(author="operator"))
+        for each in self.withdrawals.exempt(scope.instance):
+            ending.append(replace(each, instance=scope.instance, service="", returned=()))
+        for each in ending:
+            self.withdrawals.add(replace(each, is_ending=True))
 
     def set_drained(self, *, is_drained: bool) -> None:
         """Let the node give up its resources, or take them again."""
@@ -110,19 +113,14 @@ class Maintenance:
             self.is_drained = is_drained
             self.drained_changed()
 
-    def keep_only(self, instances: Container[str]) -> None:
-        """Forget the maintenance of instances that are gone."""
-        for gone in [each for each in self.reasons if each != NODE and each not in instances]:
-            del self.reasons[gone]
-            self._forget_kind(gone)
-
     def follow_tag(self, *, remember: bool) -> None:
         """Notice that somebody has deleted health=maint or, with `remember`, has set it."""
-        if (NODE in self.reasons or self.is_drained) and not self._health.is_in_maintenance:
-            self.end(NODE)
+        is_withdrawn = bool(self.withdrawals.of(WHOLE_NODE)) or self.is_drained
+        if is_withdrawn and not self._health.is_in_maintenance:
+            self.end_all(WHOLE_NODE)
             self._changed_by_hand()
-        elif remember and NODE not in self.reasons and self._health.is_in_maintenance:
-            self.begin(NODE, "")
+        elif remember and self._is_only_a_tag:
+            self.begin(Withdrawal(author="operator"))
             self._changed_by_hand()
 
     def take_over(self, old_file: Path) -> None:
@@ -131,13 +129,32 @@ class Maintenance:
         if not self._health.is_in_maintenance:
             self._remove_old_files()
 
-    def _forget_kind(self, instance: str) -> None:
-        self._until_restart.discard(instance)
-        self.ending.discard(instance)
+    @property
+    def _is_only_a_tag(self) -> bool:
+        return self._health.is_in_maintenance and not self.withdrawals.of(WHOLE_NODE)
 
-    def _log(self, instance: str, what: str) -> None:
-        _log.info("maintenance of %s %s", repr(instance) if instance else "this node", what)
-        self._record("maint", f"maintenance of {instance or 'the node'} {what}")
+    def _write_tag(self) -> None:
+        is_lasting = any(each.is_lasting for each in self.withdrawals.of(WHOLE_NODE))
+        self._health.begin_maintenance(is_lasting=is_lasting)
+
+    def _ended(self, scope: Scope) -> None:
+        if others := self.withdrawals.of(scope):
+            self._log(scope, f"goes on: {others[0].reason or 'no reason given'}")
+            if scope == WHOLE_NODE:
+                self._write_tag()
+            return
+        self._log(scope, "ends")
+        if scope == WHOLE_NODE:
+            self.set_drained(is_drained=False)  # first: `follow_tag` gets the change of the tag
+            self._health.end_maintenance()
+            self._remove_old_files()
+
+    def _log(self, scope: Scope, what: str) -> None:
+        kind = "the service " if scope.service else ""
+        _log.info(
+            "maintenance of %s%s %s", kind, repr(scope.name) if scope.name else "this node", what
+        )
+        self._record("maint", f"maintenance of {kind}{scope.name or 'the node'} {what}")
 
     def _remove_old_files(self) -> None:
         while self._old_files:

@@ -28,6 +28,8 @@ class ProvidedInstance(msgspec.Struct, frozen=True):
     """The plugin's own verdict, which counts as one more check, `PLUGIN:ID`."""
     note: str = ""
     """That check's output."""
+    keeps_maintenance: bool = False
+    """Whether its maintenance stays while it is gone, as for a container that is restarted."""
 
 
 _Key: TypeAlias = tuple[str, str]
@@ -113,6 +115,10 @@ class Provisions:
                 health = Health[provided.status.upper()]
                 found[_verdict_id(*key)] = Finding(health, one_line(provided.note))
         return found
+
+    def returning(self) -> set[str]:
+        """Return the admitted instances whose maintenance stays while they are gone."""
+        return {key[1] for key in self._admitted if self._entries[key].provided.keeps_maintenance}
 
     def plugins(self) -> set[str]:
         """Return the plugins that provide instances, or are expected to."""

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, to_builtins
 from twisted.internet.defer import Deferred, gatherResults
 
 from serfd.agent.running_node import RunningNode
@@ -23,6 +23,7 @@ from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_checks import NodeChecks
 from serfd.agent.services.node_health import MAINTENANCE, TAG, NodeHealth
 from serfd.agent.services.provisions import ProvidedInstance, Provisions
+from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, requested
 from serfd.checks.verdict import Health, one_line
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
@@ -74,7 +75,7 @@ class Registry:
         self._record = record
         self._owner = NodeCheckOwner(node, record, _log, _METRICS.__getitem__)
         self._health = NodeHealth(node)
-        self._maintenance = Maintenance(node, self._health, record, lambda: self._file.save_soon())
+        self._maintenance = Maintenance(node, self._health, record, self._changed_by_hand)
         self._last_health: LastHealth | None = None
         self._inherited: dict[str, Health | None] = {}
         """For each check, its status before a restart of serfd."""
@@ -89,6 +90,8 @@ class Registry:
         self._announcement = BatchedCall(node.reactor, self._publish)
         self._rounds: Rounds | None = None
         self._published: Sequence[Service] = []
+        self._published_withdrawals: Sequence[Withdrawal] = []
+        self._listeners: list[Callable[[], object]] = []
         self._statuses: dict[str, Health] = {}
         """That of each check, as it was published."""
         self._removals: dict[tuple[str, float], Callable[[], None]] = {}
@@ -160,21 +163,41 @@ class Registry:
     def set_maintenance(
         self, instance: str, *, enable: bool, reason: str = "", until_restart: bool = False
     ) -> Deferred[None]:
-        """Withdraw an instance or bring it back; without `instance`, the whole node.
+        """Withdraw an instance or a service, or bring it back; without `instance`, the whole node.
 
-        With `until_restart`, maintenance ends when serfd has next started and the checks pass.
+        Bringing it back ends the withdrawals of all authors. With `until_restart`, maintenance ends
+        when serfd has next started and the checks pass.
         """
-        self.check_exists(instance)
+        scope = self.scope_of(instance)
         if enable:
-            self._maintenance.begin(instance, reason, until_restart=until_restart)
-        else:
-            self._maintenance.end(instance)
-        self._publish()
-        return self._file.commit()
+            return self.withdraw(requested(scope, reason, until_restart=until_restart))
+        self._maintenance.end_all(scope)
+        return self._publish_and_store()
 
     def maintenance(self) -> Mapping[str, str]:
         """Return the reason for each instance in maintenance; the node's id is empty."""
-        return self._maintenance.current()
+        known = {NODE, *self._all.instances, *self._provisions.awaited}
+        return {k: reason for k, reason in self._maintenance.current().items() if k in known}
+
+    def withdrawals(self) -> list[Withdrawal]:
+        """Return who has withdrawn what, also where no instance exists now."""
+        return list(self._maintenance.withdrawals)
+
+    def withdraw(self, withdrawal: Withdrawal) -> Deferred[None]:
+        """Add a withdrawal, or replace its author's for that scope. A service needs no instance."""
+        self.check_withdrawal(withdrawal)
+        self._maintenance.begin(withdrawal)
+        return self._publish_and_store()
+
+    def release(self, withdrawal: Withdrawal) -> Deferred[None]:
+        """End its author's withdrawal for that scope, if there is one. Those of others stay."""
+        self._maintenance.end(withdrawal)
+        return self._publish_and_store()
+
+    def follow_withdrawals(self, listener: Callable[[], object]) -> Callable[[], None]:
+        """Call `listener` after each change of `withdrawals()`, until the result is called."""
+        self._listeners.append(listener)
+        return lambda: self._listeners.remove(listener)
 
     def checks(self) -> list[CheckStatus]:
         """Return all checks with their latest output, sorted by id."""
@@ -195,9 +218,9 @@ class Registry:
         programs cannot change them. They stay until the plugin is removed from the configuration.
         """
         if self._provisions.replace(plugin, instances):
-            reasons = dict(self._maintenance.reasons)
+            before = self._maintenance.stored()
             self._take(self._configured, self._registered)
-            if reasons != self._maintenance.reasons:
+            if before != self._maintenance.stored():
                 self._file.save_soon()
         return self._provisions.refusals(plugin)
 
@@ -226,16 +249,44 @@ class Registry:
         elif instance not in self._all.instances:
             raise LookupError(f"this node has no instance {one_line(instance)!r}")
 
+    def check_withdrawal(self, withdrawal: Withdrawal) -> None:
+        """Raise what `withdraw` would, so that nothing is stored that cannot be read again."""
+        convert(to_builtins(withdrawal), Withdrawal)
+        if withdrawal.instance and withdrawal.service:
+            raise ValueError("a withdrawal is of an instance or of a service, not of both")
+        is_known = withdrawal.instance and self._maintenance.withdrawals.of(withdrawal.scope)
+        if not (withdrawal.service or is_known):
+            self.check_exists(withdrawal.instance)
+
+    def scope_of(self, name: str) -> Scope:
+        """Return what an id or a service's name stands for. Raises as `check_exists`."""
+        scope = self._maintenance.withdrawals.scope_named(name)
+        if scope is None or scope == WHOLE_NODE:
+            self.check_exists(name)
+        return scope or WHOLE_NODE
+
+    def instances_in(self, scope: Scope) -> list[str]:
+        """Return the ids of the instances that exist in a scope; for the node, its empty id."""
+        return self._maintenance.withdrawals.instances_in(scope)
+
+    def authors(self, instance: str) -> set[str]:
+        """Return who has withdrawn an instance or the node, except those who are ending that."""
+        covering = self._maintenance.withdrawals.covering(instance)
+        if not covering and instance == NODE and self._health.is_in_maintenance:
+            return {"operator"}
+        return {each.author for each in covering if not each.is_ending}
+
     def end_maintenance_when_passing(self, instance: str) -> Deferred[None]:
         """Run the checks afresh, and end maintenance as soon as they pass."""
-        self.recheck(instance)
-        self._maintenance.end_when_passing(instance)
-        self._publish()
-        return self._file.commit()
+        scope = self.scope_of(instance)
+        for each in self.instances_in(scope):
+            self.recheck(each)
+        self._maintenance.end_all_when_passing(scope)
+        return self._publish_and_store()
 
     def is_ending(self, instance: str) -> bool:
         """Whether maintenance ends as soon as the checks pass."""
-        return instance in self._maintenance.ending
+        return bool(self._maintenance.withdrawals.covering(instance)) and not self.authors(instance)
 
     def recheck(self, instance: str) -> None:
         """Run the checks of an instance or of the whole node now; earlier results do not count."""
@@ -308,7 +359,7 @@ class Registry:
         if (stored := self._file.load(services_file.from_json)) is not None:
             self._registered, maintenance, self._provisions.awaited = stored
             self._maintenance.resume(maintenance)
-        if self._maintenance.ending:
+        if self._maintenance.ending():
             self._first_review = self._node.reactor.callLater(0, self._publish)
         self.prepare(tables)()
         _ = self._node.subscribe(self._happened)
@@ -354,14 +405,13 @@ class Registry:
         return self._last_health
 
     def _stored(self) -> Any:
-        plugins = self._provisions.owners(self._maintenance.reasons)
+        plugins = self._provisions.owners(self._maintenance.withdrawals.by_instance())
         return services_file.as_json(self._registered, self._maintenance.stored(), plugins)
 
     def _checks_of(self, instance: str) -> Iterator[tuple["Rounds", str]]:
         """Yield an instance's checks; for the node, all but those of instances that stay away."""
-        away = self._maintenance.reasons.keys() - self._maintenance.ending - {NODE}
         for check, each in self._all.checks.items():
-            if each.instance == instance or (instance == NODE and each.instance not in away):
+            if each.instance == instance or (instance == NODE and not self.authors(each.instance)):
                 assert self._rounds is not None
                 yield self._rounds, check
         for checks in self._node_checks.values() if instance == NODE else ():
@@ -384,9 +434,9 @@ class Registry:
         except CommandError as error:
             _log.error("[services] is not reloaded, because programs registered more: %s", error)
             return
-        before = self._registered, dict(self._maintenance.reasons)
+        before = self._registered, self._maintenance.stored()
         self._take(configured, registered)
-        if before != (self._registered, self._maintenance.reasons):
+        if before != (self._registered, self._maintenance.stored()):
             self._file.save_soon()
 
     def _change(self, registered: Definitions) -> Deferred[None]:
@@ -406,7 +456,11 @@ class Registry:
             _log.info("instance %r is %s", instance, what)
         self._configured, self._registered = configured, registered
         self._all = self._provisions.admit(registered.together_with(configured))
-        self._maintenance.keep_only({*self._all.instances, *self._provisions.awaited})
+        self._maintenance.withdrawals.follow(
+            {instance: each.name for instance, each in self._all.instances.items()},
+            awaited=self._provisions.awaited,
+            returning=self._provisions.returning(),
+        )
         self._inherited = {
             check: self._inherited[check] if check in self._inherited else self._inherit(check)
             for check in self._all.checks
@@ -434,20 +488,29 @@ class Registry:
         return inherited
 
     def _checked(self, check: str) -> None:
-        if self._status(check) is not self._statuses.get(check) or self._maintenance.ending:
+        if self._status(check) is not self._statuses.get(check) or self._maintenance.ending():
             self._announcement.request()
 
     def _review_ending(self) -> None:
-        if self._maintenance.ending:
+        if self._maintenance.ending():
             self._announcement.request()
 
     def _end_due_maintenance(self) -> None:
         if self._first_review is not None and self._first_review.active():
             return
-        for instance in sorted(self._maintenance.ending, reverse=True):  # the node last
-            if instance in self._maintenance.ending and not self.check_fault(instance):
-                self._maintenance.end(instance)
+        for withdrawal in self._maintenance.ending():
+            instances = self.instances_in(withdrawal.scope)
+            if instances and not any(map(self.check_fault, instances)):
+                self._maintenance.end(withdrawal)
                 self._file.save_soon()
+
+    def _changed_by_hand(self) -> None:
+        self._announcement.request()
+        self._file.save_soon()
+
+    def _publish_and_store(self) -> Deferred[None]:
+        self._publish()
+        return self._file.commit()
 
     def _publish(self) -> None:
         checks = self._all.checks
@@ -458,10 +521,14 @@ class Registry:
         self._health.set_registered(max(of_node, default=None))
         self._plan_removals()
         self._end_due_maintenance()
-        services = _services(self._all, statuses, self._maintenance.reasons)
+        services = _services(self._all, statuses, self._maintenance.withdrawals.by_instance())
         if services != self._published:
             self._published = services
             self._node.publish_services(services)
+        if (withdrawals := self.withdrawals()) != self._published_withdrawals:
+            self._published_withdrawals = withdrawals
+            for listener in tuple(self._listeners):
+                listener()
 
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {

@@ -1,8 +1,10 @@
 """The content of `services.json`: what programs have registered, and what is in maintenance.
 
-serfd 0.3.0 reads the same format.
+Every release since 0.3.0 reads the file, and ignores the keys that it does not know. So withdrawals
+are stored twice: whole, and as one reason for each instance that they cover (spec/draining 7).
 """
 
+import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -10,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from serfd.agent.services.definitions import Definitions, duration_text
+from serfd.agent.services.withdrawals import Withdrawal, WithdrawalSet
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.wire.portable_text import escaped, unescaped
@@ -17,12 +20,18 @@ from serfd.wire.service_messages import pack_warning_weight, unpack_warning_weig
 
 FILE = "services.json"
 
+_WITHDRAWALS_VERSION = 1
+_DEPLOY_REASON = re.compile(r"deploy ([0-9a-f]{16}) (.*?)(?: \(job (.*)\))?")
+"""All that a file without `withdrawals` has to tell a deploy's maintenance from an operator's."""
+_DEPLOY_STEPS = {"is under way": "running", "was interrupted": "interrupted"}
+
 
 class StoredMaintenance(NamedTuple):
-    """The reasons by the id of the instance; the node's is empty."""
+    """What is withdrawn on this node."""
 
-    lasting: Mapping[str, str] = {}
-    until_restart: Mapping[str, str] = {}
+    withdrawals: tuple[Withdrawal, ...] = ()
+    services: Mapping[str, str] = {}
+    """The service of each instance that they cover: a plugin provides its instances only later."""
     is_drained: bool = False
     """Whether the node has given up its resources."""
 
@@ -35,6 +44,12 @@ class _StoredCheck(msgspec.Struct, omit_defaults=True):
     """The check as it was registered, if that differs. 0.3.0 ignores it."""
 
 
+class _StoredWithdrawals(msgspec.Struct):
+    version: int
+    entries: tuple[Withdrawal, ...]
+    services: Mapping[str, str]
+
+
 class _Stored(msgspec.Struct, omit_defaults=True):
     instances: Mapping[str, ServiceSettings]
     checks: Mapping[str, _StoredCheck]
@@ -44,22 +59,28 @@ class _Stored(msgspec.Struct, omit_defaults=True):
     until_restart: Mapping[str, str] = {}
     """Apart from `maintenance`, which 0.3.0 would never end. It ignores this and `is_drained`."""
     is_drained: bool = False
+    withdrawals: Any = None
+    """`_StoredWithdrawals`, unless it has another version. 0.4.0 drops it at its first write."""
 
 
 def as_json(
     registered: Definitions, maintenance: StoredMaintenance, plugins: Mapping[str, str] = {}
 ) -> Any:
     """Return plain values."""
+    withdrawals, services, is_drained = maintenance
+    whole = _StoredWithdrawals(_WITHDRAWALS_VERSION, withdrawals, services)
+    covered = WithdrawalSet(withdrawals, services).by_instance()
     stored = _Stored(
         {escaped(k): _stored_instance(v) for k, v in registered.instances.items()},
         {
             escaped(check): _stored_check(each.instance, each.settings)
             for check, each in registered.checks.items()
         },
-        {escaped(instance): reason for instance, reason in maintenance.lasting.items()},
+        {escaped(k): each.reason for k, each in covered.items() if each.is_lasting},
         {escaped(instance): plugin for instance, plugin in plugins.items()},
-        {escaped(instance): reason for instance, reason in maintenance.until_restart.items()},
-        maintenance.is_drained,
+        {escaped(k): each.reason for k, each in covered.items() if not each.is_lasting},
+        is_drained,
+        escaped(msgspec.to_builtins(whole)) if withdrawals else None,
     )
     return msgspec.to_builtins(stored, enc_hook=duration_text)
 
@@ -73,12 +94,32 @@ def from_json(value: Any) -> tuple[Definitions, StoredMaintenance, dict[str, str
         for check, each in stored.checks.items()
     ]
     registered = Definitions(instances).with_checks(checks, are_stored=True)
-    maintenance = StoredMaintenance(
-        {unescaped(k): reason for k, reason in stored.maintenance.items()},
-        {unescaped(k): reason for k, reason in stored.until_restart.items()},
-        stored.is_drained,
-    )
-    return registered, maintenance, {unescaped(k): name for k, name in stored.plugins.items()}
+    plugins = {unescaped(k): name for k, name in stored.plugins.items()}
+    return registered, _maintenance_of(stored), plugins
+
+
+def _maintenance_of(stored: _Stored) -> StoredMaintenance:
+    whole = stored.withdrawals
+    if isinstance(whole, dict) and whole.get("version") == _WITHDRAWALS_VERSION:
+        found = convert(unescaped(whole), _StoredWithdrawals)
+        return StoredMaintenance(found.entries, found.services, stored.is_drained)
+    withdrawals = [
+        replace(read(reason), instance=unescaped(key))
+        for read, reasons in ((_lasting, stored.maintenance), (_temporary, stored.until_restart))
+        for key, reason in reasons.items()
+    ]
+    return StoredMaintenance(tuple(withdrawals), {}, stored.is_drained)
+
+
+def _lasting(reason: str) -> Withdrawal:
+    if (parts := _DEPLOY_REASON.fullmatch(reason)) is None:
+        return Withdrawal(author="operator", reason=reason)
+    step = _DEPLOY_STEPS.get(parts[2], "failed")
+    return Withdrawal(author="deploy", reason=reason, run=parts[1], job=parts[3] or "", step=step)
+
+
+def _temporary(reason: str) -> Withdrawal:
+    return Withdrawal(author="shutdown", reason=reason)
 
 
 def _stored_check(instance: str, check: ServiceCheck) -> _StoredCheck:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def maint(given: Parsed) -> str:
-    """Begin or end the maintenance of an instance or of the node."""
+    """Begin or end the maintenance of an instance, of a service on this node, or of the node."""
     as_json = wants_json(given)
     instance, enable = given.text("service"), given.flag("enable")
     _check(given)

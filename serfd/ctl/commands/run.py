@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import os
 import signal
+import time
 
 from serfd.client.commands import query
-from serfd.client.errors import ConnectionClosed
+from serfd.client.errors import ConnectionClosed, NoAnswer
 from serfd.ctl.deploy_progress import EVENTS, Deploy
 from serfd.ctl.invocation import (
     Failure,
@@ -25,13 +26,15 @@ from serfd.text import escape_line, escape_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
     from typing import Any
 
     from serfd.options import Parsed
 
 TIMEOUT = 600.0
 """Seconds to wait for results, without -timeout."""
+ANSWER_TIME = 2.0
+"""Seconds to wait for a member's answer after the event that reports its end."""
 
 
 def run(given: Parsed) -> str:
@@ -43,13 +46,8 @@ def run(given: Parsed) -> str:
     secret = _secret(given)
     payload = request(job, _arguments(words), secret)
     deploy = Deploy(payload, secret)
-    outcomes: dict[str, Any] = {}
-
-    def take(name: str, outcome: Mapping[str, Any]) -> None:
-        outcomes[name] = outcome
-        if not as_json:
-            say(outcome_text(name, outcome))
-
+    results = _Results(deploy, as_json=as_json)
+    outcomes = results.outcomes
     on_terminate = signal.getsignal(signal.SIGTERM)
     with connect(given, "the members to finish; Ctrl-C leaves the job running") as client:
         members = render(_alive, client.members())
@@ -58,23 +56,28 @@ def run(given: Parsed) -> str:
         try:
             for record in client.answers(query("run", payload, timeout=timeout), streams=True):
                 if "Event" not in record:
-                    name, outcome = str(record["From"]), render(_outcome, record)
-                    take(name, outcome)
-                    deploy.answered(name, outcome)
+                    results.answered(str(record["From"]), render(_outcome, record))
                 else:
-                    _take_news(render(deploy.news, record), outcomes, take, as_json=as_json)
+                    results.heard(render(deploy.news, record))
                 if deploy.is_known:  # so that it can still say what is drained
                     signal.signal(signal.SIGTERM, signal.default_int_handler)
                 if deploy.is_over(outcomes):
                     break
+                if results.are_complete:
+                    client.limit_silence(ANSWER_TIME)
+        except NoAnswer:
+            if not results.are_complete:
+                raise
         except ConnectionClosed:
-            complain("The agent closed the connection: these are the results until then.")
+            if not results.are_complete:
+                complain("The agent closed the connection: these are the results until then.")
         except KeyboardInterrupt:
             raise Failure("Interrupted; the job continues" + deploy.warning()) from None
         finally:
             signal.signal(signal.SIGTERM, on_terminate)
+            results.stop_waiting(0)
     for name in sorted(deploy.members(otherwise=members) - outcomes.keys()):
-        take(name, {"error": "no answer"})
+        results.take(name, {"error": "no answer"})
     if as_json:
         say(json_text(dict(sorted(outcomes.items()))))
     summary = _summary(outcomes, deploy)
@@ -97,27 +100,67 @@ def _summary(outcomes: Mapping[str, Any], deploy: Deploy) -> str:
     return f"Members that have finished the job: {good}{deploy.warning()}\n"
 
 
-def _take_news(
-    news: Sequence[tuple[str, str, str]],
-    outcomes: Mapping[str, Any],
-    take: Callable[[str, Mapping[str, Any]], None],
-    *,
-    as_json: bool,
-) -> None:
-    """Show what members do, and take the end of those whose answer has not come."""
-    for name, state, text in news:
-        if name in outcomes:
-            continue
-        if state == "working":
-            line = f"{escape_line(name)}: {escape_line(text)}"
-            if as_json:
-                complain(line)
-            else:
-                say(line + "\n")
-        elif state == "done":
-            take(name, {"exit": 0, "seconds": None, "tail": ""})
+class _Results:
+    """Shows the result of each member once.
+
+    A member sends its answer, which has the program's output, and then an event without it. The
+    event may arrive first, so it counts only if the answer does not follow.
+    """
+
+    def __init__(self, deploy: Deploy, *, as_json: bool) -> None:
+        self._deploy = deploy
+        self._as_json = as_json
+        self.outcomes: dict[str, Any] = {}
+        self._awaited: dict[str, tuple[float, Mapping[str, Any]]] = {}
+        """The members whose event has come without an answer: when, and what it says."""
+
+    @property
+    def are_complete(self) -> bool:
+        """Whether each member of a deploy has ended, though answers may still be on their way."""
+        return self._deploy.is_over({*self.outcomes, *self._awaited})
+
+    def answered(self, name: str, outcome: Mapping[str, Any]) -> None:
+        self._awaited.pop(name, None)
+        if name in self.outcomes and self._deploy.will_answer(name):
+            self.outcomes[name] = outcome
         else:
-            take(name, {"skipped" if state == "skipped" else "error": text})
+            self.take(name, outcome)
+        self._deploy.answered(name, outcome)
+
+    def heard(self, news: Sequence[tuple[str, str, str]]) -> None:
+        """Show what members do, and take the end of those whose answer has not come."""
+        self.stop_waiting(ANSWER_TIME)
+        for name, state, text in news:
+            if name in self.outcomes:
+                continue
+            if state == "working":
+                self._show_step(f"{escape_line(name)}: {escape_line(text)}")
+                continue
+            outcome: dict[str, Any] = {"skipped" if state == "skipped" else "error": text}
+            if state == "done":
+                outcome = {"exit": 0, "seconds": None, "tail": ""}
+            if self._deploy.will_answer(name):
+                self._awaited[name] = time.monotonic(), outcome
+            else:
+                self.take(name, outcome)
+
+    def stop_waiting(self, seconds: float) -> None:
+        """Go by the events that have waited this long for an answer."""
+        for name, (since, outcome) in list(self._awaited.items()):
+            if time.monotonic() - since >= seconds:
+                del self._awaited[name]
+                self.take(name, outcome)
+
+    def take(self, name: str, outcome: Mapping[str, Any]) -> None:
+        self.outcomes[name] = outcome
+        if not self._as_json:
+            say(outcome_text(name, outcome))
+
+    def _show_step(self, line: str) -> None:
+        if self._as_json:
+            complain(line)
+        else:
+            say(line + "\n")
 
 
 def request(job: str, arguments: Mapping[str, str], secret: str) -> bytes:

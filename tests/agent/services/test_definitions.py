@@ -6,6 +6,7 @@ import pytest
 
 from serfd.agent.services.definitions import Definitions
 from serfd.agent.services.services_file import StoredMaintenance, as_json, from_json
+from serfd.agent.services.withdrawals import Withdrawal
 from serfd.config.durations import Seconds
 from serfd.config.services import ServiceCheck, ServiceSettings
 
@@ -16,7 +17,11 @@ def test_spaces_and_joiners_are_stored_in_a_form_that_0_3_0_accepts():
     settings = ServiceSettings(
         tags=(TEXT,), meta={TEXT: TEXT}, check=ServiceCheck(ttl=Seconds(5.0))
     )
-    maintenance = StoredMaintenance({TEXT: "why"}, {TEXT + "2": "reboot"}, is_drained=True)
+    withdrawals = (
+        Withdrawal(author="operator", instance=TEXT, reason="why"),
+        Withdrawal(author="shutdown", service=TEXT, reason="reboot", returned=(TEXT,)),
+    )
+    maintenance = StoredMaintenance(withdrawals, {TEXT: TEXT}, is_drained=True)
     registered = Definitions().with_instance(TEXT, settings), maintenance, {TEXT: "containers"}
     stored = json.dumps(as_json(*registered), ensure_ascii=False)
     assert stored.isprintable()

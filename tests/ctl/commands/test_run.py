@@ -117,10 +117,10 @@ def answer(name, **outcome):
 
 @pytest.fixture
 def deploy(run, monkeypatch):
-    def deploy(*records, options=()):
+    def deploy(*records, options=(), hangs_up=True):
         members = [member_map(name) for name in ("lb", "n1", "n2")]
         sent = b"".join(event(it) if isinstance(it, dict) else it for it in (*ROSTER, *records))
-        with RecordedAgent(begun(members) + sent, hangs_up=True) as agent:
+        with RecordedAgent(begun(members) + sent, hangs_up=hangs_up) as agent:
             return run("run", *options, "-rpc-addr", agent.address, "deploy")
 
     monkeypatch.setenv("SERFD_RUNNER_SECRET", SECRET)
@@ -144,6 +144,23 @@ def test_a_deploy_shows_genuine_progress_in_order_and_ends_with_its_last_member(
     )
     code, out, err = deploy(*records, options=["-format=json"])
     assert (code, list(json.loads(out)), err) == (0, ["n1", "n2"], "n1: running the job\n")
+
+
+FAILED = {"node": "n2", "step": 3, "state": "failed", "text": "the job has failed"}
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_failure_is_shown_once_with_its_output_even_if_its_event_comes_first(deploy, order):
+    ends = (answer("n2", exit=3, seconds=1, tail="no such image"), FAILED)[::order]
+    code, out, _ = deploy(answer("n1", exit=0, seconds=1, tail=""), *ends)
+    assert code == 1
+    assert out.splitlines()[1:] == ["n2: exit status 3 after 1.0 s", "    no such image"]
+
+
+@pytest.mark.slow
+def test_the_event_stands_in_for_an_answer_that_is_lost(deploy):
+    code, out, _ = deploy(answer("n1", exit=0, seconds=1, tail=""), FAILED, hangs_up=False)
+    assert (code, out.splitlines()[1:]) == (1, ["n2: the job has failed"])
 
 
 @pytest.mark.parametrize(

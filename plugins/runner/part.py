@@ -1,0 +1,265 @@
+"""`Part`: the state machine of one member in one rolling deploy. `steps.py` has its table.
+
+The service is withdrawn from DRAINING until RETURNING, whatever becomes of its instances. After a
+failure it stays so if the job has run, unless the checks have already returned it.
+"""
+
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, Final, Literal
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Withdrawal
+
+from .announcer import Announcer
+from .jobs import DRAIN_TIME_MAX, Job
+from .messages import Answer, Progress
+from .roll_call import DeployState
+from .steps import TRANSITIONS, Step, time_limits
+from .turn import ASK_INTERVAL, Stopped, Turn
+from .withdrawals import Withdrawals, at_step, named
+
+RETURN_TIME: Final = 5.0
+"""Seconds that gossip may need to tell this member that another one has returned its instances."""
+QUIET_TIME: Final = 2.0
+"""Seconds between two events that say for whom one step waits."""
+ERROR_MAX: Final = 400
+"""Bytes of the reason in an answer why a deploy has failed."""
+
+RunProgram = Callable[[Answer], Awaitable[bool]]
+"""Runs the job's program, passes its outcome on, and returns whether it has succeeded."""
+_News = Literal["working", "done", "skipped", "failed"]
+_NEWS: Final[dict[Step, _News]] = {
+    Step.DONE: "done",
+    Step.SKIPPED: "skipped",
+    Step.FAILED: "failed",
+}
+
+
+class Part:
+    """Waits, drains, runs the job, checks and returns."""
+
+    def __init__(
+        self, agent: Agent, run: str, name: str, job: Job, answer: Answer,
+        *, turn: Turn, withdrawals: Withdrawals, announcer: Announcer,
+    ) -> None:  # fmt: skip
+        self.run = run
+        self._agent = agent
+        self._name = name
+        self._job = job
+        self._service = job.drain.lower()
+        self._answer = answer
+        self._turn = turn
+        self._withdrawals = withdrawals
+        self._announcer = announcer
+        self._limits = time_limits(job, len(turn.roster))
+        self._began_at = agent.reactor.seconds()
+        self._step = Step.WAITING
+        self._withdrawal = withdrawals.new(run, name)
+        self._left_before: Sequence[Withdrawal] = withdrawals.of(self._service)
+        # A member that serves nothing and needs the job goes first. Otherwise, after a failure on
+        # n2, the deploy that brings the fix could never drain n1, which has the only instance.
+        own = agent.catalog.instances([agent.me], self._service)
+        needs_job = bool(self._left_before) or job.everywhere
+        self._is_repair = needs_job and not any(each.is_healthy for each in own)
+        self._result: dict[str, Any] = {}
+        """The outcome of the program."""
+        self._work: Deferred[None] | None = None
+        """What `abort` cancels."""
+        self._awaited = ""
+        """What the step waits for, in words."""
+        self._news_count = 0
+        self._said_at = 0.0
+        self._cancel_deadline: Callable[[], None] = lambda: None
+        self._cancel_notice: Callable[[], None] = lambda: None
+
+    @property
+    def state(self) -> DeployState:
+        """What other members are told."""
+        if self._step.is_final:
+            return DeployState.DONE if self._step is Step.DONE else DeployState.FAILED
+        if self._is_repair:
+            return DeployState.REPAIRING
+        return DeployState.WAITING if self._step is Step.WAITING else DeployState.WORKING
+
+    async def carry_out(self, program: RunProgram) -> None:
+        """Go through the steps, and report the end whatever happens."""
+        self._set_deadline()
+        try:
+            await self._unless_aborted(self._wait_and_drain())
+            self._enter(Step.RUNNING)
+            self._take_over()
+            self._say("running the job")
+            if not await program(self._result.update):
+                self._end(Step.FAILED)
+            elif not self._step.is_final:
+                await self._unless_aborted(self._check_and_return())
+                self._end(Step.DONE)
+        except Stopped as error:
+            self._end(Step.SKIPPED, str(error))
+        except (CommandError, LookupError, ValueError) as error:
+            self._end(Step.FAILED, str(error))
+        except CancelledError:
+            pass  # by `abort`
+        except Exception:  # not `finally`, which would also run in the garbage collector
+            self._end(Step.FAILED, "an internal error: see the log")
+            raise
+
+    def abort(self, why: str) -> None:
+        """Fail now. A program that runs is not ended."""
+        self._end(Step.FAILED, why)
+        if self._work is not None:
+            self._work.cancel()
+
+    async def _unless_aborted(self, work: Coroutine[Any, Any, None]) -> None:
+        self._work = running = Deferred.fromCoroutine(work)
+        try:
+            await running
+        finally:
+            self._work = None
+
+    # The machine.
+
+    def _enter(self, step: Step) -> None:
+        assert step in TRANSITIONS[self._step], (self._step, step)
+        self._step, self._awaited = step, ""
+        self._set_deadline()
+
+    def _set_deadline(self) -> None:
+        self._cancel_deadline()
+        if (seconds := self._limits.get(self._step)) is not None:
+            if self._step is Step.WAITING:  # which may be entered again and again
+                seconds -= self._agent.reactor.seconds() - self._began_at
+            self._cancel_deadline = self._agent.later(max(0.0, seconds), self._overdue)
+
+    def _overdue(self) -> None:
+        self.abort(f"after {self._limits[self._step]:g} s, still {self._awaited or self._step}")
+
+    # Before the program.
+
+    async def _wait_and_drain(self) -> None:
+        """Wait for the turn, and drain as soon as enough other instances are healthy."""
+        agent, job, turn = self._agent, self._job, self._turn
+        await turn.wait(is_repair=self._is_repair)
+        self._say(f"draining {self._what()}")
+        patient_until = agent.reactor.seconds() + RETURN_TIME
+        while not await self._drain():
+            if await turn.is_another_working():
+                patient_until = agent.reactor.seconds() + RETURN_TIME
+            turn.check()
+            if agent.reactor.seconds() >= patient_until:
+                fewer = f"fewer than {job.healthy_min} healthy instances"
+                raise CommandError(f"not run: {job.drain} would have {fewer}")
+            await agent.sleep(ASK_INTERVAL)
+        turn.check()
+
+    async def _drain(self) -> bool:
+        """Return False, with nothing withdrawn, if too few instances would stay."""
+        job = self._job
+        self._withdrawal = self._withdrawals.new(self.run, self._name)
+        self._left_before = self._withdrawals.of(self._service)
+        self._enter(Step.DRAINING)
+        try:
+            state = await self._agent.drain(
+                self._withdrawal, keep=job.healthy_min, force=not job.healthy_min,
+                timeout=job.drain_timeout, delay=job.drain_delay, progress=self._show,
+            )  # fmt: skip
+        except LastInstance:
+            self._enter(Step.WAITING)
+            return False
+        if state.unconfirmed:
+            self._say(f"drained, {state.text}")
+        return True
+
+    def _take_over(self) -> None:
+        """From now on, this run alone answers for the service on this member."""
+        self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
+        for earlier in self._left_before:
+            if earlier.scope != self._withdrawal.scope:
+                self._withdrawals.release(earlier)
+
+    # After the program.
+
+    async def _check_and_return(self) -> None:
+        job = self._job
+        self._enter(Step.CHECKING)
+        if (current := self._current()) is not None:  # an operator may have ended it
+            self._withdrawals.put(at_step(current, Step.CHECKING))
+        self._say(f"returning {self._what()} when it is healthy for {job.healthy_for:g} s")
+        await self._agent.undrain(
+            self._withdrawal, healthy_for=job.healthy_for, progress=self._show,
+            timeout=2 * DRAIN_TIME_MAX,  # the deadlines of the two steps end it
+        )  # fmt: skip
+
+    # The end.
+
+    def _end(self, step: Step, why: str = "") -> None:
+        if self._step.is_final:
+            return
+        agent, last = self._agent, self._step
+        self._enter(step)
+        self._turn.close()
+        if step is not Step.DONE:
+            self._leave_after_failure(last)
+        outcome = {"id": self.run, **self._result}
+        if why := why.encode()[:ERROR_MAX].decode(errors="ignore"):
+            outcome.pop("exit", None)  # serfctl 0.3.0 would take a 0 for success
+            outcome["skipped" if step is Step.SKIPPED else "error"] = why
+            agent.logger.warning("Job %r (%s) stops the deploy: %s", self._name, self.run, why)
+        text = why or ("done" if step is Step.DONE else "the job has failed")
+        if withdrawn := named(self._withdrawals.in_maintenance(self._service)):
+            outcome["withdrawn"] = withdrawn[:100]
+            text += f"; {withdrawn} stays in maintenance"
+        self._answer(outcome)
+        self._say(text, is_drained=bool(withdrawn))
+        self._announcer.done(self.run, agent.name, ok=step is Step.DONE)
+
+    def _leave_after_failure(self, last: Step) -> None:
+        """Keep withdrawn what a job may have broken, and nothing else."""
+        withdrawals, current = self._withdrawals, self._current()
+        if last in (Step.WAITING, Step.DRAINING):
+            if current is not None:
+                earlier = [each for each in self._left_before if each.scope == current.scope]
+                if earlier:
+                    withdrawals.put(earlier[0])
+                else:
+                    withdrawals.release(current)
+        elif last is Step.RUNNING or current is not None or not self._passes_checks():
+            withdrawals.put(at_step(self._withdrawal, Step.FAILED))
+
+    def _current(self) -> Withdrawal | None:
+        """Return this run's withdrawal as it is now."""
+        return next((it for it in self._withdrawals.of(self._service) if it.run == self.run), None)
+
+    def _passes_checks(self) -> bool:
+        agent, instances = self._agent, self._withdrawals.instances(self._service)
+        if not instances or agent.me.tags.get("health") == "critical":
+            return False
+        return not any(map(agent.registry.check_fault, instances))
+
+    # News.
+
+    def _what(self) -> str:
+        return named(self._withdrawals.instances(self._service) or [self._job.drain])
+
+    def _show(self, state: DrainState) -> None:
+        """Follow a drain or a return, and say for whom it waits, if that lasts."""
+        if self._step.is_final:
+            return
+        if self._step is Step.CHECKING and state.stage in ("readers", "delay"):
+            self._enter(Step.RETURNING)
+        self._cancel_notice()
+        if state.waiting:
+            self._awaited = state.text
+            delay = max(0.0, self._said_at + QUIET_TIME - self._agent.reactor.seconds())
+            self._cancel_notice = self._agent.later(delay, self._say, state.text)
+
+    def _say(self, text: str, *, is_drained: bool = True) -> None:
+        self._cancel_notice()
+        self._news_count += 1
+        self._said_at = self._agent.reactor.seconds()
+        progress = Progress(
+            id=self.run, node=self._agent.name, step=self._news_count,
+            state=_NEWS.get(self._step, "working"), text=text, is_drained=is_drained,
+        )  # fmt: skip
+        self._announcer.progress(progress)

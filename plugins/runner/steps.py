@@ -1,0 +1,49 @@
+"""The steps of one member's part in a rolling deploy: their order, and the time that each has."""
+
+from enum import StrEnum
+from typing import Final
+
+from .jobs import Job
+
+MARGIN: Final = 30.0
+"""Seconds that a step may need besides its waits, as for storing a withdrawal or a result."""
+
+
+class Step(StrEnum):
+    """The values of the steps during which a withdrawal exists are stored with it."""
+
+    WAITING = "waiting"
+    """For its turn, and for enough healthy instances elsewhere."""
+    DRAINING = "draining"
+    RUNNING = "running"
+    CHECKING = "checking"
+    RETURNING = "returning"
+    """The withdrawal has ended, and the readers apply that."""
+    DONE = "done"
+    SKIPPED = "skipped"
+    FAILED = "failed"
+
+    @property
+    def is_final(self) -> bool:
+        """Whether the part has ended."""
+        return self not in TRANSITIONS
+
+
+TRANSITIONS: Final = {
+    Step.WAITING: {Step.DRAINING, Step.SKIPPED, Step.FAILED},
+    Step.DRAINING: {Step.RUNNING, Step.WAITING, Step.SKIPPED, Step.FAILED},
+    Step.RUNNING: {Step.CHECKING, Step.FAILED},
+    Step.CHECKING: {Step.RETURNING, Step.DONE, Step.FAILED},
+    Step.RETURNING: {Step.DONE, Step.FAILED},
+}
+
+
+def time_limits(job: Job, members: int) -> dict[Step, float]:
+    """Return the seconds after which each step fails, in a run of so many members."""
+    limits = {
+        Step.DRAINING: job.drain_timeout + job.drain_delay + MARGIN,
+        Step.RUNNING: job.timeout + MARGIN,
+        Step.CHECKING: job.healthy_for + job.healthy_timeout,
+        Step.RETURNING: max(job.drain_timeout, job.healthy_timeout),
+    }
+    return {Step.WAITING: max(1, members) * sum(limits.values()), **limits}

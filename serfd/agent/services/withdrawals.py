@@ -1,0 +1,199 @@
+"""`WithdrawalSet`: who has withdrawn what on this node. A pure class; `Maintenance` acts on it.
+
+An instance is in maintenance while at least one withdrawal covers it. Each author has at most one
+withdrawal for a scope, and ends only its own; an operator can also end all that cover a scope.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Literal, NamedTuple, TypeAlias
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from serfd.agent.services.definitions import NODE
+from serfd.errors import CommandError
+
+WITHDRAWALS_MAX = 4096
+"""Withdrawals on one node, also those whose instances are gone."""
+
+Author: TypeAlias = Literal["operator", "deploy", "shutdown"]
+_PRECEDENCE: tuple[Author, ...] = ("operator", "deploy", "shutdown")
+
+
+class Scope(NamedTuple):
+    """One instance, all instances of a service, or with neither the whole node."""
+
+    instance: str = ""
+    service: str = ""
+    """In lower case."""
+
+    @property
+    def name(self) -> str:
+        """The id of the instance or the name of the service; empty for the node."""
+        return self.instance or self.service
+
+    def includes(self, instance: str, service: str) -> bool:
+        """Whether it names this instance or its service. The node includes only `NODE`."""
+        return service.lower() == self.service if self.service else instance == self.instance
+
+
+WHOLE_NODE = Scope()
+
+
+class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Why something is in maintenance. Without `instance` and `service`, it is the whole node."""
+
+    author: Author
+    """`operator`, `deploy`, or `shutdown`, whose withdrawal ends after the next start of serfd."""
+    instance: str = ""
+    """The id of one instance."""
+    service: str = ""
+    """The name of a service: all its instances on this node, also those that appear later."""
+    reason: str = ""
+    """For people."""
+    run: str = ""
+    """The id of a deploy's run."""
+    job: str = ""
+    """The name of a deploy's job."""
+    step: str = ""
+    """How far a deploy has come: `draining`, `running`, `checking`, `failed` or `interrupted`."""
+    is_ending: bool = False
+    """Whether it ends as soon as the checks pass."""
+    returned: tuple[str, ...] = ()
+    """The instances of `service` that an operator has returned one by one."""
+    outlasts_instance: bool = False
+    """Whether it stays while `instance` is gone; serfd sets this from `keeps_maintenance`."""
+
+    @property
+    def scope(self) -> Scope:
+        """What is withdrawn."""
+        return Scope(self.instance, self.service.lower())
+
+    @property
+    def is_lasting(self) -> bool:
+        """Whether it stays until somebody ends it."""
+        return self.author != "shutdown" and not self.is_ending
+
+
+def requested(scope: Scope, reason: str, *, until_restart: bool) -> Withdrawal:
+    """Return the withdrawal that `serfctl maint -enable` and its equivalents ask for."""
+    author: Author = "shutdown" if until_restart else "operator"
+    return Withdrawal(author=author, instance=scope.instance, service=scope.service, reason=reason)
+
+
+class WithdrawalSet:
+    """The withdrawals, and the instances that they may cover."""
+
+    def __init__(
+        self, withdrawals: Iterable[Withdrawal] = (), services: Mapping[str, str] = {}
+    ) -> None:
+        """`services` is what `services_of_covered` has returned before a restart."""
+        self._all = {(each.scope, each.author): each for each in withdrawals}
+        self._services = dict(services)
+        """The service of each instance that exists, is awaited, or is outlasted by a withdrawal."""
+        self._present: Collection[str] = ()
+        self._returning: Collection[str] = ()
+
+    def __iter__(self) -> Iterator[Withdrawal]:
+        """Yield them by scope; an operator's comes first."""
+        return iter(sorted(self._all.values(), key=lambda each: (each.scope, _rank(each))))
+
+    def of(self, scope: Scope) -> list[Withdrawal]:
+        """Return those that have exactly this scope."""
+        return [self._all[scope, by] for by in _PRECEDENCE if (scope, by) in self._all]
+
+    def covering(self, instance: str) -> list[Withdrawal]:
+        """Return those of an instance and of its service, or those of `NODE`; lasting first."""
+        found = self.of(Scope(instance))
+        if service := self._services.get(instance):
+            found += [it for it in self.of(Scope(service=service)) if instance not in it.returned]
+        return sorted(found, key=_rank)
+
+    def by_instance(self) -> dict[str, Withdrawal]:
+        """Return the first withdrawal that covers each instance, and `NODE`."""
+        if not self._all:
+            return {}
+        named = {scope.instance for scope, _ in self._all if not scope.service}
+        found = {each: self.covering(each) for each in sorted({*named, *self._services})}
+        return {instance: covering[0] for instance, covering in found.items() if covering}
+
+    def services_of_covered(self) -> dict[str, str]:
+        """Return the service of each instance that is covered, where that is known."""
+        return {each: self._services[each] for each in self.by_instance() if each in self._services}
+
+    def instances_in(self, scope: Scope) -> list[str]:
+        """Return the instances that exist in a scope; for the node, `NODE`."""
+        if scope == WHOLE_NODE:
+            return [NODE]
+        return sorted(each for each in self._present if scope.includes(each, self._services[each]))
+
+    def scope_named(self, name: str) -> Scope | None:
+        """Return what a name stands for: an id goes before a service, and what exists first."""
+        instance, service = Scope(name), Scope(service=name.lower())
+        existing = [scope for scope in (instance, service) if self.instances_in(scope)]
+        withdrawn = [scope for scope in (instance, service) if self.of(scope)]
+        return next(iter(existing + withdrawn), None)
+
+    def within(self, scope: Scope) -> list[Withdrawal]:
+        """Return those of a scope and, for a service, those of its single instances."""
+        return [
+            each
+            for each in self
+            if each.scope == scope
+            or (each.instance and scope.includes(each.instance, self._service_of(each.instance)))
+        ]
+
+    def add(self, withdrawal: Withdrawal) -> None:
+        """Add one, or replace its author's for that scope. Raises CommandError."""
+        key = withdrawal.scope, withdrawal.author
+        if key not in self._all and len(self._all) >= WITHDRAWALS_MAX:
+            raise CommandError(f"this node has {WITHDRAWALS_MAX} withdrawals already: the limit")
+        outlasts = withdrawal.instance in self._returning
+        if withdrawal.instance and withdrawal.instance not in self._present:
+            outlasts = any(each.outlasts_instance for each in (withdrawal, *self.of(key[0])))
+        self._all[key] = replace(withdrawal, outlasts_instance=outlasts)
+
+    def remove(self, withdrawal: Withdrawal) -> bool:
+        """Remove its author's withdrawal for that scope; return whether there was one."""
+        return self._all.pop((withdrawal.scope, withdrawal.author), None) is not None
+
+    def exempt(self, instance: str) -> list[Withdrawal]:
+        """Take an instance out of its service's withdrawals, and return those that had it.
+
+        A withdrawal ends when none of its instances is left.
+        """
+        found = [each for each in self.covering(instance) if each.service]
+        for each in found:
+            returned = {*each.returned, instance}
+            instances = self.instances_in(each.scope)
+            if returned.issuperset(instances):
+                self.remove(each)
+            else:
+                self.add(replace(each, returned=tuple(sorted(returned.intersection(instances)))))
+        return found
+
+    def follow(
+        self, services: Mapping[str, str], *, awaited: Collection[str], returning: Collection[str]
+    ) -> None:
+        """Take the service of each instance that exists. A withdrawal of one instance ends with it.
+
+        Args:
+            services: by the id of the instance.
+            awaited: instances that their plugin has not provided since serfd's start.
+            returning: instances that may go and come back, and whose withdrawals outlast them.
+        """
+        self._present, self._returning = set(services), returning
+        for each in [each for each in self._all.values() if each.instance]:
+            if each.instance in services:
+                self.add(each)
+            elif each.instance not in awaited and not each.outlasts_instance:
+                self.remove(each)
+        kept = {k: v for k, v in self._services.items() if k in awaited or self.of(Scope(k))}
+        self._services = kept | {instance: name.lower() for instance, name in services.items()}
+
+    def _service_of(self, instance: str) -> str:
+        return self._services.get(instance, "")
+
+
+def _rank(withdrawal: Withdrawal) -> tuple[bool, bool, int]:
+    return withdrawal.is_ending, not withdrawal.is_lasting, _PRECEDENCE.index(withdrawal.author)
