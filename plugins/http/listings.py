@@ -20,7 +20,10 @@ WAIT_TIME_MAX = 600
 KEPT_MAX = 2048
 """The most lists that are kept."""
 KEPT_SIZE_MAX = 64 << 20
-"""Bytes of all lists that are kept; a single longer list is kept alone."""
+"""Bytes of all lists beyond which those that nobody waits for are dropped."""
+WATCHED_SIZE_MAX = 256 << 20
+"""Bytes of the lists that requests wait for; a single longer list is kept alone. It is the
+catalog's own limit, so that a router can watch all services and all checks of any catalog."""
 OUTDATED_MAX = 1000
 """A list that nobody waits for is dropped when this many of its members have changed."""
 SLICE = 200
@@ -250,5 +253,7 @@ class Listings:
                 key for key, each in self._kept.items() if not each.waits and each is not wanted
             )
             if (oldest := next(idle, None)) is None:
-                raise Refused(429, f"limit reached: watched lists take {KEPT_SIZE_MAX >> 20} MiB")
+                break
             self._size -= self._kept.pop(oldest).size
+        if len(self._kept) > KEPT_MAX or self._size > max(WATCHED_SIZE_MAX, wanted.size):
+            raise Refused(429, f"limit reached: watched lists take {WATCHED_SIZE_MAX >> 20} MiB")

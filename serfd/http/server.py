@@ -33,6 +33,7 @@ from serfd.http.messages import (
     allows_body,
     problem,
 )
+from serfd.http.shared_bodies import SharedBodies
 
 LOG_INTERVAL = 60.0
 """Seconds between two warnings about too many clients."""
@@ -53,7 +54,11 @@ HEAD_MAX: Final = 8192
 UNSENT_MAX: Final = 256 << 10
 """Bytes that a stream may write while its client does not read."""
 UNSENT_IN_ALL_MAX: Final = 64 << 20
-"""Bytes that may wait for all clients together; beyond that, the one with most is disconnected."""
+"""Bytes that may wait for all clients together; beyond that, the one with most is disconnected.
+Equal bodies count once, and a single longer one may wait alone."""
+PIECE = 32 << 10
+"""Bytes of a long body that a transport gets at a time. Twisted's take pieces until they hold more
+than 64 KiB, which is a cost of each connection and not part of `UNSENT_IN_ALL_MAX`."""
 
 _CREDENTIALS = struct.Struct("3i")
 _SO_PEERGROUPS = 59
@@ -111,6 +116,7 @@ class HttpServer(Factory):
         self.connections: dict[HttpConnection, None] = {}
         """The open connections; the one that has been silent longest comes first."""
         self._logged_at = -LOG_INTERVAL
+        self.bodies = SharedBodies()
 
     def buildProtocol(self, addr: IAddress | None) -> "HttpConnection | None":
         """Accept a client. If there are too many, close the connection of a silent one.
@@ -135,8 +141,14 @@ class HttpServer(Factory):
 
     def limit_unsent(self) -> None:
         """If too much data waits for all clients together, disconnect those with the most."""
-        while sum(each.unsent for each in self.connections) > UNSENT_IN_ALL_MAX:
-            self.cut_off(max(self.connections, key=lambda each: each.unsent))
+        while True:
+            written = sum(each.unsent for each in self.connections)
+            held = self.bodies.size
+            if len(self.bodies) == 1 and held > UNSENT_IN_ALL_MAX:
+                held = 0
+            if written + held <= UNSENT_IN_ALL_MAX:
+                return
+            self.cut_off(max(self.connections, key=lambda it: it.unsent + self.bodies.share(it)))
 
     def cut_off(self, client: "HttpConnection") -> None:
         """Disconnect a client that does not read."""
@@ -180,9 +192,11 @@ class Phase(Enum):
     READING = 1
     """It waits for the next request, or for the rest of it."""
     ANSWERING = 2
-    ANSWERED = 3
+    SENDING = 3
+    """It waits for the client to read, to write the next pieces of a long body."""
+    ANSWERED = 4
     """It waits for the reactor's next iteration, or for the client to read the answer."""
-    CLOSED = 4
+    CLOSED = 5
     """It has ended, or is about to."""
 
 
@@ -210,6 +224,12 @@ class HttpConnection(Protocol):
         """Bytes that a stream has written since the client became too slow."""
         self.unsent = 0
         """Bytes written since the client became too slow, an upper limit for those that wait."""
+        self._body = b""
+        """A long body that is not written completely."""
+        self._written = 0
+        """Bytes of that body."""
+        self._is_persistent = False
+        """Whether the connection stays open after the current answer."""
         self._alarm: IDelayedCall | None = None
         self._peer: HttpPeer | None = None
         self._gone: Callable[[], object] | None = None
@@ -222,6 +242,7 @@ class HttpConnection(Protocol):
 
     def abort(self) -> None:
         """Close immediately, without sending the data that still waits."""
+        self._drop_body()
         self.transport.abortConnection()
 
     # Twisted.
@@ -240,6 +261,7 @@ class HttpConnection(Protocol):
         """End the work on the answer, which is no longer needed."""
         self._phase = Phase.CLOSED
         self._server.connections.pop(self, None)
+        self._drop_body()
         self._set_alarm(None)
         self._end_work()
 
@@ -263,6 +285,8 @@ class HttpConnection(Protocol):
         self._late = self.unsent = 0
         if self._phase is Phase.ANSWERED:
             self._go_on()
+        elif self._phase is Phase.SENDING and self._body:  # it has none once it is cut off
+            self._write_pieces()
 
     def stopProducing(self) -> None:
         """Do nothing: `connectionLost` follows."""
@@ -384,15 +408,44 @@ class HttpConnection(Protocol):
             assert head is not None
             self._failed(head, Failure())
             return
+        self._is_persistent = is_persistent
+        is_long = has_body and answer.stream is None and len(answer.body) > PIECE
         self._write(first)
-        if has_body:
-            self._write(answer.body)  # joining them here would copy a long body once more
+        if has_body and not is_long:
+            self._write(answer.body)
         if self not in self._server.connections:
             return  # the server has disconnected it, because it does not read
-        if answer.stream is not None and has_body:
+        if is_long:
+            self._send_long(answer.body)
+        elif answer.stream is not None and has_body:
             self._set_alarm(None)
             self._gone = answer.stream(self)
-        elif is_persistent:
+        else:
+            self._sent()
+
+    def _send_long(self, body: bytes) -> None:
+        """A transport copies all that it gets, so it gets only what its client reads."""
+        self._phase, self._body, self._written = Phase.SENDING, body, 0
+        self._set_alarm(IDLE_TIME_MAX if self._is_persistent else CLOSE_TIME_MAX)
+        self._write_pieces()
+        if self._body:
+            self._body = self._server.bodies.hold(self, body)
+            self._server.limit_unsent()
+
+    def _write_pieces(self) -> None:
+        while self._written < len(self._body) and not self._is_full:
+            self.transport.write(self._body[self._written : self._written + PIECE])
+            self._written += PIECE
+        if self._phase is Phase.SENDING and self._written >= len(self._body):
+            self._drop_body()
+            self._sent()
+
+    def _drop_body(self) -> None:
+        self._body = b""
+        self._server.bodies.release(self)
+
+    def _sent(self) -> None:
+        if self._is_persistent:
             self._answered()
         else:
             self._hang_up()

@@ -276,6 +276,65 @@ def test_data_that_waits_for_all_clients_together_has_a_limit(cluster):
     assert [client.disconnected for client in clients] == [False, True, False, False]
 
 
+class Buffering(StringTransport):
+    """Like Twisted's transports, it pauses its producer when more than 64 KiB wait."""
+
+    def __init__(self, server, request=b"GET / HTTP/1.1\r\n\r\n"):
+        super().__init__()
+        self.connection = server.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
+        self.connection.makeConnection(self)
+        self.connection.dataReceived(request)
+
+    def write(self, data: bytes) -> None:
+        super().write(data)
+        if self.io.tell() > 1 << 16:
+            self.producer.pauseProducing()
+
+    def read(self):
+        """Yield what the client gets as long as it keeps reading."""
+        while data := self.value():
+            self.clear()
+            self.connection.resumeProducing()
+            yield data
+
+
+@pytest.mark.parametrize(("clients", "size"), [(9, UNSENT_IN_ALL_MAX // 8), (1, 65 << 20)])
+def test_clients_that_read_get_one_answer_however_long_all_copies_are(cluster, clients, size):
+    server = HttpServer(cluster.plugin().agent, lambda _: HttpAnswer(200, "a/b", bytes(size)))
+    waiting = [Buffering(server) for _ in range(clients)]
+    assert server.bodies.size == size
+    for each in waiting:
+        assert sum(data.count(0) for data in each.read()) == size
+        assert not each.disconnected
+    assert server.bodies.size == 0
+
+
+def test_what_follows_a_long_answer_waits_for_its_end(cluster):
+    body = b"".join(b"%d " % number for number in range(50_000))
+    server = HttpServer(cluster.plugin().agent, lambda _: HttpAnswer(200, "a/b", body))
+    client = Buffering(server, b"GET / HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\nConnection: close\r\n\r\n")
+    received = b""
+    assert not client.disconnecting
+    for _ in range(2):
+        received += b"".join(client.read())
+        cluster.run(0)
+    answers = received.split(b"HTTP/1.1 ")[1:]
+    assert [each.partition(b"\r\n\r\n")[2] for each in answers] == [body, body]
+    assert client.disconnecting
+
+
+def test_a_long_answer_that_is_not_read_is_given_up_and_makes_room(cluster):
+    sizes = iter([UNSENT_IN_ALL_MAX - 1000, UNSENT_IN_ALL_MAX // 2])
+    server = HttpServer(
+        cluster.plugin().agent, lambda _: HttpAnswer(200, "a/b", bytes(next(sizes)))
+    )
+    first = Buffering(server)
+    cluster.run(IDLE_TIME_MAX + 1)
+    assert first.disconnected
+    first.connection.connectionLost()
+    assert not Buffering(server).disconnected
+
+
 @implementer(IUNIXTransport)
 class UnixTransport(StringTransport):  # type: ignore[misc]  # the methods that serfd calls
     def __init__(self, end: socket.socket) -> None:

@@ -77,6 +77,11 @@ def test_an_index_stays_while_its_table_or_service_does(steps):
     assert not woken & {"catalog/services", "health/state/any", "health/service/web"}
 
 
+def test_a_new_port_of_a_checked_instance_moves_the_index_of_checks(steps):
+    steps.put("service/register", WEB)
+    assert "health/state/any" in steps.woken_by("put", "service/register", WEB | {"Port": 81})
+
+
 def test_an_index_moves_also_while_nobody_waits(steps):
     steps.put("service/register", WEB)
     first = ask(steps.cluster, "GET", "/v1/catalog/services")

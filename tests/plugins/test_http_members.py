@@ -239,8 +239,15 @@ def test_the_number_of_lists_that_are_kept_is_limited(cluster, monkeypatch):
     assert "n9" in names(waiting.reply().json)
 
 
+def test_lists_that_are_waited_for_may_outgrow_the_cache(cluster, monkeypatch):
+    limit(cluster, monkeypatch, KEPT_SIZE_MAX=10)
+    waiting = [wait(cluster, query) for query in ("status=alive", "name=n.")]
+    cluster.join("n9")
+    assert ["n9" in names(each.reply().json) for each in waiting] == [True, True]
+
+
 def test_a_long_list_is_encoded_in_slices_within_the_limit_of_memory(cluster, monkeypatch):
-    limit(cluster, monkeypatch, SLICE=1, KEPT_SIZE_MAX=10)
+    limit(cluster, monkeypatch, SLICE=1, KEPT_SIZE_MAX=10, WATCHED_SIZE_MAX=10)
     assert names(get(cluster, "/v1/members?status=alive")) == ["n1", "n2", "n3"]
     waiting = wait(cluster, "status=alive")
     assert ask(cluster, "GET", "/v1/members").status == 429

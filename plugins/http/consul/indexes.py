@@ -69,8 +69,8 @@ def _definition(service: Service | None) -> Service | None:
     return service and replace(service, checks=(), health="passing")
 
 
-def _checks(service: Service | None) -> Any:
-    """A check repeats the name and the tags of its instance."""
+def _checks(service: Service | None) -> Service | None:
+    """A registration writes its checks anew. Only that tells Fabio of a new port."""
     if service is None or (not service.checks and service.health == "passing"):
         return None
-    return service.checks, service.health, service.name, service.tags
+    return service
