@@ -138,6 +138,13 @@ class ProblemList:
             yield NodeProblem("join", trust.reason, remedy, "error")
         elif trust in (Trust.RECOVERING, Trust.FETCHING):
             yield NodeProblem("view", trust.reason, f"if this lasts for a minute, {_DOCTOR}")
+        if count := self._node.layer.services.crowded_out:
+            cause = (
+                f"the catalog has reached its limit of memory: the services of {count} members "
+                "are missing or outdated"
+            )
+            remedy = "remove instances, shorten their tags and meta, or split the cluster"
+            yield NodeProblem("catalog", cause, remedy, "error")
         if self.join_error and not memberlist.contact.standing.has_met:
             cause, remedy = f"never joined: {self.join_error}", _explained(self.join_error)[2]
             yield NodeProblem("join", cause, remedy, "warning" if trust else "error")

@@ -11,6 +11,9 @@ from serfd.wire.service_messages import Announcement
 
 MEMORY_MAX = 256 << 20
 """Bytes that the definitions of all members may take, by a generous estimate."""
+RESERVE = 1 / 8
+"""The share of `MEMORY_MAX` beyond it for changes of members whose services are in the catalog.
+Otherwise a full catalog would go on serving the instances that they have removed."""
 UNUSED_MAX = 16
 """Definitions that no member has any longer; peers may still ask for them."""
 _INSTANCE_COST, _STRING_COST = 1024, 96
@@ -51,11 +54,16 @@ class ServiceStore:
     def __contains__(self, digest: bytes) -> bool:
         return digest in self._entries
 
-    def has_room(self) -> bool:
+    @property
+    def is_full(self) -> bool:
+        """Whether there is no room for the definitions of a further member."""
+        return self._cost - sum(self._entries[each].cost for each in self._unused) >= MEMORY_MAX
+
+    def has_room(self, *, is_change: bool) -> bool:
         """Whether more may be added; forgets unused definitions if necessary."""
         while self._unused and self._cost >= MEMORY_MAX:
             self._forget_oldest()
-        return self._cost < MEMORY_MAX
+        return self._cost < (MEMORY_MAX * (1 + RESERVE) if is_change else MEMORY_MAX)
 
     def add(self, digest: bytes, data: bytes, services: Mapping[int, Service]) -> None:
         """Keep definitions, encoded and as instances by position. The caller retains the digest."""

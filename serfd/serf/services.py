@@ -64,6 +64,11 @@ class Services:
         context.sizes.add("members with services", self._shown, lambda: len(members))
         context.sizes.add("members whose services are lacking", self.lacking, lambda: len(members))
 
+    @property
+    def crowded_out(self) -> int:
+        """The number of members whose definitions are lacking while the catalog is full."""
+        return len(self.lacking) if self._store.is_full else 0
+
     # This node's services.
 
     def check(self, services: Sequence[Service]) -> tuple[bytes, dict[int, Service]]:
@@ -163,9 +168,10 @@ class Services:
 
     def definitions_arrived(self, digest: bytes, data: bytes, owner: str) -> bool:
         """Keep definitions; return False if there is no room."""
-        if not self._store.has_room():
+        if not self._store.has_room(is_change=owner in self._shown):
             line = "No room for the services of %s: the catalog has reached its limit of %d MiB"
             self._context.log.error_limited("catalog", line, shown(owner), MEMORY_MAX >> 20)
+            self._trust_rule.catalog_full()
             return False
         services, faults = wire.decode_definitions(data)
         if faults:  # The definitions match the digest, so no other member has better ones.
@@ -187,7 +193,8 @@ class Services:
             record = self._members.get(name)
             assert record is not None
             line = "Cannot fetch the services of %s from any member; is TCP to %s open?"
-            self._context.log.warn_limited("fetch", line, shown(name), record.peer.address)
+            if not self._store.is_full:
+                self._context.log.warn_limited("fetch", line, shown(name), record.peer.address)
             self.try_over([name])
         self._set_timer()
 

@@ -65,6 +65,10 @@ class TrustRule:
         """A member's services have arrived, or there is no point in waiting for them."""
         self._awaited.discard(name)
 
+    def catalog_full(self) -> None:
+        """No further member's services fit, so there is no point in waiting for any."""
+        self._awaited.clear()
+
     def bootstrap(self) -> None:
         """This node is the first of a new cluster, unless it knows of other members."""
         self._is_meant_to_join = False

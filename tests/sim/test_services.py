@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from serfd.agent.problem_list import ProblemList
 from serfd.config.settings import Config
 from serfd.errors import CommandError
 from serfd.events import HEALTHS, SERVICES_TAG, MemberEvent, Service, Status, Trust
@@ -264,6 +265,28 @@ def test_a_full_catalog_takes_more_once_there_is_room(monkeypatch, caplog):
     assert "No room for the services of" in caplog.text
     spread(cluster, "n0")
     spread(cluster, "n1", API, limit=service_fetches.PAUSE_MAX)
+
+
+def test_a_newcomer_serves_what_fits_and_names_the_limit(monkeypatch, caplog):
+    cluster = make(4, 1)
+    for number in range(4):
+        spread(cluster, f"n{number}", replace(WEB, port=8000 + number))
+    monkeypatch.setattr(service_store, "MEMORY_MAX", 1000)
+    node = newcomer(cluster)
+    cluster.run_until(lambda: node.trust, WAIT_MAX / 2)
+    cluster.pass_time(2 * WAIT_MAX)
+    assert sum(bool(node.member(f"n{number}").services) for number in range(4)) == 1
+    (problem,) = ProblemList(node, 7946, int).current([])
+    assert "limit of memory: the services of 3 members are missing" in problem.cause
+    assert "is TCP" not in caplog.text
+
+
+def test_a_full_catalog_follows_the_members_that_it_has(monkeypatch):
+    cluster = make(2, 1)
+    spread(cluster, "n0", WEB, API)
+    store = cluster.processes["n1"].node.layer.services._store
+    monkeypatch.setattr(service_store, "MEMORY_MAX", store._cost)
+    spread(cluster, "n0", API)
 
 
 def test_a_verdict_after_the_farewell_does_not_bring_the_node_back():
