@@ -132,6 +132,9 @@ METRICS: Mapping[str, Description] = {
     "agent.metrics.dropped": Description(
         "counter", "", "Values of samples dropped before they were sent."
     ),
+    "agent.log.dropped": Description(
+        "counter", "", "Lines dropped instead of written to stdout or stderr."
+    ),
     "agent.statsd.dropped": Description("counter", "", "Lines dropped instead of sent to statsd."),
     "agent.statsite.dropped": Description(
         "counter", "", "Lines dropped instead of sent to statsite."

@@ -1,45 +1,16 @@
-"""Makes standard input, output and error safe to use, even if closed, full or without a reader."""
+"""Makes standard input, output and error safe to use, even if closed, and reports their errors."""
 
 from __future__ import annotations
 
 import os
 import sys
-from io import RawIOBase, TextIOWrapper
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, TextIO
+    from typing import TextIO
 
 EXIT_BROKEN_PIPE = 141
 """The status that a shell reports for SIGPIPE."""
-
-
-class _Tolerant(RawIOBase):
-    """Writes to a file descriptor, and silently discards what cannot be written."""
-
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
-
-    def fileno(self) -> int:
-        return self._descriptor
-
-    def isatty(self) -> bool:
-        return os.isatty(self._descriptor)
-
-    def writable(self) -> bool:
-        return True
-
-    def write(self, data: Any) -> int:
-        data = bytes(data)
-        size = len(data)
-        try:
-            written = os.write(self._descriptor, data)
-            while written < size:
-                written += os.write(self._descriptor, data[written:])
-        except OSError:
-            # A full disk or a pipe without a reader is no reason to stop serving.
-            return size
-        return size
 
 
 def open_closed() -> None:
@@ -66,11 +37,6 @@ def pass_on_no_others() -> None:
                 os.set_inheritable(int(name), False)  # noqa: FBT003
 
 
-def tolerate_errors() -> None:
-    """Make sure that writing to stdout or stderr never raises from now on."""
-    sys.stdout, sys.stderr = _stream(1), _stream(2)
-
-
 def output_failed(program: str, error: OSError) -> int:
     """Report that writing to stdout failed, and discard its buffer. Return the exit status."""
     # Otherwise Python would try to write the buffer again at exit.
@@ -82,10 +48,4 @@ def output_failed(program: str, error: OSError) -> int:
 
 
 def _stream(descriptor: int) -> TextIO:
-    # Unbuffered, so that nothing is left that Python would try to write again.
-    return TextIOWrapper(
-        _Tolerant(descriptor),  # type: ignore[type-var]
-        encoding="utf-8",
-        errors="backslashreplace",
-        write_through=True,
-    )
+    return open(descriptor, "w", encoding="utf-8", errors="backslashreplace", closefd=False)

@@ -36,44 +36,6 @@ print([os.get_inheritable(number) for number in (0, 1, 2, 7)])
     assert python(code, "7<&0").stdout == b"[True, True, True, False]\n"
 
 
-@pytest.mark.parametrize("bad", [">/dev/full 2>/dev/full", ">&- 2>&-"])
-def test_output_that_cannot_be_written_is_dropped_without_an_error(bad):
-    code = """
-standard_files.tolerate_errors()
-for _ in range(1000):
-    print("x" * 1000, flush=True)
-    print("x" * 1000, file=sys.stderr)
-"""
-    assert python(code, bad).returncode == 0
-
-
-@pytest.mark.slow
-def test_a_reader_that_closes_its_pipe_causes_no_error():
-    code = """
-standard_files.tolerate_errors()
-for number in range(100_000):
-    print(number, flush=True)
-    print(number, file=sys.stderr)
-"""
-    script = '("$0" -c "$1"; echo $? >&3) 2>&1 | head -n 1'
-    done = subprocess.run(
-        ["bash", "-c", f"exec 3>&1; {script}", sys.executable, READY + code],
-        capture_output=True, timeout=60, text=True,
-    )  # fmt: skip
-    assert sorted(done.stdout.splitlines()) == ["0", "0"]
-    assert done.stderr == ""
-
-
-def test_output_is_written_immediately_and_as_utf8():
-    code = """
-standard_files.tolerate_errors()
-print("ö\\udcff", end="")
-os._exit(0)
-"""
-    done = python(code, "", env={"LC_ALL": "C", "PYTHONIOENCODING": "ascii"})
-    assert done.stdout == "ö\\udcff".encode()
-
-
 @pytest.mark.parametrize(
     ("output", "status", "reported"),
     [(">/dev/full", 1, b"it: cannot write output: No space left on device\n")],

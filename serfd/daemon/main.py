@@ -186,7 +186,9 @@ def _run(argv: Sequence[str], title: str) -> int:
         return _print(f"{service.check()}\n")
     if title:
         process_title.show_as(title)
-    standard_files.tolerate_errors()
+    from serfd.storage import queued_output
+
+    queued_output.install()
     standard_files.pass_on_no_others()
     _end_on_signals()
     tables = _tables(given)

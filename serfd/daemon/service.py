@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from enum import IntEnum, auto
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -41,6 +42,7 @@ from serfd.metrics import Metrics, report
 from serfd.net.reactor import install
 from serfd.net.sockets import find_group, rpc_address
 from serfd.rpc.server import RpcFactory
+from serfd.storage import queued_output
 from serfd.subprocesses.orphans import Orphans
 from serfd.telemetry.process_figures import measure_process
 from serfd.telemetry.sender import Telemetry
@@ -119,6 +121,12 @@ class Service:
         """
         faulthandler.enable()
         end_with_stacks_on(signal.SIGQUIT)
+        losses = queued_output.Losses(
+            self._reactor.callFromThread,
+            partial(self._metrics.count, "agent.log.dropped"),
+            partial(_log.warning, "Log lines lost because they could not be written: %d"),
+        )
+        queued_output.report_to(losses)
         self._build(set_up_logs(self._config), rpc)
         if ignored:
             _log.warning("Ignored on the command line: %s", shlex.join(ignored))

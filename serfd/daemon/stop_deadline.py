@@ -14,6 +14,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
 
+from serfd.storage import queued_output
+
 STOP_MARGIN_MAX = 10.0
 """Seconds that a stop may take beyond `hook_timeout`, for plugins' processes and last writes."""
 EXIT_TIME = 1.0
@@ -41,6 +43,7 @@ def end_within(seconds: float, exit_status: Callable[[], int]) -> None:
                     name,
                     extra={"details": stack},
                 )
+            queued_output.finish()
         finally:
             os._exit(exit_status())
 

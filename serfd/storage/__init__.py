@@ -1,1 +1,1 @@
-"""Keeps files whole and durable."""
+"""Keeps files whole and durable, and writes them without stalling the reactor."""

@@ -1,0 +1,191 @@
+"""The daemon's stdout and stderr, which a thread writes, so that no reader or disk can stall it.
+
+Writing never raises. What cannot be written, or finds no room in the queue, is dropped and counted.
+"""
+
+import atexit
+import os
+import sys
+import threading
+from collections.abc import Callable
+from io import RawIOBase, TextIOWrapper
+from operator import call
+from typing import Any, NamedTuple
+
+from serfd.storage.patience import Patience
+
+QUEUE_MAX = 1 << 20
+"""Bytes that wait for stdout, and for stderr; further lines are dropped."""
+EXIT_WAIT_MAX = 1.0
+"""Seconds for which a process that ends waits for its last lines to be written."""
+
+_queues: list["OutputQueue"] = []
+
+
+class Losses(NamedTuple):
+    """Who is told of dropped lines."""
+
+    soon: Callable[..., object] = call
+    """Has a function called with its arguments, in the thread in which the other two belong."""
+    dropped: Callable[[int], object] = lambda lines: None
+    """Gets the number of lines that were dropped since its last call."""
+    resumed: Callable[[int], object] = lambda lines: None
+    """Gets the number of lines in a gap, when writing works again."""
+
+
+class OutputQueue:
+    """The bytes that wait for one descriptor. Any thread and any signal handler may add some."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._changed = threading.Condition()  # its lock is reentrant
+        self._waiting = bytearray()
+        self._size = 0
+        """The bytes that wait or are being written."""
+        self._ends_line = True
+        """Whether the last bytes that were accepted end with a newline."""
+        self._is_dropping = False
+        self._uncounted = 0
+        self._in_gap = 0
+        self._patience = Patience()
+        self._thread: threading.Thread | None = None
+        self.write: Callable[[bytes], object] = self._enqueue
+        """Takes bytes for the descriptor."""
+        self.losses = Losses()
+
+    def finish(self) -> None:
+        """Wait briefly for the queue, and then do without the thread, which Python's exit halts.
+
+        If the queue is stuck, later bytes are discarded.
+        """
+        if self.write == self._enqueue:
+            with self._changed:
+                is_empty = self._changed.wait_for(self._is_empty, EXIT_WAIT_MAX)
+                self.write = self._write_now if is_empty else lambda data: None
+
+    def do_without_thread(self) -> None:
+        """Write in the caller's thread from now on."""
+        self.write = self._write_now
+
+    def _enqueue(self, data: bytes) -> None:
+        with self._changed:
+            if self._thread is None and not self._start():
+                self._write_now(data)
+                return
+            # Once lines are dropped, all are until the queue is empty: the log gets one gap.
+            if self._size and (self._is_dropping or self._size + len(data) > QUEUE_MAX):
+                if not (self._is_dropping or self._ends_line):
+                    self._add(b"\n")
+                self._is_dropping = True
+                self._count(data)
+                return
+            keeps_up = self._is_empty()
+            self._is_dropping = False
+            self._add(data)
+            if keeps_up:
+                self._patience.wait(lambda limit: self._changed.wait_for(self._is_empty, limit))
+
+    def _is_empty(self) -> bool:
+        return not self._size
+
+    def _add(self, data: bytes) -> None:
+        self._size += len(data)
+        self._waiting += data
+        self._ends_line = data.endswith(b"\n")
+        self._changed.notify_all()
+
+    def _count(self, lost: bytes) -> None:
+        if lines := lost.count(b"\n"):
+            self._in_gap += lines
+            self._uncounted += lines
+            if self._uncounted == lines:  # otherwise a call is on its way
+                self.losses.soon(self._pass_on_count)
+
+    def _pass_on_count(self) -> None:
+        with self._changed:
+            lines, self._uncounted = self._uncounted, 0
+        self.losses.dropped(lines)
+
+    def _start(self) -> bool:
+        self._thread = threading.Thread(target=self._work, name="output", daemon=True)
+        try:
+            self._thread.start()
+        except RuntimeError:  # the system allows no more threads
+            self._thread = None
+        return self._thread is not None
+
+    def _work(self) -> None:
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._waiting)
+                batch, self._waiting = self._waiting, bytearray()
+            lost = self._write_now(bytes(batch))
+            with self._changed:
+                self._size -= len(batch)
+                self._count(lost)
+                if self._in_gap and not lost and self._is_empty():
+                    lines, self._in_gap = self._in_gap, 0
+                    self.losses.soon(self.losses.resumed, lines)
+                self._changed.notify_all()
+
+    def _write_now(self, data: bytes) -> bytes:
+        """Return what could not be written, as to a full disk or a pipe without a reader."""
+        try:
+            while data:
+                data = data[os.write(self._descriptor, data) :]
+        except OSError:
+            return data
+        return b""
+
+
+class _Raw(RawIOBase):
+    """A descriptor as a file, whose bytes go into a queue."""
+
+    def __init__(self, descriptor: int, queue: OutputQueue) -> None:
+        self._descriptor = descriptor
+        self._queue = queue
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def isatty(self) -> bool:
+        return os.isatty(self._descriptor)
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        if data := bytes(data):
+            self._queue.write(data)
+        return len(data)
+
+
+def install() -> None:
+    """Replace `sys.stdout` and `sys.stderr`. If both lead to one file, they keep their order."""
+    out = OutputQueue(1)
+    err = out if os.path.sameopenfile(1, 2) else OutputQueue(2)
+    _queues[:] = {out, err}
+    sys.stdout, sys.stderr = (
+        TextIOWrapper(
+            raw,  # type: ignore[type-var]
+            encoding="utf-8",
+            errors="backslashreplace",
+            write_through=True,
+        )
+        for raw in (_Raw(1, out), _Raw(2, err))
+    )
+    atexit.register(finish)
+    for queue in _queues:
+        os.register_at_fork(after_in_child=queue.do_without_thread)
+
+
+def report_to(losses: Losses) -> None:
+    """Report the lines that stdout and stderr drop from now on."""
+    for queue in _queues:
+        queue.losses = losses
+
+
+def finish() -> None:
+    """Wait briefly for the last lines. Python's exit calls this, but `os._exit` does not."""
+    for queue in _queues:
+        queue.finish()
