@@ -108,7 +108,7 @@ class SaveKeyring(NamedTuple):
 
 
 class WriteSnapshot(NamedTuple):
-    """Write lines to the snapshot file before any later effect is carried out."""
+    """Write lines to the snapshot file; with `sync`, before any later effect is carried out."""
 
     lines: tuple[str, ...]
     sync: bool = False

@@ -121,7 +121,7 @@ class EmbeddedNode:
             self._join.listen()
         except ConfigError:
             _ = self.agent.stop()
-            self._node.stop()
+            _ = self._node.stop()
             raise
         self._node.start()
         self._finding = Deferred.fromCoroutine(self._find_others()).addErrback(self._not_found)
@@ -147,7 +147,8 @@ class EmbeddedNode:
             _log.error("Leaving failed: %s", error)
         finally:
             self._end(StopAsyncIteration())
-            self._node.stop()
+            written = self._node.stop()
+        await written
         await deferLater(self._reactor, 0)  # in which the sockets are closed
 
     # Steps.
@@ -171,7 +172,7 @@ class EmbeddedNode:
         _log.error("stopping: %s", reason)
         self._join.stop()
         self._end(SerfdError(reason))
-        self._node.stop(reason)
+        _ = self._node.stop(reason)
 
     def _end(self, why: Exception) -> None:
         self._ended = why

@@ -7,12 +7,12 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import ExitStack
 from random import Random
 from typing import Any
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from serfd.agent.agent import Agent
@@ -76,7 +76,7 @@ class LocalNode:
             self._advertised = advertised_address(config, bound, only_check=only_check)
             if config.snapshot_path and not only_check:
                 snapshot = SnapshotFile(config.snapshot_path, reactor, self._in_thread, metrics)
-                opened.callback(snapshot.close)
+                opened.callback(snapshot.abandon)
             self.core = _build_node(
                 config,
                 self.advertised,
@@ -125,17 +125,18 @@ class LocalNode:
         if self._bound.is_watched or self._advertised.is_watched:
             self._check_every(CHECK_INTERVAL, self._check_address, "the address")
         if self._snapshot is not None:
-            self._check_every(LOOK_INTERVAL, self._check_snapshot, "the snapshot")
+            self._check_every(LOOK_INTERVAL, self._snapshot.restore_if_gone, "the snapshot")
 
-    def stop(self, reason: str = "the agent is shutting down") -> None:
+    def stop(self, reason: str = "the agent is shutting down") -> Deferred[None]:
         """Stop without leaving the cluster; the next iteration of the reactor closes all sockets.
 
-        Commands fail with `reason` from now on.
+        Commands fail with `reason` from now on. Fires when the node's files are written.
         """
-        self.driver.stop(reason)
+        written = self.driver.stop(reason)
         while self._checks:
             self._checks.pop().cancel()
         self._close()
+        return written
 
     def prepare_keys(self) -> Callable[[], Deferred[None]]:
         """With `keys_from_file_only`, read the keys again. Raises ConfigError.
@@ -163,19 +164,12 @@ class LocalNode:
         self._tcp.close()
         self._udp.close()
 
-    def _check_every(
-        self, interval: float, check: Callable[[], Coroutine[Any, Any, None]], what: str
-    ) -> None:
+    def _check_every(self, interval: float, check: Callable[[], object], what: str) -> None:
         def failed(failure: Failure) -> None:
             _log.error("Checking %s failed", what, extra={"details": failure})
 
-        checking = repeat(self._reactor, interval, lambda: Deferred.fromCoroutine(check()))
+        checking = repeat(self._reactor, interval, lambda: maybeDeferred(check))
         self._checks.append(checking.addErrback(failed))
-
-    async def _check_snapshot(self) -> None:
-        assert self._snapshot is not None
-        if await self._in_thread(self._snapshot.is_gone):
-            self._snapshot.restore_if_gone()
 
     async def _check_address(self) -> None:
         try:

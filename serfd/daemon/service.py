@@ -111,6 +111,7 @@ class Service:
         self._starting: Deferred[None]
         self._reloading: Deferred[None]
         self._ending: Deferred[None]
+        self._closing: Deferred[None]
 
     def run(self, rpc: socket.socket, *, ignored: Sequence[str] = ()) -> int:
         """Start, and serve until stopped. Returns the exit status; raises SerfdError.
@@ -338,7 +339,9 @@ class Service:
         if self._phase is _Phase.OVER:
             return
         self._phase = _Phase.OVER
-        self._node.stop()
+        self._closing = self._node.stop().addCallback(self._stopped)
+
+    def _stopped(self, _: None) -> None:
         _log.info("shutdown complete")
         self._end_within(max(self._threads_until - self._reactor.seconds(), EXIT_TIME))
         if self._reactor.running:

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IUDPTransport
 
 from serfd.address import map_host
@@ -67,6 +67,8 @@ class _State(Enum):
     IDLE = auto()
     CARRYING_OUT = auto()
     """Effects are being carried out; those that arise meanwhile follow in order."""
+    SYNCING = auto()
+    """Effects wait until the snapshot has this node's leave, or its disk turns out to hang."""
     STOPPED = auto()
 
 
@@ -155,9 +157,12 @@ class Driver:
         """Replace the packet socket by another of the same family."""
         self._udp = udp
 
-    def stop(self, reason: str = "the agent is shutting down") -> None:
-        """Carry out no more effects, abort all streams, and let commands fail with `reason`."""
-        can_send = self._state in (_IDLE, _CARRYING_OUT)
+    def stop(self, reason: str = "the agent is shutting down") -> Deferred[None]:
+        """Carry out no more effects, abort all streams, and let commands fail with `reason`.
+
+        Fires when the snapshot is closed.
+        """
+        can_send = self._state not in (_State.NEW, _STOPPED)
         self._state = _STOPPED
         if can_send:
             self._input(self._node.stopping)
@@ -173,11 +178,11 @@ class Driver:
         for cut in self._cuts.values():
             cut.cancel()
         self._cuts.clear()
-        if self._snapshot is not None:
-            self._snapshot.close()
+        closed = succeed(None) if self._snapshot is None else self._snapshot.close()
         while self._waiting:
             deferred = self._waiting.pop(next(iter(self._waiting)))
             deferred.errback(CommandError(self._stopped_because))
+        return closed
 
     def run(
         self,
@@ -408,7 +413,13 @@ class Driver:
         assert self._snapshot is not None
         (self._snapshot.replace if replace else self._snapshot.append)(lines)
         if sync:
-            self._snapshot.flush(sync=True)
+            self._state = _State.SYNCING
+            _ = self._snapshot.flush(sync=True).addCallback(self._synced)
+
+    def _synced(self, failure: str) -> None:
+        if self._state is _State.SYNCING:
+            self._state = _IDLE
+            self._carry_out()
 
     def _connect(self, stream: StreamId, to: Address) -> None:
         link = StreamProtocol(self, stream)

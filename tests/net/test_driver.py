@@ -17,20 +17,24 @@ from twisted.python.failure import Failure
 from twisted.test.iosim import FakeTransport, connect
 
 from serfd.config.load import load
-from serfd.effects import Address, Command, SaveKeyring, StreamId
+from serfd.effects import Address, Command, SaveKeyring, SendPacket, StreamId, WriteSnapshot
 from serfd.errors import CommandError
 from serfd.events import Event, MemberEvent, MemberEventKind, Query, QueryDone
 from serfd.gossip.peer import State
+from serfd.metrics import Metrics
 from serfd.net.driver import CLOSE_GRACE, Driver
 from serfd.net.transport import PACKET_MAX, AcceptFactory, PacketProtocol
 from serfd.serf.node import Node
 from serfd.serf.query_values import EVERYBODY, QueryParams
+from serfd.storage.snapshot_file import SnapshotFile
+from serfd.storage.writer import WRITE_TIME_MAX
 from serfd.wire import serf_messages
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
 from serfd.wire.sealing import Keyring
 from serfd.wire.serf_messages import QueryResponse
 from serfd.wire.swim_messages import Ack, Alive, IndirectPing, Message, Ping, Suspect, encode
+from tests.storage.test_snapshot_file import Threads
 
 CONFIG = load([], flags={"profile": "local", "disable_coordinates": True})
 VERSIONS = b"\1\5\2\2\5\5"
@@ -330,6 +334,34 @@ def test_a_bug_in_saving_the_keyring_is_reported_to_the_node() -> None:
     harness = Harness(kind=Saving, save_keyring=broken, strict=False).start()
     harness.driver.packet_received(b"", PEER)
     assert harness.node.saved == "internal error, see the log"  # type: ignore[attr-defined]
+
+
+class Leaving(Node):
+    """A node that records a leave when a packet arrives, and then tells its sender."""
+
+    def packet_received(self, now: float, data: bytes, source: Address) -> None:
+        self._effects += [WriteSnapshot(("leave",), sync=True), SendPacket(b"bye", source)]
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_nobody_hears_of_a_leave_before_the_disk_has_it_or_hangs(tmp_path, hangs):
+    harness, threads, path = Harness(kind=Leaving), Threads(), tmp_path / "snapshot"
+    snapshot = SnapshotFile(str(path), harness.reactor, threads.defer, Metrics())
+    harness.driver = Driver(harness.node, harness.reactor, snapshot=snapshot, strict=True)
+    threads.hang = True
+    harness.start().driver.packet_received(b"", PEER)
+    harness.reactor.advance(WRITE_TIME_MAX - 1)
+    assert harness.udp.written == []
+    if hangs:
+        harness.reactor.advance(1)
+    else:
+        threads.run()
+    assert [packet for packet, _ in harness.udp.written] == [b"bye"]
+    stopped = []
+    harness.driver.stop().addCallback(stopped.append)
+    assert stopped == []
+    threads.run()
+    assert (stopped, path.read_text()) == ([None], "leave\n")
 
 
 def test_a_strict_driver_raises_a_bug_in_an_effect():

@@ -249,7 +249,7 @@ def test_a_snapshot_is_complete_soon_after_a_disk_works_again(
 
 STEPS = st.lists(
     st.sampled_from(
-        ["line", "line", "compact", "thread", "time", "sync", "full", "faulty", "works"]
+        ["line", "line", "compact", "thread", "thread", "time", "sync", "full", "faulty", "works"]
     ),
     max_size=25,
 )
@@ -262,15 +262,15 @@ def nodes_after(clock: int) -> dict[str, str]:
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(steps=STEPS)
+@given(steps=STEPS, is_slow=st.booleans())
 def test_whatever_happens_to_the_disk_a_snapshot_is_whole_after_a_kill(
-    folders: tuple[Path, Path], steps: list[str]
+    folders: tuple[Path, Path], steps: list[str], is_slow: bool
 ) -> None:
     before, after = folders
     clock = 0
     with recorded(left_by(Crash({}, [], 0), before)) as disk:
         writer = Writer(before)
-        file = writer.file
+        file, writer.threads.hang = writer.file, is_slow
         for step in steps:
             match step:
                 case "line":
@@ -292,7 +292,7 @@ def test_whatever_happens_to_the_disk_a_snapshot_is_whole_after_a_kill(
                     disk.fails_from(disk.calls + 2, errno.EIO)
                 case _:
                     disk.works()
-            if not file.errors:
+            if not (file.errors or (is_slow and writer.threads.waiting)):
                 disk.promise(clock if step in ("time", "sync") else 0)
         disk.works()
         for _ in range(3):
@@ -300,6 +300,7 @@ def test_whatever_happens_to_the_disk_a_snapshot_is_whole_after_a_kill(
             writer.threads.run()
         disk.promise(clock)
         file.close()
+        writer.threads.run()
     for crash in disk.kills():
         found = restarted(left_by(crash, after))
         assert found.warnings == []

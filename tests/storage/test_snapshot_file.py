@@ -25,21 +25,26 @@ from serfd.errors import ConfigError
 from serfd.logs.formats import details_of
 from serfd.metrics import Metrics
 from serfd.serf.snapshot import Snapshot, replay
-from serfd.storage import snapshot_file
+from serfd.storage.line_file import SIZE_MAX, LineFile
 from serfd.storage.snapshot_file import FLUSH_WITHIN, RETRY_AFTER, SnapshotFile
+from serfd.storage.writer import WRITE_TIME_MAX
 from tests.system.processes import free_port
 
 LIMIT = 30.0
 """Seconds to wait for another process."""
+SLOW = ("write_copy", "sync_directory")
 
 
 class Threads:
-    """Keeps functions for other threads until the test runs them."""
+    """Keeps the writing of copies until the test runs it, and with `hang` all other work too."""
 
     def __init__(self) -> None:
         self.waiting: list[tuple[Callable[[], Any], Deferred[Any]]] = []
+        self.hang = False
 
     def defer(self, function: Callable[[], Any]) -> "Deferred[Any]":
+        if not self.hang and getattr(function, "func", function).__name__ not in SLOW:
+            return maybeDeferred(function)
         result: Deferred[Any] = Deferred()
         self.waiting.append((function, result))
         return result
@@ -211,7 +216,7 @@ def test_the_error_names_a_directory_without_permission(tmp_path: Path) -> None:
 
 def test_a_file_that_is_too_large_is_not_read(disk: Disk) -> None:
     disk.path.touch()
-    os.truncate(disk.path, snapshot_file.SIZE_MAX + 1)
+    os.truncate(disk.path, SIZE_MAX + 1)
     assert refused(str(disk.path)) == (
         f"failed to open snapshot: {disk.path} has 268435457 bytes, at most 268435456 expected"
     )
@@ -364,13 +369,15 @@ def test_a_copy_that_a_crash_left_behind_is_replaced(disk: Disk) -> None:
     assert disk.read() == "clock: 6\n"
 
 
-def test_a_compaction_that_ends_after_the_file_was_closed_is_dropped(disk: Disk) -> None:
+def test_closing_waits_for_a_compaction(disk: Disk) -> None:
     file = disk.open()
     file.append(["clock: 1", "clock: 2"])
     file.replace(["clock: 2"])
-    file.close()
+    closed = []
+    file.close().addCallback(closed.append)
+    assert (disk.read(), closed) == ("clock: 1\nclock: 2\n", [])
     disk.threads.run()
-    assert disk.read() == "clock: 1\nclock: 2\n"
+    assert (disk.read(), closed) == ("clock: 2\n", [None])
     assert not disk.copy.exists()
 
 
@@ -381,8 +388,7 @@ def test_a_compaction_that_fails_after_the_file_was_closed_changes_nothing(disk:
     file.close()
     with size_limit(0):
         disk.threads.run()
-    assert disk.read() == "clock: 1\n"
-    assert file.errors == 0
+    assert (disk.read(), disk.copy.exists()) == ("clock: 1\n", False)
 
 
 def test_a_compaction_that_cannot_be_written_is_retried_and_lines_are_still_appended(
@@ -469,6 +475,7 @@ def test_a_snapshot_that_is_a_mount_is_compacted_in_place(
     file.append(["clock: 20"])
     if is_closed:
         file.close()
+        disk.threads.run()
     else:
         disk.threads.run()
         file.append(["clock: 21"])
@@ -476,8 +483,6 @@ def test_a_snapshot_that_is_a_mount_is_compacted_in_place(
     assert disk.read() == "clock: 19\nclock: 20\n" + "clock: 21\n" * (not is_closed)
     assert disk.path.stat().st_ino == inode
     assert file.errors == is_closed
-    if is_closed:
-        disk.threads.run()
     assert not disk.copy.exists()
 
 
@@ -492,20 +497,22 @@ def test_an_error_of_syncing_the_directory_is_counted(disk: Disk) -> None:
     assert (file.errors, disk.read()) == (1, "clock: 1\n")
 
 
-def test_a_bug_is_logged_and_not_counted_as_an_error_of_the_disk(
+def test_a_bug_is_logged_with_its_traceback_and_writing_is_retried(
     disk: Disk, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def broken(*args: object) -> int:
+    def write_copy(*args: object) -> int:
         raise ZeroDivisionError
 
     file = disk.open()
     with monkeypatch.context() as patch:
-        patch.setattr(snapshot_file, "_write_copy", broken)
+        patch.setattr(LineFile, "write_copy", write_copy)
         file.replace(["clock: 1"])
         disk.threads.run()
-    assert logged_errors(caplog) == ["A snapshot was not replaced"]
-    assert "ZeroDivisionError" in details_of(caplog.records[-1])
-    assert file.errors == 0
+    assert "ZeroDivisionError" in details_of(caplog.records[0])
+    assert logged_errors(caplog)[1].endswith("internal error, see the log")
+    disk.clock.advance(RETRY_AFTER)
+    disk.threads.run()
+    assert disk.read() == "clock: 1\n"
 
 
 # Full disks.
@@ -556,8 +563,9 @@ def test_an_error_of_syncing_the_file_is_counted(
         patch.setattr(os, "fsync", broken)
         file.flush(sync=True)
     assert (file.errors, disk.read()) == (1, "leave\n")
+    disk.threads.run()
     disk.clock.advance(RETRY_AFTER)
-    assert file.errors == 1
+    assert (file.errors, disk.read(), file.problem.current) == (1, "leave\n", None)
 
 
 def test_on_a_full_disk_a_compaction_replaces_all_waiting_lines(disk: Disk) -> None:
@@ -618,6 +626,7 @@ def test_lines_that_only_the_compaction_has_are_written_when_the_file_is_closed(
         pass
     file.append(["clock: 3"])
     file.close()
+    disk.threads.run()
     assert disk.read() == "clock: 2\nclock: 3\n"
 
 
@@ -626,6 +635,38 @@ def test_a_disk_that_stays_full_does_not_delay_the_end(disk: Disk) -> None:
         file.close()
     assert disk.read() == "clock: 1\n"
     assert not disk.copy.exists()
+
+
+# Disks that hang.
+
+
+def test_on_a_hanging_disk_only_the_latest_compaction_waits(disk: Disk, calls: list[str]) -> None:
+    file = disk.open()
+    disk.threads.hang = True
+    file.append(["clock: 0"])
+    disk.clock.pump([FLUSH_WITHIN, WRITE_TIME_MAX])
+    assert file.problem.current.cause.endswith("the disk has not answered for 5 s")
+    for number in range(1, 1000):
+        file.append([f"clock: {number}"])
+        file.replace([f"clock: {number}"])
+        disk.clock.advance(1)
+    file.append(["clock: 1000"])
+    assert (calls, len(disk.threads.waiting), len(file._unwritten)) == ([], 2, 0)
+    disk.threads.run()
+    assert (disk.read(), file.problem.current) == ("clock: 999\nclock: 1000\n", None)
+
+
+def test_a_sync_is_answered_when_it_is_done_or_hangs(disk: Disk) -> None:
+    file, answers = disk.open(), []
+    disk.threads.hang = True
+    file.append(["leave"])
+    file.flush(sync=True).addCallback(answers.append)
+    assert answers == []
+    disk.threads.run()
+    assert (answers, disk.read()) == ([""], "leave\n")
+    file.flush(sync=True).addCallback(answers.append)
+    disk.clock.advance(WRITE_TIME_MAX)
+    assert answers == ["", "the disk has not answered for 5 s"]
 
 
 # Sudden death.

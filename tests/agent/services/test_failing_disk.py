@@ -5,8 +5,9 @@ from twisted.internet.defer import Deferred
 
 from serfd.errors import CommandError, NotStored
 from serfd.hooks import Owners
-from serfd.storage.state_file import RETRY, WRITE_TIME_MAX
+from serfd.storage.state_file import RETRY
 from serfd.storage.tags_file import load_tags
+from serfd.storage.writer import WRITE_TIME_MAX
 from tests.agent.test_agent import outcome
 from tests.plugins.agents import agent_in
 

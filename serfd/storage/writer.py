@@ -1,0 +1,131 @@
+"""`Writer`: keeps a file up to date without letting the reactor wait for the disk.
+
+There is one write at a time, in a thread, and no queue of writes. What changes meanwhile stays with
+the file's owner, who merges it, and goes into the next write. So a disk that hangs costs one thread
+and no more memory than the owner's content.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+WRITE_TIME_MAX = 5.0
+"""Seconds after which a write counts as hanging: it is a problem, and no command waits for it."""
+
+_HANGS = f"the disk has not answered for {WRITE_TIME_MAX:g} s"
+
+_log = logging.getLogger("serfd.agent")
+
+
+class Writer:
+    """Decides when to write, repeats what fails, and tells those who wait."""
+
+    def __init__(
+        self,
+        write: Callable[[], Awaitable[str]],
+        report: Callable[[str], None],
+        clock: Any,
+        *,
+        retry: float,
+    ) -> None:
+        """Write nothing yet.
+
+        Args:
+            write: has a thread write all changes so far; returns why that failed, or "".
+            report: is called with the result of each write, and with the reason if one hangs.
+            clock: the reactor.
+            retry: seconds after a failed write until the next attempt.
+        """
+        self._write = write
+        self._report = report
+        self._clock = clock
+        self._retry_after = retry
+        self._retry: Any = None
+        self._is_stopped = False
+        self._is_wanted = False
+        """Whether something has changed since the last write began."""
+        self._waiting: list[Deferred[str]] = []
+        """Those that wait for the next write."""
+        self._impatient: list[Deferred[str]] = []
+        """Those that wait for this write or the next, but not for one that hangs."""
+        self.is_writing = False
+        self.failure = ""
+        """Why the last write failed, or that the present one hangs; empty if neither is so."""
+
+    def write_soon(self) -> None:
+        """Write, but after a failure only when the next attempt is due."""
+        if self._retry is None:
+            self.write_now()
+
+    def write_now(self) -> None:
+        """Write as soon as the present write has ended."""
+        self._cancel_retry()
+        self._is_wanted = True
+        if not self.is_writing:
+            _ = Deferred.fromCoroutine(self._write_while_wanted())
+
+    def written(self) -> Deferred[str]:
+        """Like `write_now`; fires with the result of that write, however long it takes."""
+        written: Deferred[str] = Deferred()
+        self._waiting.append(written)
+        self.write_now()
+        return written
+
+    def answered(self) -> Deferred[str]:
+        """Like `written`, but fires with the reason as soon as a write hangs."""
+        answered: Deferred[str] = Deferred()
+        if self.is_writing and self.failure == _HANGS:
+            self.write_now()
+            answered.callback(_HANGS)
+        else:
+            self._impatient.append(answered)
+            _ = self.written().addCallback(self._answer, answered)
+        return answered
+
+    def stop(self) -> None:
+        """Repeat no failed write from now on."""
+        self._is_stopped = True
+        self._cancel_retry()
+
+    def _cancel_retry(self) -> None:
+        retry, self._retry = self._retry, None
+        if retry is not None and retry.active():
+            retry.cancel()
+
+    async def _write_while_wanted(self) -> None:
+        self.is_writing = True
+        try:
+            while self._is_wanted:
+                waiting, self._waiting, self._is_wanted = self._waiting, [], False
+                self.failure = failure = await self._write_once()
+                self._report(failure)
+                if failure and not (self._is_wanted or self._is_stopped):
+                    self._retry = self._clock.callLater(self._retry_after, self.write_now)
+                for written in waiting:
+                    written.callback(failure)
+        finally:
+            self.is_writing = False
+
+    async def _write_once(self) -> str:
+        overdue = self._clock.callLater(WRITE_TIME_MAX, self._hangs)
+        try:
+            return await self._write()
+        except Exception:  # noqa: BLE001 - those who wait must get an answer
+            _log.exception("A file was not written because of an internal error")
+            return "internal error, see the log"
+        finally:
+            if overdue.active():
+                overdue.cancel()
+
+    def _hangs(self) -> None:
+        self.failure = _HANGS
+        self._report(_HANGS)
+        for answered in self._impatient.copy():
+            self._answer(_HANGS, answered)
+
+    def _answer(self, failure: str, answered: Deferred[str]) -> None:
+        if answered in self._impatient:  # otherwise it was answered when a write hung
+            self._impatient.remove(answered)
+            answered.callback(failure)
