@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from random import Random
 from typing import Any
 
-from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from serfd.agent.agent import Agent
@@ -32,6 +32,7 @@ from serfd.storage.keyring_file import KeyringFile, RotatedKeys, load_keyring, r
 from serfd.storage.open_files import LOOK_INTERVAL
 from serfd.storage.snapshot_file import SnapshotFile
 from serfd.storage.tags_file import load_tags
+from serfd.storage.writer import InThread
 from serfd.wire.sealing import Keyring
 
 _log = logging.getLogger("serfd.agent")
@@ -64,7 +65,7 @@ class LocalNode:
             only_check: open no sockets and no files that are written. Such a node cannot start.
         """
         self._reactor = reactor
-        keyring, self._key_file = _keyring(config, reactor)
+        keyring, self._key_file = _keyring(config, self._in_thread, reactor)
         tags = load_tags(config.tags_file) if config.tags_file else None
         self._config = config
         self._bound = bound = bind_address(config)
@@ -127,12 +128,12 @@ class LocalNode:
         if self._snapshot is not None:
             self._check_every(LOOK_INTERVAL, self._snapshot.restore_if_gone, "the snapshot")
 
-    def stop(self, reason: str = "the agent is shutting down") -> Deferred[None]:
+    def stop(self, reason: str = "the agent is shutting down") -> Deferred[Any]:
         """Stop without leaving the cluster; the next iteration of the reactor closes all sockets.
 
         Commands fail with `reason` from now on. Fires when the node's files are written.
         """
-        written = self.driver.stop(reason)
+        written = gatherResults([self.driver.stop(reason), self._key_file.stop()])
         while self._checks:
             self._checks.pop().cancel()
         self._close()
@@ -246,13 +247,13 @@ def _build_node(
         raise ConfigError(str(error)) from None
 
 
-def _keyring(config: Config, reactor: Any) -> tuple[Keyring, KeyringFile]:
+def _keyring(config: Config, in_thread: InThread, reactor: Any) -> tuple[Keyring, KeyringFile]:
     """Return the keys, and the file for their changes. Raises ConfigError, which shows no key."""
     if config.encrypt_key:
         keys = [decode_key(config.encrypt_key, what="encrypt_key")]
         if config.state_dir:
-            rotated = RotatedKeys(config.state_dir, keys[0], reactor)
+            rotated = RotatedKeys(config.state_dir, keys[0], in_thread, reactor)
             return Keyring(rotated.keys), rotated
     else:
         keys = load_keyring(config.keyring_file) if config.keyring_file else []
-    return Keyring(keys), KeyringFile(config.keyring_file, reactor)
+    return Keyring(keys), KeyringFile(config.keyring_file, in_thread, reactor)

@@ -341,7 +341,7 @@ class Service:
         self._phase = _Phase.OVER
         self._closing = self._node.stop().addCallback(self._stopped)
 
-    def _stopped(self, _: None) -> None:
+    def _stopped(self, _: object) -> None:
         _log.info("shutdown complete")
         self._end_within(max(self._threads_until - self._reactor.seconds(), EXIT_TIME))
         if self._reactor.running:

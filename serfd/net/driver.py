@@ -8,8 +8,8 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
-from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IUDPTransport
@@ -43,6 +43,7 @@ from serfd.storage.snapshot_file import SnapshotFile
 
 P = ParamSpec("P")
 T = TypeVar("T")
+KeyringSaver: TypeAlias = Callable[[tuple[bytes, ...]], Deferred[str | None]]
 
 CLOSE_GRACE = 10.0
 """Seconds that a peer has to read what was written before its stream is aborted."""
@@ -84,7 +85,7 @@ class Driver:
         node: Node,
         reactor: Reactor,
         *,
-        save_keyring: Callable[[tuple[bytes, ...]], str | None] = lambda keys: None,
+        save_keyring: KeyringSaver = lambda keys: succeed(None),
         stop: Callable[[str], None] = lambda reason: None,
         snapshot: SnapshotFile | None = None,
         strict: bool = False,
@@ -94,7 +95,7 @@ class Driver:
         Args:
             node: the core.
             reactor: Twisted's.
-            save_keyring: replaces the keyring file; returns the error, or None.
+            save_keyring: replaces the keyring file; fires with the error, or with None.
             stop: stops the process; its argument is the reason.
             snapshot: the snapshot file, if there is one.
             strict: raise internal errors after logging them; for tests.
@@ -374,7 +375,8 @@ class Driver:
                 if answered is not None:
                     answered(answer)
             case SaveKeyring(keys):
-                self._feed(self._node.keyring_saved, self._save_keyring(keys))
+                saved = self._save_keyring(keys)
+                _ = saved.addCallback(partial(self._feed, self._node.keyring_saved))
             case WriteSnapshot(lines, sync, replace):
                 self._write_snapshot(lines, sync=sync, replace=replace)
             case Stop(reason):

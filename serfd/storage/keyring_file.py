@@ -8,16 +8,16 @@ import base64
 import json
 import logging
 import os
-from collections.abc import Callable
-from typing import Annotated, Literal, Protocol
+from typing import Annotated, Any, Literal
 
 import msgspec
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.defer import Deferred
 
 from serfd.config.value_checks import decode_key
 from serfd.errors import ConfigError
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import write_atomically
+from serfd.storage.writer import InThread, Writer
 from serfd.user_files import read_text, syntax_hint, why_unreadable
 from serfd.wire.sealing import key_digest
 
@@ -27,15 +27,6 @@ RETRY_AFTER = 30.0
 """Seconds between two attempts when writing fails."""
 
 _log = logging.getLogger("serfd.agent")
-
-
-class Reactor(Protocol):
-    """The part of Twisted's reactor that is used here, of `IReactorTime`."""
-
-    def callLater(
-        self, delay: float, callable: Callable[..., object], *args: object
-    ) -> IDelayedCall:
-        """Call after `delay` seconds."""
 
 
 def read_keyring(file: str) -> list[bytes]:
@@ -72,39 +63,53 @@ class KeyringFile:
     _WHAT = "the keyring file"
     _REMEDY = "let serfd write in that file's directory"
 
-    def __init__(self, path: str, reactor: Reactor) -> None:
+    def __init__(self, path: str, in_thread: InThread, clock: Any) -> None:
         self._path = path
-        self._reactor = reactor
-        self._retry: IDelayedCall | None = None
+        self._in_thread = in_thread
+        self._latest: tuple[bytes, ...] = ()
+        self._writer = Writer(self._write_latest, self._report, clock, retry=RETRY_AFTER)
         self.problem = ProblemSlot()
 
-    def save(self, keys: tuple[bytes, ...]) -> str | None:
-        """Replace the file, which only its owner may read. Returns the error, or None."""
-        is_failing = self._retry is not None
-        if self._retry is not None and self._retry.active():
-            self._retry.cancel()
+    def save(self, keys: tuple[bytes, ...]) -> Deferred[str | None]:
+        """Replace the file, which only its owner may read; fires with the error, or with None.
+
+        The results come in the order of the calls. A write that hangs is an error, but goes on.
+        """
+        self._latest = keys
+        return self._writer.answered().addCallback(self._explained)
+
+    def stop(self) -> Deferred[str]:
+        """Finish writing, and retry a failure for the last time."""
+        return self._writer.finish()
+
+    async def _write_latest(self) -> str:
+        keys = [base64.b64encode(key).decode() for key in self._latest]
         try:
-            self._write([base64.b64encode(key).decode() for key in keys])
+            await self._in_thread(self._write, keys)
         except OSError as error:
-            self._retry = self._reactor.callLater(RETRY_AFTER, self.save, keys)
-            self.problem.set(unwritable(f"cannot write the keys to {self._path}: {error.strerror}"))
-            if not is_failing:
-                _log.error(
-                    "Failed to write the keys to %s, trying again every %g s; a restart before "
-                    "that would bring back the old keys: %s",
-                    self._path,
-                    RETRY_AFTER,
-                    error.strerror,
-                )
-            return (
-                f"cannot write {self._WHAT}: {error.strerror}; the change holds until a restart. "
-                f"To keep it, free disk space or {self._REMEDY}"
-            )
-        self._retry = None
-        self.problem.set(None)
-        if is_failing:
+            return error.strerror or str(error)
+        return ""
+
+    def _report(self, failure: str) -> None:
+        was_failing = self.problem.current is not None
+        cause = f"cannot write the keys to {self._path}: {failure}"
+        self.problem.set(unwritable(cause) if failure else None)
+        if failure and not was_failing:
+            _log.error(
+                "Failed to write the keys to %s, trying again every %g s; a restart before "
+                "that would bring back the old keys: %s",
+                self._path, RETRY_AFTER, failure,
+            )  # fmt: skip
+        elif was_failing and not failure:
             _log.info("%s is written again", self._path)
-        return None
+
+    def _explained(self, failure: str) -> str | None:
+        if not failure:
+            return None
+        return (
+            f"cannot write {self._WHAT}: {failure}; the change holds until a restart. "
+            f"To keep it, free disk space or {self._REMEDY}"
+        )
 
     def _write(self, keys: list[str]) -> None:
         write_atomically(self._path, json.dumps(keys, indent=2).encode())
@@ -122,9 +127,9 @@ class RotatedKeys(KeyringFile):
     _WHAT = f"{ROTATED_KEYS} in state_dir"
     _REMEDY = "make state_dir writable for serfd, or set encrypt_key to the new key"
 
-    def __init__(self, state_dir: str, configured: bytes, reactor: Reactor) -> None:
+    def __init__(self, state_dir: str, configured: bytes, in_thread: InThread, clock: Any) -> None:
         """Read the file, if there is one. Raises ConfigError."""
-        super().__init__(os.path.join(state_dir, ROTATED_KEYS), reactor)
+        super().__init__(os.path.join(state_dir, ROTATED_KEYS), in_thread, clock)
         self._digest = key_digest(configured)
         self.keys = [configured]
         """The keys to start with."""
@@ -152,7 +157,7 @@ class RotatedKeys(KeyringFile):
     def record_edit(self) -> None:
         """Note an edited `encrypt_key`, so that a return to the former one is an edit too."""
         if self._is_outdated:
-            self.save(tuple(self.keys))
+            _ = self.save(tuple(self.keys))
 
     def _write(self, keys: list[str]) -> None:
         os.makedirs(os.path.dirname(self._path), mode=0o700, exist_ok=True)

@@ -5,9 +5,9 @@ memory, and memory stays limited because a replacement contains them too.
 """
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.internet.interfaces import IDelayedCall
@@ -16,7 +16,7 @@ from serfd.metrics import Metrics
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import sync_directory
 from serfd.storage.line_file import LineFile, reason
-from serfd.storage.writer import Writer
+from serfd.storage.writer import InThread, Writer
 from serfd.wire.gomsgpack import as_bytes
 
 FLUSH_WITHIN = 0.1
@@ -26,9 +26,6 @@ RETRY_AFTER = 30.0
 
 _log = logging.getLogger("serfd.serf")
 
-DeferToThread: TypeAlias = Callable[[Callable[[], Any]], "Deferred[Any]"]
-"""Calls a function in another thread; fires with its result in this thread."""
-
 
 class SnapshotFile:
     """A file of lines.
@@ -36,16 +33,14 @@ class SnapshotFile:
     Once the file is open nothing raises: errors are counted, logged once, and writing is retried.
     """
 
-    def __init__(
-        self, path: str, reactor: Any, defer_to_thread: DeferToThread, metrics: Metrics
-    ) -> None:
+    def __init__(self, path: str, reactor: Any, in_thread: InThread, metrics: Metrics) -> None:
         """Open or create the file, and remove an incomplete last line.
 
         `metrics` gets the times of writes. Raises ConfigError if the file cannot be used.
         """
         self._file = LineFile(path)
         self._reactor = reactor
-        self._in_thread = defer_to_thread
+        self._in_thread = in_thread
         self._metrics = metrics
         # There are two writers, so that lines are still appended while a long copy is written.
         self._appender = Writer(self._append, self._report, reactor, retry=RETRY_AFTER)

@@ -99,8 +99,7 @@ class StateFile:
 
     def stop(self) -> Deferred[str]:
         """Finish writing, and retry a failure for the last time: a successor may take the file."""
-        self._writer.stop()
-        return self.save() if self._writer.is_writing or self.problem.current else succeed("")
+        return self._writer.finish().addCallback(self._with_path)
 
     def _write_current(self) -> Deferred[str]:
         return self._in_thread(_write, self._path, self._encode(self._current()))

@@ -7,12 +7,15 @@ and no more memory than the owner's content.
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, TypeAlias
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 WRITE_TIME_MAX = 5.0
 """Seconds after which a write counts as hanging: it is a problem, and no command waits for it."""
+
+InThread: TypeAlias = Callable[..., Deferred[Any]]
+"""Calls a function with its arguments in another thread; fires with its result in this one."""
 
 _HANGS = f"the disk has not answered for {WRITE_TIME_MAX:g} s"
 
@@ -50,7 +53,7 @@ class Writer:
         """Those that wait for the next write."""
         self._impatient: list[Deferred[str]] = []
         """Those that wait for this write or the next, but not for one that hangs."""
-        self.is_writing = False
+        self._is_writing = False
         self.failure = ""
         """Why the last write failed, or that the present one hangs; empty if neither is so."""
 
@@ -63,7 +66,7 @@ class Writer:
         """Write as soon as the present write has ended."""
         self._cancel_retry()
         self._is_wanted = True
-        if not self.is_writing:
+        if not self._is_writing:
             _ = Deferred.fromCoroutine(self._write_while_wanted())
 
     def written(self) -> Deferred[str]:
@@ -76,7 +79,7 @@ class Writer:
     def answered(self) -> Deferred[str]:
         """Like `written`, but fires with the reason as soon as a write hangs."""
         answered: Deferred[str] = Deferred()
-        if self.is_writing and self.failure == _HANGS:
+        if self._is_writing and self.failure == _HANGS:
             self.write_now()
             answered.callback(_HANGS)
         else:
@@ -89,13 +92,18 @@ class Writer:
         self._is_stopped = True
         self._cancel_retry()
 
+    def finish(self) -> Deferred[str]:
+        """Stop, after a last write if one is under way or has failed; fires with its result."""
+        self.stop()
+        return self.written() if self._is_writing or self.failure else succeed("")
+
     def _cancel_retry(self) -> None:
         retry, self._retry = self._retry, None
         if retry is not None and retry.active():
             retry.cancel()
 
     async def _write_while_wanted(self) -> None:
-        self.is_writing = True
+        self._is_writing = True
         try:
             while self._is_wanted:
                 waiting, self._waiting, self._is_wanted = self._waiting, [], False
@@ -106,7 +114,7 @@ class Writer:
                 for written in waiting:
                     written.callback(failure)
         finally:
-            self.is_writing = False
+            self._is_writing = False
 
     async def _write_once(self) -> str:
         overdue = self._clock.callLater(WRITE_TIME_MAX, self._hangs)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.error import ConnectionDone, ConnectionRefusedError
 from twisted.internet.testing import FakeDatagramTransport, MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
@@ -22,7 +22,7 @@ from serfd.errors import CommandError
 from serfd.events import Event, MemberEvent, MemberEventKind, Query, QueryDone
 from serfd.gossip.peer import State
 from serfd.metrics import Metrics
-from serfd.net.driver import CLOSE_GRACE, Driver
+from serfd.net.driver import CLOSE_GRACE, Driver, KeyringSaver
 from serfd.net.transport import PACKET_MAX, AcceptFactory, PacketProtocol
 from serfd.serf.node import Node
 from serfd.serf.query_values import EVERYBODY, QueryParams
@@ -81,7 +81,7 @@ class Harness:
         kind: type[Node] = Node,
         strict: bool = True,
         is_ipv6: bool = False,
-        save_keyring: Callable[[tuple[bytes, ...]], str | None] = lambda keys: None,
+        save_keyring: KeyringSaver = lambda keys: succeed(None),
     ) -> None:
         self.reactor = MemoryReactorClock()
         self.udp = FakeDatagramTransport()
@@ -317,13 +317,17 @@ class Saving(Node):
 def test_the_keyring_is_saved_and_the_outcome_reported_to_the_node(outcome: str | None) -> None:
     saved: list[tuple[bytes, ...]] = []
 
-    def save(keys: tuple[bytes, ...]) -> str | None:
+    written = Deferred()
+
+    def save(keys):
         saved.append(keys)
-        return outcome
+        return written
 
     harness = Harness(kind=Saving, save_keyring=save).start()
     harness.driver.packet_received(b"", PEER)
     assert saved == [(b"k" * 16, b"l" * 16)]
+    assert harness.node.saved == "not reported"
+    written.callback(outcome)
     assert harness.node.saved == outcome  # type: ignore[attr-defined]
 
 

@@ -38,7 +38,7 @@ class Whole(NamedTuple):
 
 
 def _write_keyring(path: str, state: int) -> None:
-    error = KeyringFile(path, Clock()).save((bytes([state] * 32),))
+    error = KeyringFile(path, execute, Clock()).save((bytes([state] * 32),)).result
     if error is not None:
         raise CommandError(error)
 

@@ -6,17 +6,19 @@ import logging
 from pathlib import Path
 
 import pytest
+from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
 
 from serfd.errors import ConfigError
 from serfd.storage.keyring_file import RETRY_AFTER, KeyringFile, RotatedKeys, load_keyring
+from serfd.storage.writer import WRITE_TIME_MAX
 from serfd.user_files import SIZE_MAX
 
 A, B = bytes(16), bytes(range(32))
 
 
 def save(file: str, keys: tuple[bytes, ...]) -> str | None:
-    return KeyringFile(file, Clock()).save(keys)
+    return KeyringFile(file, execute, Clock()).save(keys).result
 
 
 def test_saved_keys_are_loaded_and_only_the_owner_may_read_the_file(
@@ -57,7 +59,7 @@ def test_an_error_of_writing_is_reported_and_the_old_file_stays(tmp_path: Path) 
 
 def test_an_unwritable_state_dir_is_named_with_the_remedy(tmp_path: Path) -> None:
     (tmp_path / "rotated-keys.json.new").mkdir()
-    error = RotatedKeys(str(tmp_path), A, Clock()).save((A, B))
+    error = RotatedKeys(str(tmp_path), A, execute, Clock()).save((A, B)).result
     assert "cannot write rotated-keys.json in state_dir: Is a directory" in error
     assert "make state_dir writable" in error
 
@@ -68,7 +70,7 @@ def test_after_an_error_the_newest_keys_are_written_as_soon_as_possible(
     caplog.set_level(logging.INFO, logger="serfd.agent")
     clock = Clock()
     path = tmp_path / "keyring.json"
-    file = KeyringFile(str(path), clock)
+    file = KeyringFile(str(path), execute, clock)
     (tmp_path / "keyring.json.new").mkdir()
     file.save((A,))
     clock.advance(RETRY_AFTER)
@@ -82,6 +84,30 @@ def test_after_an_error_the_newest_keys_are_written_as_soon_as_possible(
         f"{path} is written again",
     ]
     assert load_keyring(str(path)) == [A, B]
+
+
+def test_no_change_is_confirmed_before_it_is_on_disk_and_none_waits_for_a_disk_that_hangs(tmp_path):
+    path, clock, writes, answers = str(tmp_path / "keyring.json"), Clock(), [], []
+
+    def in_thread(function, *args):
+        writes.append(Deferred().addCallback(lambda _: function(*args)))
+        return writes[-1]
+
+    file = KeyringFile(path, in_thread, clock)
+    for keys in (A,), (A, B), (B, A):
+        file.save(keys).addCallback(answers.append)
+    assert answers == []
+    writes.pop().callback(None)
+    assert (answers, load_keyring(path)) == ([None], [A])
+    clock.advance(WRITE_TIME_MAX)
+    file.save((B,)).addCallback(answers.append)
+    assert ["has not answered for 5 s" in each for each in answers[1:]] == [True] * 3
+    assert (len(writes), bool(file.problem.current)) == (1, True)
+    stopped = file.stop()
+    while writes:
+        assert not stopped.called
+        writes.pop().callback(None)
+    assert (stopped.result, load_keyring(path), file.problem.current) == ("", [B], None)
 
 
 @pytest.mark.parametrize(

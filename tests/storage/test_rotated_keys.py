@@ -4,6 +4,7 @@ import sys
 from hashlib import sha256
 
 import pytest
+from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
 from serfd.errors import ConfigError
@@ -15,7 +16,7 @@ A, B, C = (bytes([number]) * 16 for number in range(3))
 @pytest.fixture
 def start(tmp_path):
     def start(configured):
-        file = RotatedKeys(str(tmp_path / "state"), configured, Clock())
+        file = RotatedKeys(str(tmp_path / "state"), configured, execute, Clock())
         file.record_edit()
         return file
 
@@ -23,7 +24,7 @@ def start(tmp_path):
 
 
 def test_rotated_keys_survive_restarts_until_the_setting_is_edited(start, tmp_path):
-    assert start(A).save((B,)) is None
+    assert start(A).save((B,)).result is None
     assert (tmp_path / "state" / ROTATED_KEYS).stat().st_mode & 0o777 == 0o600
     assert [start(key).keys for key in (A, A, C, A)] == [[B], [B], [C], [A]]
 
