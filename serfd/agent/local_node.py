@@ -133,11 +133,11 @@ class LocalNode:
 
         Commands fail with `reason` from now on. Fires when the node's files are written.
         """
-        written = gatherResults([self.driver.stop(reason), self._key_file.stop()])
+        written: list[Deferred[Any]] = [self.driver.stop(reason), self._key_file.stop()]
         while self._checks:
             self._checks.pop().cancel()
         self._close()
-        return written
+        return gatherResults(written)
 
     def prepare_keys(self) -> Callable[[], Deferred[None]]:
         """With `keys_from_file_only`, read the keys again. Raises ConfigError.

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import TypeAlias
 
 from msgspec import Struct
+from twisted.internet.defer import Deferred, succeed
 
 from serfd.events import Member, MemberEvent, MemberEventKind, UserEvent
 
@@ -44,8 +45,13 @@ class Journal:
     def change(self, changes: Changes) -> None:
         """Store and remove events: all of them, or none if the process ends meanwhile."""
 
-    def close(self) -> None:
-        """Release the storage; its content stays."""
+    def catching_up(self) -> Deferred[str] | None:
+        """If changes are on their way to the storage, return what fires when they are there."""
+        return None
+
+    def close(self) -> Deferred[None]:
+        """Release the storage, whose content stays; fires when that is done."""
+        return succeed(None)
 
 
 class Delivery:
@@ -89,6 +95,9 @@ class Mailbox:
         self._pending: dict[int, Pending] = dict(self._journal.load())
         self._next_key = max(self._pending, default=0) + 1
         self._changes = sum(isinstance(each, MemberEvent) for each in self._pending.values())
+        self._catching_up: Deferred[str] | None = None
+        """What the next delivery waits for, or has waited for."""
+        self._ready: Callable[[], object] = lambda: None
         self.merged = 0
         """The number of events that were merged into others."""
         self.lost = 0
@@ -109,8 +118,21 @@ class Mailbox:
         self._next_key += 1
         self._size_changed(len(self))
 
+    def is_ready(self, ready: Callable[[], object]) -> bool:
+        """Whether the journal has the oldest event, and no longer the one before it.
+
+        If not, `ready` is called when that has changed, or when the journal's disk has failed.
+        """
+        self._ready = ready
+        if self._catching_up is None:
+            self._catching_up = self._journal.catching_up()
+            if self._catching_up is not None:
+                _ = self._catching_up.addCallback(lambda _: self._ready())
+        return self._catching_up is None or self._catching_up.called
+
     def take(self) -> Delivery:
         """Take out the oldest event. The caller must end its delivery before it takes another."""
+        self._catching_up = None
         key = next(iter(self._pending))
         pending = self._pending.pop(key)
         self._changes -= isinstance(pending, MemberEvent)
@@ -126,9 +148,9 @@ class Mailbox:
         self._size_changed(0)
         return taken
 
-    def close(self) -> None:
-        """Close the journal; what waits stays in it."""
-        self._journal.close()
+    def close(self) -> Deferred[None]:
+        """Close the journal, in which waiting events stay; fires when that is done."""
+        return self._journal.close()
 
     def _add_taken(self, pending: Pending) -> Delivery:
         key = self._next_key

@@ -22,6 +22,7 @@ from serfd.host.guest_loop import GuestLoop
 from serfd.host.host import PluginHost
 from serfd.host.loader import LoadedPlugin, load, load_again
 from serfd.net.ports import Opener
+from serfd.storage.writer import eagerly
 
 if TYPE_CHECKING:  # imported only by a daemon that has such plugins
     from serfd.host.child.process import Spawn
@@ -85,6 +86,7 @@ class Daemon:
             loop=surroundings.loop,
         )
         self._joining = joining
+        self._in_thread = eagerly(agent.in_thread)
         self._surroundings = surroundings
         self._voter_file = VoterFile(agent, config.state_dir)
         agent.watches.serves_when_all_fail = config.serve_when_all_fail
@@ -172,6 +174,6 @@ class Daemon:
         """Open the journal of a durable plugin's mailbox. Raises ConfigError."""
         from serfd.host.journal import FILE, SqliteJournal  # SQLite takes 1 MB
 
-        journal = SqliteJournal(plugin.agent.state_dir / FILE, self.agent.reactor)
+        journal = SqliteJournal(plugin.agent.state_dir / FILE, self.agent.reactor, self._in_thread)
         journal.problem.connect(self.agent.report_problem)
         return journal

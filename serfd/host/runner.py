@@ -329,7 +329,7 @@ class PluginRunner:
         self._ahead = deque(each.move_to(target) for each in self._ahead)
         for pending in own.empty():
             target.put(pending)
-        own.close()
+        _ = own.close()
         return target
 
     def prepare_leave(self, limit: float) -> Deferred[None]:
@@ -366,8 +366,9 @@ class PluginRunner:
         deadline = self.clock.seconds() + limit
 
         def release(_: None = None) -> Deferred[None]:
-            self._mailbox.close()
-            return self._caller.release(max(0.0, deadline - self.clock.seconds()), for_good=True)
+            closed = self._mailbox.close()
+            left = max(0.0, deadline - self.clock.seconds())
+            return self._caller.release(left, for_good=True).addCallback(lambda _: closed)
 
         if self._state is PluginState.STOPPED:
             return release()
@@ -473,9 +474,11 @@ class PluginRunner:
         change.end()
 
     def _deliver(self) -> bool:
-        """Deliver events for one SLICE; return False if a hook is still under way."""
+        """Deliver events for one SLICE; return False if a hook or a write is still under way."""
         until = self.clock.seconds() + SLICE
         while self._mailbox:
+            if not self._mailbox.is_ready(self._schedule):
+                return False
             result = self._begin_next()
             if not self._mailbox:
                 self._lost_since_empty = 0

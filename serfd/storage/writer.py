@@ -7,9 +7,12 @@ and no more memory than the owner's content.
 
 import logging
 from collections.abc import Awaitable, Callable
+from threading import Event
 from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
+
+from serfd.storage.patience import Patience
 
 WRITE_TIME_MAX = 5.0
 """Seconds after which a write counts as hanging: it is a problem, and no command waits for it."""
@@ -87,6 +90,13 @@ class Writer:
             _ = self.written().addCallback(self._answer, answered)
         return answered
 
+    def note(self, failure: str) -> None:
+        """Take the result of a write, or of another use of the file; repeat what has failed."""
+        self.failure = failure
+        self._report(failure)
+        if failure and not (self._is_wanted or self._is_stopped):
+            self._retry = self._clock.callLater(self._retry_after, self.write_now)
+
     def stop(self) -> None:
         """Repeat no failed write from now on."""
         self._is_stopped = True
@@ -107,10 +117,8 @@ class Writer:
         try:
             while self._is_wanted:
                 waiting, self._waiting, self._is_wanted = self._waiting, [], False
-                self.failure = failure = await self._write_once()
-                self._report(failure)
-                if failure and not (self._is_wanted or self._is_stopped):
-                    self._retry = self._clock.callLater(self._retry_after, self.write_now)
+                failure = await self._write_once()
+                self.note(failure)
                 for written in waiting:
                     written.callback(failure)
         finally:
@@ -137,3 +145,22 @@ class Writer:
         if answered in self._impatient:  # otherwise it was answered when a write hung
             self._impatient.remove(answered)
             answered.callback(failure)
+
+
+def eagerly(in_thread: InThread) -> InThread:
+    """Return an `InThread` whose result is there at once, unless that takes too much `Patience`."""
+    patience = Patience()
+
+    def run(function: Callable[..., object], *args: object) -> Deferred[Any]:
+        results: list[object] = []
+        returned = Event()
+
+        def work() -> object:
+            results.append(function(*args))
+            returned.set()
+            return results[0]
+
+        later = in_thread(work)
+        return succeed(results[0]) if not later.called and patience.wait(returned.wait) else later
+
+    return run

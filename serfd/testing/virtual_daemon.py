@@ -76,10 +76,10 @@ class VirtualDaemon(Daemon):
     def end(self) -> None:
         """Release everything the daemon has, whether it was stopped or crashed."""
         logging.getLogger("serfd").removeHandler(self.agent.log)
+        for journal in self._journals:
+            _ = journal.close()
         self.machine.end()
         self._loop.close()
-        for journal in self._journals:
-            journal.close()
 
     def _open_journal(self, plugin: LoadedPlugin) -> Journal:
         self._journals.append(journal := super()._open_journal(plugin))

@@ -1,6 +1,7 @@
 """An event whose hook is cancelled by a reload or a stop is passed on, kept or counted."""
 
 import pytest
+from twisted.internet.defer import execute
 
 from serfd.config.durations import Seconds
 from serfd.host.host import PluginHost
@@ -17,7 +18,7 @@ NAMES = ["e1", "e2", "e3"]
 @pytest.fixture
 def host(agent, clock, tmp_path):
     def journal(plugin):
-        return SqliteJournal(tmp_path / "mailbox.sqlite", clock)
+        return SqliteJournal(tmp_path / "mailbox.sqlite", clock, execute)
 
     return PluginHost(agent, clock, hook_timeout=Seconds(30), journal=journal)
 
@@ -40,7 +41,7 @@ def replace_slow(agent, clock, host, plugins, tmp_path):
 
 
 def stored(tmp_path, clock):
-    journal = SqliteJournal(tmp_path / "mailbox.sqlite", clock)
+    journal = SqliteJournal(tmp_path / "mailbox.sqlite", clock, execute)
     names = [event.name for event in journal.load().values()]
     journal.close()
     return names

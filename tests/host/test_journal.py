@@ -5,19 +5,24 @@ import resource
 import shutil
 import signal
 import sqlite3
+import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
 import msgpack
 import pytest
+from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
 
 from serfd.agent.mailbox import MAILBOX_SIZE, Lost, Mailbox, Pending
 from serfd.errors import ConfigError, UnavailableError
 from serfd.events import Member, MemberEvent, MemberEventKind, Service, Status, UserEvent
-from serfd.host.journal import RETRY, SqliteJournal, decode, encode
+from serfd.host.journal import RETRY, SqliteJournal
+from serfd.host.journal_file import decode, encode
 from serfd.storage.open_files import LOOK_INTERVAL
+from serfd.storage.writer import WRITE_TIME_MAX, eagerly
+from tests.system.processes import until
 
 EVENTS: list[Pending] = [
     UserEvent(2**63, "déploy", b"\xff\0", coalesce=True),
@@ -57,13 +62,13 @@ def test_a_member_that_an_older_serfd_has_written_is_read() -> None:
 
 def test_waiting_events_are_there_in_order_when_the_file_is_opened_again(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     mailbox = Mailbox(journal)
     for pending in EVENTS:
         mailbox.put(pending)
     mailbox.take().done()
     mailbox.close()
-    again = Mailbox(SqliteJournal(path, Clock()))
+    again = Mailbox(SqliteJournal(path, Clock(), execute))
     assert [again.take().pending for _ in EVENTS[1:]] == EVENTS[1:]
     assert path.stat().st_mode & 0o777 == 0o600
 
@@ -83,7 +88,7 @@ BARE = MemberEvent(MemberEventKind.UPDATE, (with_services(),), (with_services(),
 
 
 def store(path: Path, changes) -> None:
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     journal.load()
     journal.change(changes)
     journal.close()
@@ -121,11 +126,11 @@ def test_an_event_whose_services_cannot_be_read_is_still_delivered(tmp_path, cap
 
 def test_a_loss_is_written_too(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    mailbox = Mailbox(SqliteJournal(path, Clock()))
+    mailbox = Mailbox(SqliteJournal(path, Clock(), execute))
     for number in range(MAILBOX_SIZE + 5):
         mailbox.put(user_event(number))
     mailbox.close()
-    again = Mailbox(SqliteJournal(path, Clock()))
+    again = Mailbox(SqliteJournal(path, Clock(), execute))
     assert len(again) == MAILBOX_SIZE + 1
     assert again.take().pending == Lost(5)
 
@@ -134,18 +139,18 @@ def test_a_file_that_is_in_use_or_cannot_be_created_is_an_error_that_names_it(
     tmp_path: Path,
 ) -> None:
     path = tmp_path / "m.sqlite"
-    first = SqliteJournal(path, Clock())
+    first = SqliteJournal(path, Clock(), execute)
     first.change({1: user_event(1)})
     with pytest.raises(UnavailableError, match=r"m\.sqlite cannot be opened: database is locked"):
-        SqliteJournal(path, Clock())
+        SqliteJournal(path, Clock(), execute)
     with pytest.raises(ConfigError, match="No such file or directory"):
-        SqliteJournal(tmp_path / "nowhere" / "m.sqlite", Clock())
+        SqliteJournal(tmp_path / "nowhere" / "m.sqlite", Clock(), execute)
 
 
 def test_a_corrupt_file_is_renamed(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "m.sqlite"
     path.write_bytes(b"no database at all" * 1000)
-    mailbox = Mailbox(SqliteJournal(path, Clock()))
+    mailbox = Mailbox(SqliteJournal(path, Clock(), execute))
     mailbox.put(user_event(1))
     assert len(mailbox) == 1
     assert (tmp_path / "m.broken").read_bytes().startswith(b"no database")
@@ -155,14 +160,14 @@ def test_a_corrupt_file_is_renamed(tmp_path: Path, caplog: pytest.LogCaptureFixt
 
 def test_a_file_with_a_damaged_page_is_renamed(tmp_path: Path) -> None:
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     for key in range(1, 200):
         journal.change({key: user_event(key)})
     journal.close()
     content = bytearray(path.read_bytes())
     content[3 * 4096 : 4 * 4096] = bytes(4096)
     path.write_bytes(content)
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     assert journal.load() == {}
     journal.change({1: user_event(1)})
     journal.close()
@@ -172,12 +177,12 @@ def test_a_file_with_a_damaged_page_is_renamed(tmp_path: Path) -> None:
 
 def test_events_that_a_faulty_disk_hides_at_the_start_are_kept(tmp_path: Path) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     journal.change({1: user_event(1), 2: user_event(2)})
     journal.close()
-    journal = SqliteJournal(path, now)
-    assert journal._database is not None
-    journal._database.set_progress_handler(lambda: 1, 1)  # every statement fails
+    journal = SqliteJournal(path, now, execute)
+    assert journal._file._database is not None
+    journal._file._database.set_progress_handler(lambda: 1, 1)  # every statement fails
     mailbox = Mailbox(journal)
     assert len(mailbox) == 0
     mailbox.put(user_event(3))
@@ -190,12 +195,12 @@ def test_events_that_a_faulty_disk_hides_at_the_start_are_kept(tmp_path: Path) -
 @pytest.mark.parametrize("damaged", [1, 2, 3])
 def test_a_row_that_cannot_be_read_is_kept(tmp_path, caplog, damaged):
     path = tmp_path / "m.sqlite"
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     journal.change({key: user_event(key) for key in (1, 2, 3)})
     journal.close()
     with closing(sqlite3.connect(path)) as database, database:
         database.execute("UPDATE letters SET body = x'93a3' WHERE key = ?", [damaged])
-    mailbox = Mailbox(SqliteJournal(path, Clock()))
+    mailbox = Mailbox(SqliteJournal(path, Clock(), execute))
     mailbox.put(user_event(4))
     assert mailbox.empty() == [user_event(key) for key in (1, 2, 3, 4) if key != damaged]
     mailbox.close()
@@ -206,7 +211,7 @@ def test_a_row_that_cannot_be_read_is_kept(tmp_path, caplog, damaged):
 
 def test_a_full_disk_is_tried_again_without_a_further_event(tmp_path):
     clock = Clock()
-    journal = SqliteJournal(tmp_path / "m.sqlite", clock)
+    journal = SqliteJournal(tmp_path / "m.sqlite", clock, execute)
     with full_disk():
         journal.change({1: user_event(1)})
         clock.advance(RETRY)
@@ -220,10 +225,10 @@ def test_a_full_disk_is_tried_again_without_a_further_event(tmp_path):
 def test_a_failing_disk_is_logged_and_events_are_still_delivered(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    journal = SqliteJournal(tmp_path / "m.sqlite", Clock())
+    journal = SqliteJournal(tmp_path / "m.sqlite", Clock(), execute)
     mailbox = Mailbox(journal)
-    assert journal._database is not None
-    journal._database.execute("PRAGMA max_page_count = 1")
+    assert journal._file._database is not None
+    journal._file._database.execute("PRAGMA max_page_count = 1")
     for number in range(200):
         mailbox.put(user_event(number))
     assert "cannot be written" in caplog.text
@@ -242,7 +247,7 @@ def full_disk(room: int = 0) -> Iterator[None]:
 
 
 def kept_in(path: Path) -> list[Pending]:
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     kept = list(journal.load().values())
     journal.close()
     return kept
@@ -253,7 +258,7 @@ def test_on_a_full_disk_events_are_kept_in_memory_and_written_when_there_is_room
 ) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
     with full_disk():
-        mailbox = Mailbox(SqliteJournal(path, now))
+        mailbox = Mailbox(SqliteJournal(path, now, execute))
         for number in range(300):
             mailbox.put(user_event(number))
         mailbox.take().done()
@@ -270,7 +275,7 @@ def test_wherever_the_disk_becomes_full_no_event_is_lost_or_comes_twice(tmp_path
     for room in range(0, 40_000, 3_000):
         path = tmp_path / f"{room}.sqlite"
         with full_disk(room):
-            mailbox = Mailbox(SqliteJournal(path, Clock()))
+            mailbox = Mailbox(SqliteJournal(path, Clock(), execute))
             for number in range(12):
                 mailbox.put(user_event(number))
                 if number % 3 == 0:
@@ -281,12 +286,12 @@ def test_wherever_the_disk_becomes_full_no_event_is_lost_or_comes_twice(tmp_path
 
 def test_waiting_events_are_read_even_on_a_full_disk(tmp_path: Path) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     journal.change({1: user_event(1)})
     journal.change({2: user_event(2)})
     journal.close()
     with full_disk():
-        mailbox = Mailbox(SqliteJournal(path, now))
+        mailbox = Mailbox(SqliteJournal(path, now, execute))
         delivery = mailbox.take()
         assert delivery.pending == user_event(1)
         delivery.done()
@@ -297,12 +302,12 @@ def test_waiting_events_are_read_even_on_a_full_disk(tmp_path: Path) -> None:
 
 def test_events_that_could_not_be_read_at_the_start_come_before_later_ones(tmp_path: Path) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     journal.change({1: user_event(1)})
     journal.close()
     hidden = path.rename(tmp_path / "hidden")
     with full_disk():  # no file can be created
-        late = SqliteJournal(path, now)
+        late = SqliteJournal(path, now, execute)
         late.change({1: user_event(2)})
     hidden.rename(path)
     now.advance(RETRY)
@@ -316,7 +321,7 @@ def test_a_disk_that_becomes_full_is_logged_once_and_events_are_written_later(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path, now = tmp_path / "m.sqlite", Clock()
-    mailbox = Mailbox(SqliteJournal(path, now))
+    mailbox = Mailbox(SqliteJournal(path, now, execute))
     mailbox.put(user_event(0))
     with full_disk():
         for number in range(1, 300):
@@ -332,7 +337,7 @@ def test_a_disk_that_becomes_full_is_logged_once_and_events_are_written_later(
 
 def _live_until_killed(path: Path, notes: int, after: int) -> None:
     """Put, take and handle events; be killed at step `after`, SQLite's or the plugin's."""
-    journal = SqliteJournal(path, Clock())
+    journal = SqliteJournal(path, Clock(), execute)
     mailbox = Mailbox(journal)
     left = after
 
@@ -343,8 +348,8 @@ def _live_until_killed(path: Path, notes: int, after: int) -> None:
             os.kill(os.getpid(), signal.SIGKILL)
         return 0
 
-    assert journal._database is not None
-    journal._database.set_progress_handler(step, 1)
+    assert journal._file._database is not None
+    journal._file._database.set_progress_handler(step, 1)
     for number in range(6):
         mailbox.put(user_event(number))
         os.write(notes, f"put {number}\n".encode())
@@ -377,7 +382,7 @@ def test_a_kill_at_any_step_loses_no_event_that_was_not_handled(tmp_path: Path) 
             notes_read = notes.read().splitlines()
         put = {int(line[4:]) for line in notes_read if line.startswith("put")}
         ran = {int(line[4:]) for line in notes_read if line.startswith("ran")}
-        journal = SqliteJournal(path, Clock())
+        journal = SqliteJournal(path, Clock(), execute)
         waiting = {
             pending.ltime for pending in journal.load().values() if isinstance(pending, UserEvent)
         }
@@ -394,7 +399,7 @@ def test_a_kill_at_any_step_loses_no_event_that_was_not_handled(tmp_path: Path) 
 def test_a_deleted_file_comes_back_with_the_events_that_wait(tmp_path: Path, lost, then) -> None:
     path, clock = tmp_path / "plugin/mailbox.sqlite", Clock()
     path.parent.mkdir()
-    journal = SqliteJournal(path, clock)
+    journal = SqliteJournal(path, clock, execute)
     journal.load()
     waiting = {1: user_event(1), 2: user_event(2)}
     journal.change(waiting)
@@ -409,5 +414,55 @@ def test_a_deleted_file_comes_back_with_the_events_that_wait(tmp_path: Path, los
     after_a_crash = shutil.copytree(path.parent, tmp_path / "copy")
     journal.close()
     assert clock.getDelayedCalls() == []
-    with closing(SqliteJournal(after_a_crash / path.name, clock)) as successor:
+    with closing(SqliteJournal(after_a_crash / path.name, clock, execute)) as successor:
         assert successor.load() == waiting
+
+
+class SlowDisk:
+    """Keeps the work of threads until the test lets it end."""
+
+    def __init__(self):
+        self.waiting = []
+
+    def in_thread(self, function, *args):
+        self.waiting.append(Deferred().addCallback(lambda _: function(*args)))
+        return self.waiting[-1]
+
+    def catch_up(self):
+        while self.waiting:
+            self.waiting.pop(0).callback(None)
+
+
+@pytest.mark.parametrize("then_fails", [False, True])
+def test_on_a_disk_that_hangs_changes_merge_and_none_is_lost(tmp_path, then_fails):
+    path, clock, disk = tmp_path / "m.sqlite", Clock(), SlowDisk()
+    mailbox = Mailbox(journal := SqliteJournal(path, clock, disk.in_thread))
+    for number in range(1000):
+        mailbox.put(user_event(number))
+        if number >= 3:
+            mailbox.take().done()
+    clock.advance(WRITE_TIME_MAX)
+    assert "has not answered for 5 s" in journal.problem.current.cause
+    assert (len(disk.waiting), len(journal._behind)) == (1, 4)
+    if then_fails:
+        with full_disk():
+            disk.catch_up()
+        clock.advance(RETRY)
+    disk.catch_up()
+    assert journal.problem.current is None
+    mailbox.close()
+    disk.catch_up()
+    assert kept_in(path) == [user_event(number) for number in (997, 998, 999)]
+
+
+def test_only_a_write_that_is_slow_is_left_to_its_thread():
+    later, may_end = Deferred(), threading.Event()
+
+    def in_thread(work):
+        threading.Thread(target=work).start()
+        return later
+
+    assert eagerly(in_thread)(may_end.wait) is later
+    may_end.set()
+    # On a busy machine, even a thread that has nothing to wait for may be late.
+    assert until("one is quick", lambda: getattr(eagerly(in_thread)(str, 7), "result", "")) == "7"

@@ -1,0 +1,296 @@
+"""`JournalFile`: a durable mailbox's database, and its format. Every method waits for the disk.
+
+In SQLite's write-ahead log a commit is one write of some hundred bytes, and a committed change
+survives any end of the process. Only a power failure can lose the last moments: preventing that
+would mean a sync, of some milliseconds, for each event.
+
+The table `letters` has the events. Their members' services are in a table of their own, because
+0.3.0 must be able to open the file after a rollback, and refuses another version, column or field.
+"""
+
+import errno
+import logging
+import sqlite3
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgpack
+import msgspec
+
+from serfd.agent.mailbox import Changes, Lost, Pending
+from serfd.errors import ConfigError, UnavailableError
+from serfd.events import Member, MemberEvent, MemberEventKind, Service, Status, UserEvent
+from serfd.storage.open_files import DatabaseFiles
+
+_VERSION = 1
+_SERVICES_VERSION = 1
+"""The first field of each row in the table `services`."""
+_ADD_SERVICES = (
+    "CREATE TABLE IF NOT EXISTS services (key INTEGER PRIMARY KEY, body BLOB NOT NULL)",
+    # Triggers also run under 0.3.0, so an event that it stores never gets another one's services.
+    "CREATE TRIGGER IF NOT EXISTS letter_stored AFTER INSERT ON letters "
+    "BEGIN DELETE FROM services WHERE key = NEW.key; END",
+    "CREATE TRIGGER IF NOT EXISTS letter_removed AFTER DELETE ON letters "
+    "BEGIN DELETE FROM services WHERE key = OLD.key; END",
+)
+"""Run when services are first stored: opening a file must not need room on the disk."""
+_UNREADABLE = (ValueError, TypeError, KeyError, msgpack.UnpackException, msgspec.ValidationError)
+
+_Statement = tuple[str, tuple[object, ...]]
+
+log = logging.getLogger("serfd.hooks.journal")
+
+
+class JournalFile:
+    """A row for each pending event. One thread at a time may use it."""
+
+    def __init__(self, path: Path) -> None:
+        """Open nothing yet."""
+        self._path = path
+        self._database: sqlite3.Connection | None = None
+        self._offset = 0
+        """Added to a new key to get its row, because rows that could not be loaded come before."""
+        self._last_loaded = 0
+        self._last_row = 0
+        """The highest key in the file when it was opened."""
+        self._files: DatabaseFiles
+        self._rescued: sqlite3.Connection | None = None
+        """The content of a file that was deleted, in memory, until it is written again."""
+
+    def open(self) -> str:
+        """Open or create the file; a corrupt file is renamed and replaced.
+
+        Returns the fault of a full or faulty disk, or "". Raises ConfigError if the file cannot be
+        used, and UnavailableError if it is locked.
+        """
+        try:
+            self._database = self._open()
+        except (OSError, sqlite3.Error) as error:
+            if _is_disk_fault(error):
+                return str(error)
+            kind = ConfigError if isinstance(error, OSError) else UnavailableError
+            raise kind(f"the durable mailbox {self._path} cannot be opened: {error}") from None
+        return ""
+
+    def read(self) -> dict[int, Pending]:
+        """Return the events; unreadable ones are logged and stay. Raises sqlite3.Error."""
+        pending: dict[int, Pending] = {}
+        if self._database is None:
+            return pending
+        try:
+            rows = self._database.execute("SELECT key, body FROM letters ORDER BY key").fetchall()
+            services = _services_in(self._database)
+        except sqlite3.Error:
+            self.close()  # when it is opened again, new events are put behind those that are in it
+            raise
+        for key, body in rows:
+            try:
+                pending[key] = decode(body)
+            except _UNREADABLE as error:
+                log.error("%s: row %d cannot be read, and is kept: %r", self._path, key, error)
+        for key in services.keys() & pending.keys():
+            try:
+                pending[key] = _with_services(pending[key], services[key])
+            except _UNREADABLE as error:
+                log.error("%s: the services of row %d cannot be read: %r", self._path, key, error)
+        self._last_loaded = max(pending, default=0)
+        self._offset = self._last_row - self._last_loaded
+        return pending
+
+    def write(self, changes: Changes) -> str:
+        """Make these changes in one transaction; return why that failed, or "".
+
+        A file that was deleted is written again, even without changes.
+        """
+        try:
+            if self._database and not self._rescued and self._files.is_any_gone():
+                self._rescue(self._database)
+            self._commit(changes)
+        except (OSError, sqlite3.Error, ConfigError) as error:
+            return str(error)
+        return ""
+
+    def close(self) -> None:
+        """Close the file."""
+        for database in filter(None, (self._database, self._rescued)):
+            database.close()
+        self._database = self._rescued = None
+
+    def _rescue(self, database: sqlite3.Connection) -> None:
+        """Copy a file that is gone to memory, and close it. Raises sqlite3.Error."""
+        log.warning("%s was deleted or replaced: writing it again", self._path)
+        database.backup(rescued := sqlite3.connect(":memory:"))
+        # Empty the write-ahead log, which would otherwise be applied to the next file.
+        with suppress(sqlite3.Error):
+            database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        database.close()
+        self._database, self._rescued = None, rescued
+
+    def _restore(self, rescued: sqlite3.Connection) -> None:
+        """Write the rescued content to the file. Raises OSError, sqlite3.Error, ConfigError."""
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._database = self._database or self._open()
+        rescued.backup(self._database)
+        rescued.close()
+        self._rescued = None
+
+    def _open(self) -> sqlite3.Connection:
+        """Open or create the file. Raises OSError, sqlite3.Error, ConfigError."""
+        self._path.touch(mode=0o600)
+        try:
+            return self._connect()
+        except sqlite3.OperationalError:
+            raise
+        except sqlite3.DatabaseError as error:
+            aside = self._path.with_suffix(".broken")
+            log.error("%s is corrupt (%s), renaming it to %s", self._path, error, aside.name)
+            self._path.replace(aside)
+            self._path.touch(mode=0o600)
+            return self._connect()
+
+    def _connect(self) -> sqlite3.Connection:
+        # The lock keeps a second daemon away from the file.
+        database = sqlite3.connect(
+            self._path, isolation_level=None, timeout=0.0, check_same_thread=False
+        )
+        try:
+            database.execute("PRAGMA locking_mode = EXCLUSIVE")
+            database.execute("PRAGMA journal_mode = WAL")
+            database.execute("PRAGMA synchronous = NORMAL")
+            (version,) = database.execute("PRAGMA user_version").fetchone()
+            if version not in (0, _VERSION):
+                raise ConfigError(f"{self._path} has version {version}, expected {_VERSION}")
+            # On a full disk an existing file can still be read, as long as nothing is written.
+            if version != _VERSION:
+                database.execute(
+                    "CREATE TABLE IF NOT EXISTS letters "
+                    "(key INTEGER PRIMARY KEY, body BLOB NOT NULL)"
+                )
+                database.execute(f"PRAGMA user_version = {_VERSION}")
+            # A damaged page would otherwise make every later change fail.
+            (fault,) = database.execute("PRAGMA quick_check(1)").fetchone()
+            if fault != "ok":
+                raise sqlite3.DatabaseError(fault)
+            (last,) = database.execute("SELECT max(key) FROM letters").fetchone()
+            self._last_row = last or 0
+            self._files = DatabaseFiles(self._path)
+        except BaseException:
+            database.close()
+            raise
+        return database
+
+    def _commit(self, changes: Changes) -> None:
+        """Write the changes, also to a closed file. Raises OSError, sqlite3.Error, ConfigError."""
+        if self._rescued is not None:
+            self._restore(self._rescued)
+        if self._database is None:
+            self._database = self._open()
+            self._offset = self._last_row
+        statements: list[_Statement] = []
+        for key, pending in changes.items():
+            statements += _statements(
+                key if key <= self._last_loaded else key + self._offset, pending
+            )
+        if len(statements) > 1:
+            statements = [("BEGIN", ()), *statements, ("COMMIT", ())]
+        try:
+            for statement, values in statements:
+                self._database.execute(statement, values)
+        except sqlite3.Error:
+            if self._database.in_transaction:
+                self._database.rollback()
+            raise
+
+
+def _is_disk_fault(error: OSError | sqlite3.Error) -> bool:
+    """Whether the disk is full or faulty, so that the configuration is not to blame."""
+    if isinstance(error, OSError):
+        return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EIO)
+    return getattr(error, "sqlite_errorname", "").startswith(("SQLITE_FULL", "SQLITE_IOERR"))
+
+
+def _statements(row: int, pending: Pending | None) -> list[_Statement]:
+    """Return the statements that store an event in a row, or with None remove the row."""
+    if pending is None:
+        return [("DELETE FROM letters WHERE key = ?", (row,))]
+    letter = "INSERT OR REPLACE INTO letters VALUES (?, ?)", (row, encode(pending))
+    members = (*pending.members, *pending.before) if isinstance(pending, MemberEvent) else ()
+    if not any(member.services for member in members):
+        return [letter]
+    services = msgspec.to_builtins([member.services for member in members], enc_hook=dict)
+    body = msgpack.packb([_SERVICES_VERSION, services], unicode_errors="surrogateescape")
+    return [
+        *((statement, ()) for statement in _ADD_SERVICES),
+        letter,
+        ("INSERT INTO services VALUES (?, ?)", (row, body)),
+    ]
+
+
+def _services_in(database: sqlite3.Connection) -> dict[int, bytes]:
+    """Return the rows of the table `services`, if the file has it. Raises sqlite3.Error."""
+    if database.execute("SELECT 1 FROM sqlite_master WHERE name = 'services'").fetchone() is None:
+        return {}
+    return dict(database.execute("SELECT key, body FROM services"))
+
+
+def _with_services(event: Pending, body: bytes) -> MemberEvent:
+    """Give an event's members the services that were stored for them. Raises `_UNREADABLE`."""
+    version, stored = msgpack.unpackb(body, unicode_errors="surrogateescape")
+    if version != _SERVICES_VERSION or not isinstance(event, MemberEvent):
+        raise ValueError(f"version {version}, expected {_SERVICES_VERSION} and a change of members")
+    services = msgspec.convert(stored, list[tuple[Service, ...]])
+    whole = tuple(
+        msgspec.structs.replace(member, services=own)
+        for member, own in zip((*event.members, *event.before), services, strict=True)
+    )
+    count = len(event.members)
+    return MemberEvent(event.kind, whole[:count], whole[count:])
+
+
+def encode(pending: Pending) -> bytes:
+    """Return an event as it is stored, without the services of its members."""
+    fields: list[Any]
+    match pending:
+        case MemberEvent(kind, members, before):
+            fields = [kind.value, _rows(members), _rows(before)]
+        case UserEvent(ltime, name, payload, coalesce):
+            fields = ["user", ltime, name, payload, coalesce]
+        case Lost(count):
+            fields = ["lost", count]
+    # Names from the network may hold bytes that are not UTF-8.
+    packed: bytes = msgpack.packb(fields, unicode_errors="surrogateescape")
+    return packed
+
+
+def decode(body: bytes) -> Pending:
+    """Return a stored event.
+
+    Raises ValueError, TypeError, KeyError or msgpack's UnpackException if `body` is not one.
+    """
+    kind, *fields = msgpack.unpackb(body, unicode_errors="surrogateescape")
+    match kind:
+        case "user":
+            ltime, name, payload, coalesce = fields
+            return UserEvent(ltime, name, payload, coalesce)
+        case "lost":
+            (count,) = fields
+            return Lost(count)
+        case _:
+            rows, *more = fields
+            before = {member.name: member for member in _members(*more)}  # 0.1 wrote none
+            return MemberEvent.merged(MemberEventKind(kind), _members(rows), before)
+
+
+def _rows(members: Iterable[Member]) -> list[list[Any]]:
+    return [
+        [m.name, m.addr, m.port, dict(m.tags), int(m.status), m.versions, m.since] for m in members
+    ]
+
+
+def _members(rows: Iterable[Sequence[Any]] = ()) -> tuple[Member, ...]:
+    return tuple(
+        Member(name, addr, port, tags, Status(status), versions, *since)
+        for name, addr, port, tags, status, versions, *since in rows  # 0.1 wrote no `since`
+    )
