@@ -19,11 +19,12 @@ from serfd.agent.services.registry import Registry
 from serfd.host import specs
 from serfd.host.plugin_agent import PluginMetrics
 from serfd.net.ports import OpenPort
+from serfd.ownership.lease import Lease
 from serfd.testing import SerfCluster
 
 _INTERNAL = re.compile(r"    # For (the |`)")
 """A class's members below such a comment are for serfd itself."""
-_NOT_CONSTRUCTED = ("Agent", "Answers", "Watch", "Registry", "Resources", "PluginMetrics")
+_NOT_CONSTRUCTED = ("Agent", "Answers", "Lease", "Watch", "Registry", "Resources", "PluginMetrics")
 
 
 def plugin_api() -> str:
@@ -34,7 +35,7 @@ def plugin_api() -> str:
             parts += [f"### {name}", signature, text]
     public = {name: getattr(serfd.hooks, name) for name in serfd.hooks.__all__}
     public |= {each.__name__: each for each in (Registry, PluginMetrics, OpenPort, SerfCluster)}
-    public |= {each.__name__: each for each in (Resource, ResourceList, Resources)}
+    public |= {each.__name__: each for each in (Lease, Resource, ResourceList, Resources)}
     for name in sorted(public, key=lambda name: (name != "Agent", name)):
         parts += [f"## {name}", *_describe(name, public[name])]
     return "\n\n".join(filter(None, parts)) + "\n"

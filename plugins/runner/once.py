@@ -212,10 +212,10 @@ class OnceJob:
 
     def _known_since(self, now: float) -> float:
         """Return the time from which every occurrence that has begun is in the watermark."""
-        witnesses, old = self._lease.witnesses, self._old_witnesses
-        if old is not None and old.union(self._members.by_name) <= witnesses.keys():
+        uptimes, old = self._lease.uptimes, self._old_witnesses
+        if old is not None and old.union(self._members.by_name) <= uptimes.keys():
             return -math.inf
-        return now - max(uptime or 0.0 for uptime in witnesses.values())
+        return now - max(uptime or 0.0 for uptime in uptimes.values())
 
     def _oldest(self, now: float) -> float:
         return now - max(self._job.catch_up, PUNCTUAL)

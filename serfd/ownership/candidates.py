@@ -7,7 +7,7 @@ from heapq import nlargest
 from serfd.agent.view.selection import Selection
 from serfd.events import Event, Member, MemberEvent, MemberEventKind, Status
 from serfd.host.plugin_agent import PluginAgent
-from serfd.ownership.lease_state import View
+from serfd.ownership.protocol.values import View
 from serfd.ownership.rendezvous import Rank, hash_of, rank
 
 STICKY = "own-"
@@ -167,7 +167,7 @@ class Candidates:
         if self.is_released:
             candidates.discard(me)
         sticking = self._sticking(key, frozenset(candidates))
-        ranking = sorted(
+        worst_first = sorted(
             candidates, key=lambda name: (name not in unfit, name in sticking, order(name))
         )
         settled = candidates - self._joined.keys()
@@ -176,7 +176,7 @@ class Candidates:
         failed = [name for name, status in self._witnesses.items() if status is Status.FAILED]
         return View(
             voters=tuple(sorted(voters)),
-            ranking=tuple(reversed(ranking)),
+            order=tuple(reversed(worst_first)),
             settled=settled,
             unfit=unfit,
             unwell=self._unwell,
@@ -262,17 +262,17 @@ class Candidates:
     def _catch_up(self) -> None:
         """Take over the changes of members; other tags than those about ownership are none."""
         for name, (_, member) in self._watch.changes().items():
-            before = self._standing(name)
+            before = self._facts(name)
             self._forget(name)
             if member is not None:
                 self._add(member)
-            if self._standing(name) != before:
+            if self._facts(name) != before:
                 self._outdated()
 
     def _groups(self) -> Iterable[set[str]]:
         return self._alive, self._unwell, self._failed
 
-    def _standing(self, name: str) -> object:
+    def _facts(self, name: str) -> object:
         groups = [name in group for group in self._groups()]
         return name in self._hashes, groups, self._tagged.get(name), self._witnesses.get(name)
 

@@ -1,7 +1,7 @@
 """`Holder`: what one node does when it becomes the owner of something, and when it no longer is.
 
 `Owners` decides which member owns a resource. A `Holder` carries that out on this node: one step
-after the other, repeated until it succeeds.
+after the other, repeated until it succeeds. `HolderState` decides which step is next.
 """
 
 import math
@@ -15,18 +15,16 @@ from twisted.internet.defer import CancelledError, Deferred
 from serfd.agent.view.selection import Selection
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
-from serfd.limits import Backoff
 from serfd.ownership.lease import Lease
 from serfd.ownership.owners import ALLOWANCE, TERM, Owners, check_lease, check_voters
+from serfd.ownership.protocol.holder_state import HolderState
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
 
-RETRY_MIN = 1.0
-"""Seconds to wait after a failure; twice as long after each further one."""
 RETRY_MAX = 60.0
-"""The longest pause, in seconds."""
+"""The longest pause between two attempts at a step, in seconds."""
 TIMEOUT = 30.0
 """Seconds that a program may take by default."""
 OUTPUT_MAX = 2048
@@ -137,74 +135,66 @@ class Holder:
             timeout: seconds for which the lease is kept while `release` fails.
             stepped: is called when a step has begun or ended.
         """
-        self._stepped = stepped
+        self._agent, self._name, self._lease = agent, name, lease
+        self._state = HolderState(timeout=timeout, retry_max=retry_max)
+        self._steps = {True: take, False: release}
+        self._changed, self._stepped = changed, stepped
         self._repeated: Callable[[], Awaitable[object]] | None = None
         """The step that is to be taken although the resource is held."""
-        self._timeout = timeout
-        self._stop_by: float | None = None
-        """Until when the resource counts as running, once its release has begun."""
         self._problem = ProblemSlot(agent.report_problem)
-        self._lease = lease
-        self._agent = agent
-        self._name = name
-        self._steps = {True: take, False: release}
-        self._changed = changed
-        self._is_wanted = False
-        self.is_held: bool | None = None
-        """Whether this node has the resource; None before the first step, and during one."""
-        self.error = ""
-        """Why the last step failed; empty after a success."""
-        self._was_taken = False
-        self._is_busy = self._is_taking = False
         self._waiting: list[Deferred[None]] = []
-        self._backoff = Backoff(first=RETRY_MIN, longest=retry_max)
-        self._failures = 0
-        """How often the current step has failed."""
+        self._retry_max = retry_max
         self._logged_at = -math.inf
         """When the last failure was logged."""
         self._cancel_retry: Callable[[], None] = lambda: None
-        self.has_acted = False
-        """Whether any step has succeeded."""
-        self._is_abandoned = False
-        """Whether a hook has given up waiting for the current step, which may outlast serfd."""
         if lease is not None:
             lease.set_acted(self, has_acted=False)
             lease.when_abandoned(self._abandon)
 
     @property
+    def is_held(self) -> bool | None:
+        """Whether this node has the resource; None before the first step, and during one."""
+        return self._state.is_held
+
+    @property
+    def error(self) -> str:
+        """Why the last step failed; empty after a success."""
+        return self._state.error
+
+    @property
+    def has_acted(self) -> bool:
+        """Whether any step has succeeded."""
+        return self._state.has_acted
+
+    @property
     def state(self) -> str:
         """`held`, `released`, `taking` or `releasing`."""
         if self.is_held is None:
-            return "taking" if self._is_wanted else "releasing"
+            return "taking" if self._state.is_wanted else "releasing"
         return "held" if self.is_held else "released"
 
     @property
     def is_running(self) -> bool:
         """Whether this node has the resource, or a step is in progress."""
-        return self._is_busy or bool(self.is_held)
+        return self._state.is_running
 
     @property
     def stuck_for(self) -> float:
         """Seconds for which the resource counts as running after a failed or abandoned release."""
-        if not (self.error or self._is_abandoned) or self._stop_by is None:
-            return 0.0
-        return max(0.0, self._stop_by - float(self._agent.reactor.seconds()))
+        return self._state.stuck_for(self._agent.reactor.seconds())
 
     def want(self, *, is_wanted: bool) -> None:
         """Take the resource, or release it, as soon as the step in progress has ended."""
-        if is_wanted is not self._is_wanted:
-            self._failures = 0
-        elif self.error:
-            return  # the next attempt is planned
-        self._is_wanted = is_wanted
-        if self._is_busy:
-            self._use_lease()
-        self._start()
+        if self._state.want(is_wanted=is_wanted):
+            if self._state.is_busy:
+                self._use_lease()
+            self._start()
 
     def gone(self) -> None:
         """Note that this node has lost the resource by itself; take it again if it is wanted."""
         if self.is_held:
-            self._set(is_held=False)
+            self._state.is_held = False
+            self._changed()
             self._start()
 
     def repeat(self, step: Callable[[], Awaitable[object]]) -> None:
@@ -214,7 +204,7 @@ class Holder:
 
     async def settled(self) -> None:
         """Wait until no step is in progress. If the last one has failed, it is repeated later."""
-        if self._is_busy:
+        if self._state.is_busy:
             done: Deferred[None] = Deferred()
             self._waiting.append(done)
             try:
@@ -224,17 +214,17 @@ class Holder:
                 raise
 
     def _abandon(self) -> None:
-        if self._is_busy:
-            self._is_abandoned = True
+        if self._state.is_busy:
+            self._state.is_abandoned = True
             self._use_lease()
 
     def _has_work(self) -> bool:
-        return self._is_wanted is not self.is_held or (self._is_wanted and bool(self._repeated))
+        return self._state.needs_step or (self._state.is_wanted and bool(self._repeated))
 
     def _start(self) -> None:
         self._cancel_retry()
-        if not self._is_busy and self._has_work():
-            self._is_busy = True
+        if not self._state.is_busy and self._has_work():
+            self._state.is_busy = True
             # Not in a hook: a step may take longer than a hook may, and must not be cut off.
             _ = self._agent.as_task(self._work()).addBoth(self._done)
 
@@ -247,59 +237,53 @@ class Holder:
             self._start()
 
     async def _work(self) -> None:
+        state = self._state
         while self._has_work():
-            goal = self._is_wanted
+            goal, was_held = state.is_wanted, state.is_held
             # A step that begins now makes up for a repetition that was asked for before.
-            repeated, self._repeated = self._repeated if goal and self.is_held else None, None
-            self._was_taken |= goal
-            self._is_taking = goal
-            if goal:
-                self._stop_by = None
-            elif self._was_taken and self._stop_by is None:
-                self._stop_by = self._agent.reactor.seconds() + self._timeout
-            if repeated is None:
-                self._set(is_held=None)
+            repeated, self._repeated = self._repeated if goal and was_held else None, None
+            state.begin_step(self._agent.reactor.seconds(), is_repetition=repeated is not None)
+            if state.is_held is not was_held:
+                self._changed()
             self._use_lease()
             try:
                 await (repeated or self._steps[goal])()
             except Exception as error:  # noqa: BLE001 - logged; the step is repeated
                 if repeated is not None:
                     self._repeated = repeated
-                self._failures += 1
-                pause = self._backoff.pause(self._failures)
-                self._failed(error, pause, goal=goal)
-                if goal is self._is_wanted:
+                pause = self._failed(error)
+                if state.is_step_wanted:
                     self._cancel_retry = self._agent.later(pause, self._retry)
                     return
-                self._failures = 0
             else:
-                self.error, self._stop_by = "", None
-                self._set_problem("")
-                self._failures = 0
-                if self._was_taken:
-                    text = f"{self._name}: {'taken' if goal else 'released'}"
-                    self._agent.logger.info("%s", text)
-                    self._agent.record("owner", text)
-                self._was_taken, self.has_acted = goal, True
-                self._set(is_held=goal)
+                self._succeeded()
 
-    def _set(self, *, is_held: bool | None) -> None:
-        if is_held is not self.is_held:
-            self.is_held = is_held
+    def _succeeded(self) -> None:
+        state, was_held, was_taken = self._state, self._state.is_held, self._state.was_taken
+        state.step_succeeded()
+        self._set_problem("")
+        if was_taken:
+            text = f"{self._name}: {'taken' if state.is_taking else 'released'}"
+            self._agent.logger.info("%s", text)
+            self._agent.record("owner", text)
+        if state.is_held is not was_held:
             self._changed()
 
-    def _failed(self, error: Exception, pause: float, *, goal: bool) -> None:
-        before, self.error = self.error, str(error) or type(error).__name__
-        what = f"{self._name}: cannot be {'taken' if goal else 'released'}: {self.error}"
+    def _failed(self, error: Exception) -> float:
+        """Report a failure; return the pause before the next attempt."""
+        state, before = self._state, self.error
+        pause = state.step_failed(str(error) or type(error).__name__)
+        what = f"{self._name}: cannot be {'taken' if state.is_taking else 'released'}: {self.error}"
         details = {} if isinstance(error, HolderError) else {"details": error}
-        next_one = f"; next attempt in {pause:g} s" if goal is self._is_wanted else ""
+        next_one = f"; next attempt in {pause:g} s" if state.is_step_wanted else ""
         self._agent.failed(what)
         self._set_problem(what)
         # With a short `retry_max`, the same failure is logged once a minute only.
         now = self._agent.reactor.seconds()
-        if self.error != before or pause < self._backoff.longest or now > self._logged_at + 59:
+        if self.error != before or pause < self._retry_max or now > self._logged_at + 59:
             self._logged_at = now
             self._agent.logger.error("%s%s", what, next_one, extra=details)
+        return pause
 
     def _set_problem(self, what: str) -> None:
         remedy = "remove the cause, which the log shows; serfd keeps trying"
@@ -310,7 +294,7 @@ class Holder:
 
     def _use_lease(self) -> None:
         if self._lease is not None:
-            is_starting = self._is_taking or (self._is_wanted and not self.is_held)
+            is_starting = self._state.is_starting
             self._lease.use(
                 self, is_running=self.is_running, is_starting=is_starting, stuck_for=self.stuck_for
             )
@@ -318,7 +302,7 @@ class Holder:
         self._stepped()
 
     def _done(self, result: Any) -> None:
-        self._is_busy = self._is_taking = self._is_abandoned = False
+        self._state.rest()
         self._use_lease()
         waiting, self._waiting = self._waiting, []
         for done in waiting:

@@ -5,7 +5,8 @@ from collections.abc import Collection, Mapping
 from hashlib import sha256
 
 from serfd.host.plugin_agent import PluginAgent
-from serfd.ownership.lease_state import LeaseState, Phase
+from serfd.ownership.protocol.state import LeaseState
+from serfd.ownership.protocol.values import Phase
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.wire.ballots import Role
 
@@ -71,13 +72,13 @@ class LeaseProblems:
 
     def _update_outage(self, now: float, state: LeaseState) -> float:
         # A follower has no candidate while its leader has no holder, which the leader reports.
-        is_waiting = bool(self.leader) and not state.view.ranking
+        is_waiting = bool(self.leader) and not state.known.view.order
         if is_waiting or not (_lacks_holder(state) or self._is_held_by_stranger(state)):
             self._unheld_since, self.outage = math.inf, ""
             self._set(self._outage, None)
             return math.inf
         self._unheld_since = min(self._unheld_since, now)
-        due = self._unheld_since + state.terms.memory + GRACE
+        due = self._unheld_since + state.known.terms.memory + GRACE
         if now < due:
             return due
         self._set(self._outage, self._why_unheld(state))
@@ -85,17 +86,17 @@ class LeaseProblems:
 
     def _update_witness(self, now: float, state: LeaseState) -> float:
         """Without its witness a pair works, but only until one of the two fails."""
-        is_asking = state.phase in (Phase.LOOKING, Phase.HOLDING) and state.view.has_joined
-        answering = {vote.voter for vote in state.answering} if self._witnesses else ()
+        is_asking = state.phase in (Phase.LOOKING, Phase.HOLDING) and state.known.view.has_joined
+        answering = {vote.voter for vote in state.known.answering} if self._witnesses else ()
         silent = [name for name in self._witnesses if name not in answering]
         if not (is_asking and silent):
             self._unwitnessed_since = math.inf
             self._set(self._witness, None)
             return math.inf
         self._unwitnessed_since = min(self._unwitnessed_since, now)
-        if now < (due := self._unwitnessed_since + state.terms.term + GRACE):
+        if now < (due := self._unwitnessed_since + state.known.terms.term + GRACE):
             return due
-        if silent[0] not in state.view.voters:
+        if silent[0] not in state.known.view.voters:
             why, remedy = "is no member", "start it, or correct `witnesses`"
         elif silent[0] in self._too_old:
             why, remedy = "cannot vote", "run serfd 0.3.0 or newer on it"
@@ -107,7 +108,8 @@ class LeaseProblems:
 
     def _is_held_by_stranger(self, state: LeaseState) -> bool:
         """Two pairs have a resource of the same name, and the same witness, which grants one."""
-        return bool(self._witnesses and state.holder) and state.holder not in state.view.voters
+        holder = state.holder if self._witnesses else ""
+        return bool(holder) and holder not in state.known.view.voters
 
     def _set(self, slot: ProblemSlot, problem: NodeProblem | None) -> None:
         if problem is not None and slot.current is None:
@@ -115,14 +117,14 @@ class LeaseProblems:
         slot.set(problem)
 
     def _why_unheld(self, state: LeaseState) -> NodeProblem:
-        view, quorum = state.view, state.terms.quorum
-        answering = sorted(vote.voter for vote in state.answering)
+        view, quorum, me = state.known.view, state.known.terms.quorum, state.known.name
+        answering = sorted(vote.voter for vote in state.known.answering)
         kind = "owner"
         if self._is_held_by_stranger(state):
             why = f"a voter has granted it to {state.holder}, which is no candidate"
             remedy = "resources that have a witness in common need different names"
         elif not view.has_joined and quorum < 2:
-            why = f"{state.name} has not met its cluster since it started"
+            why = f"{me} has not met its cluster since it started"
             remedy = "start another member, or let the setting `alone_after` end the wait"
         elif state.phase is Phase.LOOKING and len(answering) < quorum:
             kind = "quorum"
@@ -130,9 +132,9 @@ class LeaseProblems:
             why = f"its quorum is {quorum}, and of its voters only {', '.join(answering)} {verb}"
             remedy = "start the other voters, or check that UDP reaches them: run serfctl doctor"
         elif self.leader and not state.rivals:
-            why = f"it follows {self.leader}, and {view.ranking[0]} has not started it"
-            remedy = f"check that {view.ranking[0]} has its table, and see serfctl status there"
-        elif not view.ranking and not self.is_drained:
+            why = f"it follows {self.leader}, and {view.order[0]} has not started it"
+            remedy = f"check that {view.order[0]} has its table, and see serfctl status there"
+        elif not view.order and not self.is_drained:
             why = "no living member has its tags"
             remedy = "check the members' tags, health and maintenance: serfctl members shows them"
         elif not state.rivals and (unwilling := _unwilling(state, is_drained=self.is_drained)):
@@ -149,38 +151,38 @@ class LeaseProblems:
         return NodeProblem(kind, cause, remedy)
 
     def _differing_settings(self, state: LeaseState) -> NodeProblem | None:
-        own = state.terms.digest
-        for name in state.view.voters if state.is_involved() else ():
-            if (heard := state.heard.get(name)) is None:
+        known, own = state.known, state.known.terms.digest
+        for name in known.view.voters if state.is_involved() else ():
+            if (heard := known.heard.get(name)) is None:
                 continue
             # A standby asks too rarely: it would warn long after the table was added.
             is_sure = state.phase is Phase.HOLDING and (heard.vote.uptime or 0.0) > PLUGINS_START
             if differing := _differences(own, heard.vote.settings):
                 why = f"has other settings: {differing}"
-            elif heard.vote.role is Role.STRANGER and is_sure and name in state.view.ranking:
+            elif heard.vote.role is Role.STRANGER and is_sure and name in known.view.order:
                 why = "has its tags, but lacks its table or has other `tags` in it"
             else:
                 continue
             cause = f"{self._agent.plugin} {self._name}: {name} {why}"
             remedy = "give all candidates the same table, and reload them"
-            return NodeProblem("settings", cause, remedy, nodes=(state.name, name))
+            return NodeProblem("settings", cause, remedy, nodes=(known.name, name))
         return None
 
 
 def _lacks_holder(state: LeaseState) -> bool:
-    if state.view.is_closed or state.holder:
+    if state.known.view.is_closed or state.holder:
         return False
     if state.phase is Phase.IDLE:  # its voters know more, if there are any
-        return state.view.has_joined and not state.view.ranking
+        return state.known.view.has_joined and not state.known.view.order
     return not state.unleased_holder
 
 
 def _unwilling(state: LeaseState, *, is_drained: bool) -> list[str]:
     """Return the candidates, if all of them say that they only vote."""
-    votes, names = state.votes, state.view.ranking
+    votes, names = state.known.votes, state.known.view.order
     if any(name not in votes or votes[name].role is not Role.VOTER for name in names):
         return []
-    return sorted({*names, state.name} if is_drained else names)
+    return sorted({*names, state.known.name} if is_drained else names)
 
 
 def _differences(own: bytes, other: bytes) -> str:

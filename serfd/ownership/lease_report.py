@@ -1,36 +1,28 @@
 """`LeaseReport`: keeps the daemon informed about one lease, for `serfctl owner` and for a drain."""
 
 import math
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from serfd.agent.resources.reports import HELD, RELEASED, RELEASING, TAKING, Report
 from serfd.agent.resources.resources import Order
 from serfd.host.plugin_agent import PluginAgent
-from serfd.ownership.lease_state import LeaseState, Phase, View, Work
-from serfd.ownership.ranking import Ranking
+from serfd.ownership.protocol.session import Session
+from serfd.ownership.protocol.values import Phase, View, Work
 from serfd.problems import printable
 
 
 class LeaseReport:
     """Reports only what has changed."""
 
-    def __init__(
-        self,
-        agent: PluginAgent,
-        name: str,
-        key: bytes,
-        state: LeaseState,
-        ranking: Ranking,
-        witnesses: Collection[str],
-    ) -> None:
+    def __init__(self, agent: PluginAgent, name: str, key: bytes, session: Session) -> None:
         self._plugin, self._name, self._key = agent.plugin, name, key
         self._resources = agent.resources
-        self._state, self._ranking = state, ranking
-        self.witnesses = tuple(sorted(witnesses))
+        self._session, self._state, self._overrides = session, session.state, session.overrides
+        self._known = session.state.known
         self.leader = ""
         """The leader of the resource's group, if it follows another one."""
-        self._session = 0
-        self._unfollow: Callable[[], None] | None = None
+        self._number = 0
+        self._unsubscribe: Callable[[], None] | None = None
         self._last: Report | None = None
         self._holder = ""
         self._since: float | None = None
@@ -40,33 +32,32 @@ class LeaseReport:
         self.excluded = ""
         """Why membership does not make this node a candidate."""
 
-    def open(self, session: int, ordered: Callable[[Order], None]) -> None:
-        """Get the operator's orders from now on, beginning with the one that stands."""
-        if self._unfollow is None:
-            self._session, self._unfollow = session, self._resources.follow(session, ordered)
+    def open(self, number: int, ordered: Callable[[Order], None]) -> None:
+        """Subscribe to the operator's orders for a session, beginning with the one that stands."""
+        if self._unsubscribe is None:
+            self._number, self._unsubscribe = number, self._resources.follow(number, ordered)
             ordered(Order(self._resources.is_drained))
 
     def close(self) -> None:
         """Withdraw the report."""
-        if self._unfollow is not None:
-            self._unfollow()
-        self._unfollow, self._last = None, None
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+        self._unsubscribe, self._last = None, None
 
-    def update(self, now: float, members: View, *, error: str, outage: str) -> float:
+    def update(self, now: float, *, error: str, outage: str) -> float:
         """Look at the state; return when to do so again even if nothing happens.
 
         Args:
             now: the time.
-            members: what membership says, without a move or a drain.
             error: why the resource cannot be taken or released here.
             outage: why nobody holds it.
         """
-        state, view = self._state, self._state.view
+        state, known, members = self._state, self._known, self._session.members
         is_holding = state.phase is Phase.HOLDING
         self._note_holder(now, state.holder or state.unleased_holder)
-        is_moved = is_holding and self._ranking.is_chosen(now)
-        first = members.ranking[0] if members.ranking else state.name
-        returns = is_moved and first != state.name and not state.terms.is_sticky
+        is_moved = is_holding and self._overrides.is_chosen(now)
+        first = members.order[0] if members.order else known.name
+        returns = is_moved and first != known.name and not known.terms.is_sticky
         kept_at = self._kept_at() if is_holding else math.inf
         report = Report(
             self._plugin, self._name, self._key,
@@ -74,25 +65,25 @@ class LeaseReport:
             holder=self._holder,
             since=self._since,
             problem=printable(error or outage),
-            quorum=state.terms.quorum,
-            voters=view.voters,
+            quorum=known.terms.quorum,
+            voters=known.view.voters,
             answering=self._answering(),
-            witnesses=self.witnesses,
+            witnesses=tuple(sorted(self._session.witnesses)),
             hindrance=self._hindrance(members),
             is_moved=is_moved,
             returns_to=first if returns else "",
             kept_because=self._why_kept() if now >= kept_at else "",
             leader=self.leader,
         )  # fmt: skip
-        if report != self._last and self._unfollow is not None:
+        if report != self._last and self._unsubscribe is not None:
             self._last = report
-            self._resources.report(self._session, report)
+            self._resources.report(self._number, report)
         return kept_at if now < kept_at else math.inf
 
     def _note_holder(self, now: float, holder: str) -> None:
         if holder != self._holder:
             # The first holder that this member hears of may have held for long.
-            is_seen = self._has_known_holder or holder == self._state.name
+            is_seen = self._has_known_holder or holder == self._known.name
             self._holder, self._since = holder, now if is_seen else None
             self._has_known_holder = True
 
@@ -105,18 +96,15 @@ class LeaseReport:
 
     def _answering(self) -> tuple[str, ...]:
         """Return the voters that have answered the last ballots, however rare those are."""
-        state = self._state
-        recent = self.asked_at - state.terms.term / 2
-        heard = state.heard
-        return tuple(
-            name for name in state.view.voters if name in heard and heard[name].asked_at >= recent
-        )
+        heard, voters = self._known.heard, self._known.view.voters
+        recent = self.asked_at - self._known.terms.term / 2
+        return tuple(name for name in voters if name in heard and heard[name].asked_at >= recent)
 
     def _hindrance(self, members: View) -> str:
-        state, me = self._state, self._state.name
+        older, me = self._state.older, self._known.name
         if self.leader:
             return f"it is in the group of {self.leader}: move that"
-        if self._ranking.is_drained:
+        if self._overrides.is_drained:
             return f"{me} is drained: end its maintenance"
         if members.is_closed:
             return f"its plugin on {me} is stopping"
@@ -126,27 +114,21 @@ class LeaseReport:
             return f"{me} cannot serve it now, for example because its interface is down"
         if not members.may_begin:
             return f"{me} does not trust its list of members: see serfctl status there"
-        if older := state.left_to or self._older_elected():
-            return f"{older} runs a release before 0.4.0, which would take it back: upgrade it"
+        if name := older.left_to or older.elected:
+            return f"{name} runs a release before 0.4.0, which would take it back: upgrade it"
         return ""
-
-    def _older_elected(self) -> str:
-        elected = self._state.view.elected
-        heard = self._state.heard.get(elected)
-        return elected if heard is not None and heard.vote.role is None else ""
 
     def _kept_at(self) -> float:
         """Return when a drained holder has waited long enough for the vote of a successor."""
-        state, drained_at = self._state, self._ranking.drained_at
-        answered = {name for name, heard in state.heard.items() if heard.asked_at >= drained_at}
-        is_known = answered.issuperset(state.view.ranking)
-        return drained_at if is_known else drained_at + state.terms.term / 2
+        known, drained_at = self._known, self._overrides.drained_at
+        answered = {name for name, heard in known.heard.items() if heard.asked_at >= drained_at}
+        is_known = answered.issuperset(known.view.order)
+        return drained_at if is_known else drained_at + known.terms.term / 2
 
     def _why_kept(self) -> str:
-        state = self._state
-        others = [name for name in state.view.ranking if name != state.name]
+        others = [name for name in self._known.view.order if name != self._known.name]
         if not others:
             return "it has no other candidate"
-        if self._ranking.needs_unfit_tag(state.view):
+        if self._overrides.needs_unfit_tag(self._known.view):
             return ""  # a member of an older release takes over when it sees the tag `unfit-KEY`
         return f"no other candidate can take it ({', '.join(others)})"

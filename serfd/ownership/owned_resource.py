@@ -18,7 +18,7 @@ from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.groups import Groups, NoLeaderError, groups_of
 from serfd.ownership.holder import RETRY_MAX, Holder, OwnedSettings, run_command
-from serfd.ownership.lease_state import STEPS, View
+from serfd.ownership.protocol.values import STEPS, View
 from serfd.ownership.scores import Scores
 from serfd.ownership.splits import Splits
 from serfd.problems import NodeProblem, ProblemSlot
@@ -254,7 +254,7 @@ class OwnedResource:
         """Tell the followers' leases who may hold them; then act, the followers first."""
         if self.follows:
             self._find_followed()
-            self._lease.follow(self._view())
+            self._lease.update_members(self._view())
         for follower in list(self._followers):
             follower._step()
         self._report()
@@ -313,7 +313,7 @@ class OwnedResource:
             may_hold = self._is_next() and not self.owners.is_released
             candidate = me if may_hold else ("" if holder == me else holder)
         return view._replace(
-            ranking=(candidate,) if candidate else (),
+            order=(candidate,) if candidate else (),
             unfit=(),
             chosen="",
             is_closed=self.owners.is_closed,

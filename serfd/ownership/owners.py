@@ -18,11 +18,12 @@ from serfd.ownership.candidates import DRAINED, STICKY, UNFIT, Candidates, key_t
 from serfd.ownership.elected_keys import ElectedKeys
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_problems import settings_digest
-from serfd.ownership.lease_state import MARGIN, Terms
+from serfd.ownership.protocol.grants import MARGIN
+from serfd.ownership.protocol.values import Terms
 from serfd.ownership.rendezvous import hash_of
 
 LEASES_MAX = 64
-"""The most keys for which `mine` takes a lease by itself."""
+"""The most keys that get a lease because a function of `on_change` asks `mine` for them."""
 TERM, TERM_MIN, TERM_MAX = 4.0, 0.5, 3600.0
 """Seconds for which a lease holds."""
 ALLOWANCE = 3.0
@@ -92,12 +93,12 @@ class Owners:
         self._candidates_max = 2 * size - 1 if isinstance(quorum, str) else math.inf
         """With more candidates, the quorum is not the majority that it is meant to be."""
         self._leases: dict[str, Lease] = {}
-        self._own_leases: list[Lease] = []
-        """The leases that `mine` took, whose work the functions of `on_change` do."""
+        self._declared_leases: list[Lease] = []
+        """The leases of the keys that the functions of `on_change` serve."""
         self._has_unleased_keys = False
         """Whether the plugin has asked for the owner of a key that has no lease."""
-        self._asked: dict[str, str] = {}
-        """Such keys that the functions of `on_change` have asked `mine` for, with their owners."""
+        self._declared_unleased: dict[str, str] = {}
+        """The keys without a lease that the functions of `on_change` serve, with their owners."""
         self._elected = ElectedKeys(agent, hash_of(self._scope).to_bytes(8), partial(self._plan, 0))
         self._last_owner: dict[str, str] = {}
         """For each leased key, the last owner other than this node."""
@@ -142,21 +143,15 @@ class Owners:
     def mine(self, key: str | bytes) -> bool:
         """Whether this node owns something.
 
-        A node that is still joining owns nothing. With a quorum, a key that a function of
-        `on_change` asks for is owned only under a lease.
+        A node that is still joining owns nothing. A function of `on_change` declares the plugin's
+        keys by asking for them: with a quorum, each is then owned only under a lease.
         """
-        name, quorum = key_text(key), self._terms.quorum
-        is_new = name not in self._leases and len(self._leases) < LEASES_MAX
-        if is_new and quorum and self._reports.locked and not self._is_stopped:
-            changed = partial(self._own_lease_changed, name)
-            lease = self._add_lease(name, self._scope, changed, self._agent.hook_timeout)
-            self._own_leases.append(lease)
-        if name in self._leases:
-            return self._leases[name].is_held
+        if self._is_calling_functions:
+            self._declare(key)
+        if (lease := self._leases.get(key_text(key))) is not None:
+            return lease.is_held
         self._has_unleased_keys = True
-        if self._reports.locked and len(self._asked) < LEASES_MAX:
-            self._asked[name] = self._elected_here(key)
-        return self._is_elected(key) and (quorum < 2 or bool(self._agent.trust))
+        return self._is_elected(key) and (self._terms.quorum < 2 or bool(self._agent.trust))
 
     def lease(self, key: str, changed: Callable[[], object], *, start_max: float = 0.0) -> Lease:
         """Own a key only under a lease; `changed()` is called when its `is_held` has changed.
@@ -251,7 +246,7 @@ class Owners:
         self._cancel()
         self._functions = []
         self._elected.update({})
-        self._end_own_leases()
+        self._end_declared_leases()
 
     # For `OwnedResource`, which has its own `Owners`.
 
@@ -283,6 +278,22 @@ class Owners:
         return self._candidates.elected(key)
 
     # Leases.
+
+    @property
+    def _is_calling_functions(self) -> bool:
+        return self._reports.locked
+
+    def _declare(self, key: str | bytes) -> None:
+        """Give a key that the functions of `on_change` serve a lease; failing that, list it."""
+        name = key_text(key)
+        if name in self._leases:
+            return
+        if self._terms.quorum and len(self._leases) < LEASES_MAX and not self._is_stopped:
+            changed = partial(self._declared_lease_changed, name)
+            lease = self._add_lease(name, self._scope, changed, self._agent.hook_timeout)
+            self._declared_leases.append(lease)
+        elif len(self._declared_unleased) < LEASES_MAX:
+            self._declared_unleased[name] = self._elected_here(key)
 
     def _add_lease(
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
@@ -321,7 +332,7 @@ class Owners:
             )
             view = view._replace(has_joined=has_joined, may_begin=may_begin)
             if not self._settings["follows"]:
-                lease.follow(view, excluded=self._candidates.why_excluded(view.voters))
+                lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
             owner = self.owner(key)
             if has_joined:
                 self._record(key, "" if owner is None else owner.name)
@@ -338,7 +349,7 @@ class Owners:
             )
             self._agent.record("owner", text, owner or before)
 
-    def _own_lease_changed(self, key: str) -> None:
+    def _declared_lease_changed(self, key: str) -> None:
         if (lease := self._leases[key]).is_held:
             lease.use(self, is_running=True, is_starting=True)
             self._seen = None
@@ -347,11 +358,11 @@ class Owners:
         self._is_stopped = True
         self._update_leases()
         self._elected.update({})
-        if self._own_leases:  # the hook `stop` may still call `release`
-            self._agent.reactor.callLater(self._agent.hook_timeout, self._end_own_leases)
+        if self._declared_leases:  # the hook `stop` may still call `release`
+            self._agent.reactor.callLater(self._agent.hook_timeout, self._end_declared_leases)
 
-    def _end_own_leases(self) -> None:
-        for lease in self._own_leases:
+    def _end_declared_leases(self) -> None:
+        for lease in self._declared_leases:
             lease.use(self, is_running=False)
 
     def _is_elected(self, key: str | bytes) -> bool:
@@ -406,24 +417,26 @@ class Owners:
         if seen == self._seen:
             self._elected.update()
             return
-        self._seen, self._asked = seen, {}
+        self._seen, self._declared_unleased = seen, {}
         try:
             for function in self._functions:
                 result = function()
                 if isinstance(result, Awaitable):
                     await result
-            for lease in held.intersection(self._own_leases):
+            for lease in held.intersection(self._declared_leases):
                 lease.set_acted(self, has_acted=True)
         finally:
-            self._elected.update({} if self._is_stopped or not self._functions else self._asked)
-            for lease in self._own_leases:
+            self._elected.update(
+                {} if self._is_stopped or not self._functions else self._declared_unleased
+            )
+            for lease in self._declared_leases:
                 # A lease that was granted meanwhile waits for the next report.
                 if self._seen is not None:
                     lease.use(self, is_running=lease in held)
 
     def _election(self) -> object:
         """Return what the election depends on; nothing if leases decide all the plugin asks for."""
-        if self._own_leases and not self._has_unleased_keys:
+        if self._declared_leases and not self._has_unleased_keys:
             return None
         agent, candidates = self._agent, self._candidates
         is_trusted = self._terms.quorum > 1 and bool(agent.trust)

@@ -153,8 +153,8 @@ class Scores:
 
     def _candidates(self) -> list[str]:
         view = self._lease.view
-        fit = [name for name in view.ranking if name not in view.unfit]
-        return fit or list(view.ranking)
+        fit = [name for name in view.order if name not in view.unfit]
+        return fit or list(view.order)
 
     def _unanswered(self, comparison: _Comparison) -> list[str]:
         return [name for name in self._candidates() if name not in comparison.scores]
@@ -162,7 +162,7 @@ class Scores:
     def _has_all(self, comparison: _Comparison) -> bool:
         # n1 has died, and its lease expires before membership knows. It is not waited for.
         lease = self._lease
-        gone = "" if lease.last_holder in lease.witnesses else lease.last_holder
+        gone = "" if lease.last_holder in lease.uptimes else lease.last_holder
         return all(name == gone for name in self._unanswered(comparison))
 
     def _better(self, comparison: _Comparison) -> list[str]:
@@ -209,7 +209,7 @@ class Scores:
 
     async def _reply(self, winner: str, ask: _Ask) -> bytes | NoAnswer:
         view, run = self._lease.view, self._runs.get(winner)
-        if self._agent.name not in view.ranking or winner not in view.voters:
+        if self._agent.name not in view.order or winner not in view.voters:
             return NoAnswer.ABSENT
         if run is None or run.comparison != ask.comparison:
             if ask.offered_for:

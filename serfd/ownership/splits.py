@@ -8,7 +8,7 @@ quicker, or have crashed. So every voter that was out of touch counts.
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from serfd.ownership.lease_state import Heard
+from serfd.ownership.protocol.knowledge import Heard
 
 SILENCE = 0.6
 """Of a term: a voter that has missed two renewals in a row was out of touch."""

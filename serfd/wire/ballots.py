@@ -4,7 +4,8 @@ A ballot travels in an extra field of a ping, and the vote in its ack. Both are 
 ignores elements beyond those that it knows, so a later release may only append optional fields.
 """
 
-from enum import IntEnum
+import math
+from enum import Enum, IntEnum, auto
 from typing import Annotated, Final, TypeVar
 
 from msgspec import Meta, MsgspecError, Struct, msgpack, structs
@@ -40,7 +41,18 @@ class Role(IntEnum):
     """A candidate that a quorum answers, and that asks the holder to hand the resource over."""
 
 
-class Standing(Struct, frozen=True):
+class Release(Enum):
+    """Which release a voter runs, as far as its vote shows."""
+
+    V0_2 = auto()
+    """Serf, or serfd up to 0.2.0. It knows no ballots, and sends a plain ack."""
+    V0_3 = auto()
+    """0.3.0. It keeps requests and watermarks, but its votes end before `role`."""
+    V0_4 = auto()
+    """0.4.0 or later."""
+
+
+class LocalRole(Struct, frozen=True):
     """What a lease lets the voter on its own node tell the others."""
 
     role: Role
@@ -79,8 +91,28 @@ class Ballot(Struct, frozen=True):
     long. Other voters may know that the request has ended."""
     announced: int = 0
     """The watermark of work that this session is about to begin, or has begun."""
-    standing: Standing | None = None
+    local_role: LocalRole | None = None
     """Only for this node's own voter; it is not sent."""
+
+
+class LocalNews(Struct, frozen=True):
+    """What a voter tells only the leases on its own node; it is never sent."""
+
+    remaining: float = 0.0
+    """Seconds until the requests of all rivals have expired."""
+    silence: float = 0.0
+    """Seconds since the last ballot of any rival."""
+    given_back_by: str = ""
+    """The holder whose ballot has just ended its request."""
+    questions: tuple[tuple[str, float], ...] = ()
+    """The members whose last ballot only asked, each with the age of that ballot."""
+    chosen: str = ""
+    """The member to which the resource is or was moved."""
+    is_superseded: bool = False
+    """Whether another session on this node is in charge."""
+
+
+NO_NEWS: Final = LocalNews()
 
 
 class Vote(Struct, frozen=True):
@@ -97,7 +129,7 @@ class Vote(Struct, frozen=True):
     """Whether it remembers a holder, so that requests from before its memory no longer matter."""
     mark_since: int = 0
     role: Role | None = None
-    """None: it runs a release up to 0.3.0, and the following fields are empty too."""
+    """None before 0.4.0; the fields after `memory` are then empty too."""
     memory: float = 0.0
     """How many seconds its memory of requests reaches back; beyond `uptime` after a restart."""
     holder: str = ""
@@ -109,18 +141,15 @@ class Vote(Struct, frozen=True):
     those of the member that the ballot `waits_for`."""
     announced: int = 0
     """The first watermark above `mark` that another session has announced."""
-    remaining: float = 0.0
-    """Only from this node's own voter: seconds until the requests of all rivals have expired."""
-    given_back_by: str = ""
-    """Only from this node's own voter: the holder whose ballot has just ended its request."""
-    questions: tuple[tuple[str, float], ...] = ()
-    """Only from this node's own voter: the members whose last ballot only asked, and its age."""
-    chosen: str = ""
-    """Only from this node's own voter: the member to which the resource is or was moved."""
-    silence: float = 0.0
-    """Only from this node's own voter: seconds since the last ballot of any rival."""
-    is_superseded: bool = False
-    """Only from this node's own voter: whether another session on this node is in charge."""
+    local: LocalNews = NO_NEWS
+    """Empty unless the voter is on this node."""
+
+    @property
+    def release(self) -> Release:
+        """The release that the voter runs."""
+        if self.role is not None:
+            return Release.V0_4
+        return Release.V0_2 if self.uptime is None else Release.V0_3
 
 
 class _WireVote(Struct, array_like=True):
@@ -179,15 +208,16 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     Serf and serfd up to 0.2.0 send an ordinary ack, which tells them from a member that is cut off.
     """
     if not payload.startswith(_VERSION[:1]):
-        return Vote(voter, ballot)
+        return Vote(voter, ballot, memory=math.inf)  # it has nothing to forget
     wire = _decode(payload, _WireVote)
-    role = None
+    role, memory = None, wire.uptime  # 0.3.0 remembers nothing across a restart
     if wire.role is not None:
         # A role that a later release adds asks nothing of this node.
         role = Role(wire.role) if wire.role <= Role.ASKING else Role.CANDIDATE
+        memory = wire.memory
     return Vote(
         voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,
-        wire.mark_since, role, wire.memory, _name(wire.holder), wire.settings, wire.leftovers,
+        wire.mark_since, role, memory, _name(wire.holder), wire.settings, wire.leftovers,
         wire.ended, wire.announced,
     )  # fmt: skip
 

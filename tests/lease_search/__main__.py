@@ -41,8 +41,9 @@ def main():
 
 def _bounds(faults):
     return (
-        f"3 voters, quorum 2; lease {bounds.TERM} s, allowance {bounds.ALLOWANCE} s, timeout "
-        f"{bounds.START_MAX} s; ticks of {bounds.TICK} s; clock rates {bounds.RATES}\n"
+        f"3 voters, quorum 2 or none; lease {bounds.TERM} s, allowance {bounds.ALLOWANCE} s, "
+        f"timeout {bounds.START_MAX} s; ticks of {bounds.TICK} s; clock rates {bounds.RATES}\n"
+        f"without a quorum, a silent member has failed after {bounds.FAIL_AFTER} ticks\n"
         f"up to {faults} faults in a run; packets arrive in order, unless one overtakes as a "
         f"fault; delays of {bounds.DELAYS} ticks, stalls of {bounds.STALL}; each run goes on until "
         "it reaches a known state"

@@ -10,6 +10,8 @@ RATES = {"n1": 0.99, "n2": 1.0, "n3": 1.0}
 """The speed of each clock. A request lasts 4.55 s at most, of which 0.05 s are the margin."""
 DELAYS = (1, 7)
 """Ticks for which a packet may be late; the second is more than a request lasts."""
+FAIL_AFTER = 5
+"""Ticks after which membership lists a member that it cannot reach as failed."""
 STALL = 8
 DOWNTIME = 1
 STAGE = 10**6

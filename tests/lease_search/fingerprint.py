@@ -10,21 +10,27 @@ from math import inf
 from serfd.wire.ballots import Ballot
 from tests.lease_search.bounds import ALLOWANCE, KEY, STAGE, START_MAX, TERM, TICK
 
-LEASE_FIELDS = {
-    "name", "_key", "_session", "terms", "view", "work", "stuck_until", "mark", "mark_since",
-    "mark_max", "phase", "due", "heard", "_now", "_since", "_first", "_number", "_sent", "_sent_at",
-    "_surveyed_at", "_content", "_asked", "_requested", "_own", "_own_until", "_last_holder",
-    "_given_back_at", "_free_since", "_able_since", "_collisions", "_collided_with", "_has_held",
-    "_woke_at", "_questions", "_older_questions", "_granted", "knows_resource", "_overdue_at",
-    "announced",
-}  # fmt: skip
-"""Those that have been considered here; a test compares them with the class. Some never change in
-the search, or only matter beside older releases, without a majority, or before a member has
+FIELDS = {
+    "Session": "state overrides term witnesses members is_urgent _work _stuck_until _has_acted "
+    "_is_superseded _told _decided_by _doubted_at",
+    "LeaseState": "_key _session known work stuck_until knows_resource phase due grants watermark "
+    "older _succession _no_quorum _schedule _occasion _has_held",
+    "Knowledge": "name terms view now since first number sent_at heard own own_until overdue_at",
+    "Grants": "sent _granted",
+    "Watermark": "mark since limit announced",
+    "OlderReleases": "_known _questions _older_questions unleased _is_unleased",
+    "Succession": "_known last_holder given_back_at _able_since _free_since _collisions "
+    "_collided_with",
+    "NoQuorum": "_known _succession woke_at",
+    "Schedule": "_known requested _surveyed_at _surveyed",
+    "Overrides": "_state drained_at has_leader _wanted_until _holds_by_choice _chosen "
+    "_chosen_until",
+    "HolderState": "_timeout _backoff is_wanted is_held is_busy is_taking was_taken has_acted "
+    "error is_abandoned _failures _stop_by",
+}
+"""Those that have been considered here; a test compares them with the classes. Some never change in
+the search, follow from others, or only matter beside older releases or before a member has
 settled."""
-RANKING_FIELDS = {
-    "_state", "drained_at", "_wanted_until", "_holds_by_choice", "_chosen", "_chosen_until",
-    "has_leader",
-}  # fmt: skip
 OLD = TERM + TICK / 2
 """The lease compares no age with a longer time."""
 STALE = TERM / 2 + TICK / 2
@@ -35,17 +41,18 @@ REMEMBERED = 1.05 * TERM + ALLOWANCE
 def of_node(node):
     recently = TERM / TICK + 1
     machine = (
-        node.name, node.ranking, node.start_ticks, node.stop_fails, node.work, node.work_left,
+        node.name, node.order, node.start_ticks, node.stop_fails, node.work, node.work_left,
         node.is_unwell, node.is_drained, node.is_ending, node.is_holding, node.was_frozen,
         node.stalled, node.down, node.session, min(node.answered, recently),
         min(node.out_for, recently), min(node.since_chosen, 2 * recently), min(node.since_start, 3),
-        node.move_left, node.holds_by_move, node.stage, _left(0, node.duration),
+        node.move_left, node.holds_by_move, node.stage, _left(0, node.duration), node.retry_left,
+        node.failed, node.unwell,
     )  # fmt: skip
     if node.lease is None:
         return hash((machine, _memory(node.memory)))
     now = node.now
-    lease = _lease(node.lease, now, node.pending)
-    return hash((machine, lease, _ranking(node.order, now), _voter(node.voter, now)))
+    lease = _lease(node.lease.state, now, node.pending), _session(node.lease, now)
+    return hash((machine, lease, _holder(node.holder, now), _voter(node.voter, now)))
 
 
 def of_message(message):
@@ -72,53 +79,80 @@ def _left(now, until):
     return round(min(until - now, 1e5) * 10_000) if until > now else 0
 
 
-def _lease(lease, now, pending):
-    phase, first = lease.phase.name, lease._first
-
-    def sent(number):
-        ballot = lease._sent.get(number)
-        return number >= first, ballot and _age(now, ballot.at)
-
-    heard = []
-    for name, (vote, at) in sorted(lease.heard.items()):
-        number = vote.ballot.number
-        if number >= first or now - at < STALE:
-            is_grant = number >= first and phase in ("BIDDING", "HOLDING")
-            heard.append((name, _vote(vote), _age(now, at, STALE), number >= first))
-            heard.append(is_grant and sent(number))
-        else:
-            heard.append((name, _leftovers(vote)))
-    under_way = []
-    for (name, slot), number in sorted(pending.items()):
-        last = lease.heard.get(name)
-        is_outdated = last is not None and last.vote.ballot.number > number
-        place = sum(other < number for (to, _), other in pending.items() if to == name)
-        under_way.append((name, slot, sent(number), is_outdated, place))
-    if phase == "STANDBY" and not lease._requested:
+def _lease(state, now, pending):
+    known, succession, requested = state.known, state._succession, state._schedule.requested
+    phase, occasion = state.phase.name, state._occasion
+    if phase == "STANDBY" and not requested:
         round_ = ()  # it sends nothing before it begins another
     elif phase == "HOLDING":
-        round_ = _age(now, lease._sent_at)
+        round_ = _age(now, known.sent_at)
     else:
-        round_ = _age(now, lease._sent_at), _age(now, lease._since)
-        round_ += (lease._sent_at > lease._since + TERM,)
+        round_ = _age(now, known.sent_at), _age(now, known.since)
+        round_ += (known.sent_at > known.since + TERM,)
     return (
-        phase, lease.view.ranking, lease.view.chosen, lease.work, tuple(heard), tuple(under_way),
-        lease._number >= first, round_, _left(now, lease.expiry),
-        phase == "BIDDING" and lease._since < lease._given_back_at + lease._step(),
-        _age(now, lease._given_back_at, TICK / 2), _age(now, lease._free_since),
-        _left(now, lease.stuck_until), _left(now, lease.due), _left(now, lease._own_until),
-        tuple(sorted((name, _left(now, until)) for name, until in lease._requested.items())),
-        lease._own and _vote(lease._own), lease._own_until > now and _left(now, lease._overdue_at),
-        lease._content[4:5], lease._content[-3:], lease._last_holder, lease.knows_resource,
-        lease._collisions and (lease._collisions, lease._collided_with), lease._has_held,
+        phase, known.view.order, known.view.chosen, state.work, _heard(state, now),
+        _under_way(state, now, pending), known.number >= known.first, round_,
+        _left(now, state.grants.last.until),
+        phase == "BIDDING" and known.since < succession.given_back_at + known.terms.step,
+        _age(now, succession.given_back_at, TICK / 2), _age(now, succession._free_since),
+        _left(now, state.stuck_until), _left(now, state.due), _left(now, known.own_until),
+        tuple(sorted((name, _left(now, until)) for name, until in requested.items())),
+        known.own and _vote(known.own), known.own_until > now and _left(now, known.overdue_at),
+        occasion and (occasion.role, occasion.ends_reported, occasion.has_leftovers),
+        occasion and occasion.was_too_early, succession.last_holder, state.knows_resource,
+        succession._collisions and (succession._collisions, succession._collided_with),
+        state._has_held, known.terms.quorum or _without_quorum(state, now),
     )  # fmt: skip
 
 
-def _ranking(ranking, now):
-    chosen = ranking.chosen(now)
+def _without_quorum(state, now):
+    roles = tuple(sorted((name, it.vote.role) for name, it in state.known.heard.items()))
+    return roles, _age(now, state._succession.given_back_at), _age(now, state._no_quorum.woke_at)
+
+
+def _sent(state, now, number):
+    ballot = state.grants.sent.get(number)
+    return number >= state.known.first, ballot and _age(now, ballot.at)
+
+
+def _heard(state, now):
+    heard, first = [], state.known.first
+    for name, (vote, at) in sorted(state.known.heard.items()):
+        number = vote.ballot.number
+        if number >= first or now - at < STALE:
+            is_grant = number >= first and state.phase.name in ("BIDDING", "HOLDING")
+            heard.append((name, _vote(vote), _age(now, at, STALE), number >= first))
+            heard.append(is_grant and _sent(state, now, number))
+        else:
+            heard.append((name, _leftovers(vote)))
+    return tuple(heard)
+
+
+def _under_way(state, now, pending):
+    under_way = []
+    for (name, slot), number in sorted(pending.items()):
+        last = state.known.heard.get(name)
+        is_outdated = last is not None and last.vote.ballot.number > number
+        place = sum(other < number for (to, _), other in pending.items() if to == name)
+        under_way.append((name, slot, _sent(state, now, number), is_outdated, place))
+    return tuple(under_way)
+
+
+def _session(session, now):
+    overrides, chosen = session.overrides, session.overrides.chosen(now)
     return (
-        ranking.is_drained and _age(now, ranking.drained_at), _left(now, ranking._wanted_until),
-        ranking._holds_by_choice, chosen, chosen and _left(now, ranking._chosen_until),
+        session._told, session.is_undecided and _left(now, session._decided_by),
+        overrides.is_drained and _age(now, overrides.drained_at),
+        _left(now, overrides._wanted_until), overrides._holds_by_choice, chosen,
+        chosen and _left(now, overrides._chosen_until),
+    )  # fmt: skip
+
+
+def _holder(holder, now):
+    """Its deadline matters only after a failure, and a stop here fails at once or never."""
+    return (
+        holder.is_wanted, holder.is_held, holder.is_busy, holder.is_taking, holder.was_taken,
+        holder.has_acted, holder.error, holder._failures, _left(0, holder.stuck_for(now)),
     )  # fmt: skip
 
 
@@ -126,7 +160,7 @@ def _vote(vote):
     is_reliable = vote.memory >= REMEMBERED + (0 if vote.knows_holder else START_MAX)
     is_question = not vote.ballot.duration
     return (
-        vote.rivals, vote.role, vote.holder, vote.given_back_by, is_reliable, is_question,
+        vote.rivals, vote.role, vote.holder, vote.local.given_back_by, is_reliable, is_question,
         _leftovers(vote), _ended(vote),
     )  # fmt: skip
 
@@ -156,7 +190,7 @@ def _voter(voter, now):
         if request.number >= 2 * STAGE
     )
     local = tuple(
-        (it.standing.role, _left(now, it.until), bool(it.ballot.duration))
+        (it.local_role.role, _left(now, it.until), bool(it.ballot.duration))
         for it in entry.local.values()
     )
     most = REMEMBERED if entry.knows_holder else REMEMBERED + START_MAX

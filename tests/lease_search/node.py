@@ -1,4 +1,6 @@
-"""One machine of the search: the real `LeaseState`, `Ranking` and `Voter`, and a program.
+"""One machine of the search: the real `Session`, `HolderState` and `Voter`, and a program.
+
+Those classes make all decisions. The node only carries them out, as `Lease` and `Holder` do.
 
 A node is never changed: an input gives another node. It has a clock of its own, and knows ballots
 only by the slots that they occupy while they are under way. So the same node can stand for many
@@ -6,7 +8,7 @@ moments of many runs, and `Nodes` has to work out each of its reactions only onc
 """
 
 from copy import copy
-from enum import Flag, auto
+from enum import Enum, Flag, auto
 from math import ceil, inf
 from typing import NamedTuple
 
@@ -96,12 +98,14 @@ class Nodes:
 class Node:
     """Its public methods are the inputs, which only `Nodes` gives, and only to a fresh copy."""
 
-    def __init__(self, code, name, ranking):
-        self.code, self.name, self.ranking = code, name, ranking
+    def __init__(self, code, name, order, quorum):
+        self.code, self.name, self.order, self.quorum = code, name, order, quorum
+        self.failed = self.unwell = frozenset()
+        """The other members that membership lists as failed, and as being in maintenance."""
         self.start_ticks, self.stop_fails = 0, False
         """How its programs behave."""
         self.ticks = 0
-        self.lease = self.order = self.voter = self.memory = None
+        self.lease = self.holder = self.voter = self.memory = None
         self.session = 0
         self.stage = 1
         """Grows whenever its ballots ask for another duration than `duration`."""
@@ -110,6 +114,8 @@ class Node:
         """The numbers of its ballots that are under way, or whose votes are; by voter and slot."""
         self.work, self.work_left = "", 0
         """`starting`, `running`, `stopping`, `stuck` or nothing, and the ticks until that ends."""
+        self.retry_left = 0
+        """Ticks until a stop that has failed is repeated."""
         self.is_unwell = self.is_drained = self.is_ending = False
         self.is_holding = self.is_awake = False
         self.was_frozen = False
@@ -131,18 +137,14 @@ class Node:
         self.reactions = {}
         """What `Nodes.react` has returned for each input."""
         self._packets, self._deeds = (), None
-        self._is_urgent = False
+        self._is_stepping = self._must_step = False
 
     def copy(self):
         twin = _shallow_copy(self)
         twin.pending, twin.reactions = dict(self.pending), {}
         if self.lease is not None:
-            twin.lease, twin.voter = _shallow_copy(self.lease), _shallow_copy(self.voter)
-            twin.order = _shallow_copy(self.order)
-            twin.order._state = twin.lease
-            for name, value in vars(self.lease).items():
-                if type(value) in (dict, set, list):
-                    setattr(twin.lease, name, value.copy())
+            twin.lease, twin.holder = _copy_with_parts(self.lease, {}), _shallow_copy(self.holder)
+            twin.voter = _shallow_copy(self.voter)
             entry = copy(self.voter._entries[KEY])
             entry.requests, entry.local = dict(entry.requests), dict(entry.local)
             twin.voter._entries = {KEY: entry}
@@ -159,7 +161,7 @@ class Node:
     @property
     def is_candidate(self):
         is_out = self.is_unwell or self.is_drained or self.is_ending
-        return self.name in self.ranking and not is_out
+        return self.name in self.order and not is_out
 
     @property
     def standing_requests(self):
@@ -172,14 +174,14 @@ class Node:
         setattr(self, name, value)
 
     def halt(self, ticks):
-        self.lease = self.order = self.voter = None
-        self.move_left, self.holds_by_move = 0, False
+        self.lease = self.holder = self.voter = None
+        self.move_left, self.holds_by_move, self.retry_left = 0, False, 0
         self.pending, self.is_awake, self.is_holding = {}, False, False
         self.work, self.work_left, self.down, self.was_frozen = "", 0, ticks, False
 
     def restart(self):
         self.is_ending = True
-        self._step()
+        self._update_members()
 
     def stall(self):
         self.stalled, self.is_awake, self.was_frozen = STALL, False, bool(self.work)
@@ -187,17 +189,20 @@ class Node:
     def maintenance(self):
         self.is_unwell = not self.is_unwell
         self._count_out(0)
-        self._step()
+        self._update_members()
+
+    def gossip(self, failed, unwell):
+        self.failed, self.unwell = failed, unwell
+        self._update_members()
 
     def drain(self):
-        self.is_drained, self._is_urgent = not self.is_drained, True
+        self.is_drained = not self.is_drained
         self._count_out(0)
-        self.order.drained_at = self.now if self.is_drained else inf
+        self.lease.set_drained(self.now, is_drained=self.is_drained)
         self._step()
 
     def move(self):
-        self._is_urgent = not self.order.is_chosen(self.now)
-        self.order.choose(self.now + MOVE)
+        self.lease.choose(self.now, MOVE)
         self.move_left, self.since_chosen = ceil(MOVE / TICK / RATES[self.name]), 0
         self._step()
 
@@ -249,18 +254,18 @@ class Node:
         self.session, self.stage, self.duration = self.session + 1, 1, 0.0
         self.is_ending, self.is_awake = False, True
         terms = code.Terms(
-            quorum=2, term=TERM, allowance=ALLOWANCE, start_max=START_MAX,
-            memory=code.MARGIN * TERM + ALLOWANCE, members=3, survey=inf,
+            quorum=self.quorum, term=TERM, allowance=ALLOWANCE, start_max=START_MAX,
+            memory=code.MARGIN * TERM + ALLOWANCE, members=2 * self.quorum - 1, survey=inf,
         )  # fmt: skip
-        self.lease = code.LeaseState(self.name, KEY, self.session, terms)
-        self.order = code.Ranking(self.lease)
-        self.order.drained_at = self.now if self.is_drained else inf
+        self.lease = code.Session(self.name, KEY, self.session, terms)
+        self.lease.set_drained(self.now, is_drained=self.is_drained)
+        self.holder = code.HolderState(timeout=START_MAX, retry_max=START_MAX)
         self.voter = code.Voter(self.name, self.now - memory)
         if self.memory is not None:
             self.voter.resume(self.now, self.memory, 0.0)
             self.memory = None
         self._note(Deed.BOOTED)
-        self._step()
+        self._update_members()
 
     def tick(self):
         self.ticks += 1
@@ -275,6 +280,8 @@ class Node:
         self.work_left = max(0, self.work_left - 1)
         if has_work_ended and self.work != "starting":
             self.work, self.was_frozen = "", False
+        is_retry_due = self.retry_left == 1 and not self.stalled
+        self.retry_left = max(int(bool(self.retry_left and self.stalled)), self.retry_left - 1)
         if self.lease is None:
             if self.down:
                 self.down -= 1
@@ -286,51 +293,57 @@ class Node:
                 self.is_awake = True
                 self._note(Deed.ENDED_OR_WOKE)
                 self._step()
+                self._reap()
         elif self.is_ending and self.work in ("", "stuck") and not has_work_ended:
             work = self.work, self.work_left, self.was_frozen
             self.memory = self.voter.memory(self.now)
             self.halt(DOWNTIME)
             self.work, self.work_left, self.was_frozen = work
             self._note(Deed.ENDED_OR_WOKE)
-        elif has_work_ended or self.lease.due <= self.now:
-            self._step()
+        else:
+            self._reap()
+            if is_retry_due:
+                self._start()
+            if self.lease.state.due <= self.now:
+                self._step()
 
-    # The daemon: what `Lease` and `Holder` do.
+    # What `Lease` does.
 
-    def _voted(self, vote):
-        self._take_vote(vote)
+    def _update_members(self):
+        is_out = self.is_unwell or self.is_ending
+        out = self.failed | self.unwell | ({self.name} if is_out else set())
+        view = self.code.View(
+            voters=tuple(name for name in NAMES if name not in self.failed),
+            order=tuple(name for name in self.order if name not in out),
+            settled=NAMES, failed=self.failed, is_closed=self.is_ending,
+        )  # fmt: skip
+        self.lease.set_members(self.now, view)
         self._step()
 
-    def _take_vote(self, vote):
-        if vote.voter == self.name:
-            self._is_urgent |= vote.chosen != self.order.chosen(self.now)
-            self.order.heard_of(self.now, vote.chosen)
-        if vote.ballot.number:
-            self._set_view()
-            self.lease.voted(self.now, vote)
-
-    def _set_view(self):
-        is_out = self.is_unwell or self.is_ending
-        ranking = tuple(name for name in self.ranking if not (is_out and name == self.name))
-        view = self.code.View(NAMES, ranking, settled=NAMES, is_closed=self.is_ending)
-        if (view := self.order.apply(self.now, view)) != self.lease.view:
-            self.lease.view = view
+    def _voted(self, vote):
+        if self.lease.voted(self.now, vote):
+            self._step()
 
     def _step(self):
+        self._must_step = True
+        if not self._is_stepping:
+            self._is_stepping = True
+            while self._must_step:
+                self._must_step = False
+                self._step_once()
+            self._is_stepping = False
+
+    def _step_once(self):
         lease, now = self.lease, self.now
-        while True:
-            self._set_view()
-            lease.advance(now)
-            self._follow_lease()
-            is_urgent, self._is_urgent = self._is_urgent, False
-            if not (ballots := lease.ballots(is_urgent=is_urgent)):
-                return
-            for receivers, plain in ballots:
-                ballot = replace(plain, chosen_for=TERM) if self.order.is_chosen(now) else plain
-                if receivers != [self.name]:
-                    self._send(receivers, ballot)
-                elif (vote := self.voter.vote(now, self.name, ballot)[0]) is not None:
-                    self._take_vote(vote)
+        lease.advance(now)
+        self._watch_phase()
+        if lease.take_change(now) is not None:
+            self._want(is_wanted=lease.is_held(now))
+        for receivers, ballot in lease.ballots(now):
+            if receivers != [self.name]:
+                self._send(receivers, ballot)
+            elif (vote := self.voter.vote(now, self.name, ballot)[0]) is not None:
+                self._voted(vote)
 
     def _send(self, receivers, ballot):
         if ballot.duration != self.duration:
@@ -343,13 +356,80 @@ class Node:
             self.pending[to, slot] = ballot.number
             self._packets += (Packet(self.name, to, slot, message),)
 
-    def _follow_lease(self):
-        """Start and stop the resource as `Holder` does; each takes as long as it may."""
-        code, lease = self.code, self.lease
-        is_holding = lease.phase is code.Phase.HOLDING
+    # What `Holder` does.
+
+    def _want(self, *, is_wanted):
+        if self.holder.want(is_wanted=is_wanted):
+            if self.holder.is_busy:
+                self._use_lease()
+            self._start()
+
+    def _start(self):
+        self.retry_left = 0
+        if not self.holder.is_busy and self.holder.needs_step:
+            self.holder.is_busy = True
+            self._work()
+
+    def _work(self):
+        holder = self.holder
+        while holder.needs_step:
+            holder.begin_step(self.now)
+            self._use_lease()
+            self._run_start() if holder.is_taking else self._run_stop()
+            if self.work == "stuck":
+                pause = holder.step_failed("failed")
+                if holder.is_step_wanted:
+                    self.retry_left = round(pause / TICK)
+                    break
+            elif self.work_left:
+                return  # `_reap` goes on
+            else:
+                self._succeed()
+        holder.rest()
+        self._use_lease()
+
+    def _reap(self):
+        """Go on if the program of a step has ended."""
+        if self.holder.is_busy and not self.work_left:
+            self._succeed()
+            self._work()
+
+    def _succeed(self):
+        self.work = "running" if self.holder.is_taking else ""
+        self.holder.step_succeeded()
+
+    def _use_lease(self):
+        holder, lease, now = self.holder, self.lease, self.now
+        if lease.use(
+            now, "holder", is_running=holder.is_running, is_starting=holder.is_starting,
+            stuck_for=holder.stuck_for(now),
+        ):  # fmt: skip
+            self._step()
+        if lease.set_acted("holder", has_acted=holder.has_acted):
+            self._step()
+
+    # The programs. Each takes as long as it may.
+
+    def _run_start(self):
+        self.work, self.work_left, self.since_start = "starting", self.start_ticks, 0
+        self._note(Deed.STARTED)
+
+    def _run_stop(self):
+        """It succeeds at once if nothing runs, and fails again while the resource is stuck."""
+        if self.work != "running":
+            return
+        self.work, self.work_left = "stopping", round(ALLOWANCE / TICK)
+        if self.stop_fails and not self.is_candidate:
+            self.work, self.work_left = "stuck", round(START_MAX / TICK)
+            self._note(Deed.FAILED_TO_STOP)
+
+    # What the properties need to know.
+
+    def _watch_phase(self):
+        phases, phase = self.code.Phase, self.lease.state.phase
+        is_holding = phase is phases.HOLDING
         if self.is_holding and not is_holding:
             self._note(Deed.LET_GO_OF_CHOICE if self.holds_by_move else Deed.LET_GO)
-        self.order.note_phase(self.now)
         self.holds_by_move = is_holding and (self.holds_by_move or self.move_left > 0)
         if is_holding:
             self.move_left = 0
@@ -357,23 +437,8 @@ class Node:
         if is_holding and self.was_frozen:
             self.was_frozen = False
             self._note(Deed.WENT_ON)
-        if is_holding and self.work in ("", "stuck"):
-            self.work, self.work_left = "starting", self.start_ticks
-            lease.stuck_until = -inf
-            self._note(Deed.STARTED)
-        if self.work == "starting" and not self.work_left:
-            self.work, lease.knows_resource = "running", True
-        if self.work == "running" and not is_holding:
-            self.work, self.work_left = "stopping", round(ALLOWANCE / TICK)
-            if self.stop_fails and not self.is_candidate:
-                self.work, self.work_left = "stuck", round(START_MAX / TICK)
-                lease.stuck_until = self.now + START_MAX
-                self._note(Deed.FAILED_TO_STOP)
-        if lease.phase is code.Phase.BIDDING or self.work == "starting":
+        if phase is phases.BIDDING:
             self.since_start = 0
-        is_starting = self.work == "starting" or (is_holding and self.work != "running")
-        is_running = self.work in ("running", "stopping")
-        lease.work = code.Work.STARTING if is_starting else code.Work(is_running)
 
     def _count_out(self, ticks):
         self.out_for = self.out_for + ticks if self.is_unwell or self.is_drained else 0
@@ -386,4 +451,30 @@ def _shallow_copy(original):
     """Several times as fast as `copy`."""
     twin = object.__new__(type(original))
     twin.__dict__ = original.__dict__.copy()
+    return twin
+
+
+def parts_of(original):
+    """Return the names of the attributes that are objects of the protocol's own classes."""
+    fields = vars(original).items()
+    return [name for name, it in fields if hasattr(it, "__dict__") and not isinstance(it, Enum)]
+
+
+_LAYOUTS = {}
+"""For each class, the names of its dictionaries and of its parts."""
+
+
+def _copy_with_parts(original, twins):
+    """Like `deepcopy`, but much faster. `twins` has the copies so far, by class."""
+    kind = type(original)
+    if kind not in _LAYOUTS:
+        tables = [name for name, it in vars(original).items() if type(it) is dict]
+        _LAYOUTS[kind] = tables, parts_of(original)
+    tables, parts = _LAYOUTS[kind]
+    twin = twins[kind] = _shallow_copy(original)
+    fields = twin.__dict__
+    for name in tables:
+        fields[name] = fields[name].copy()
+    for name in parts:
+        fields[name] = twins.get(type(fields[name])) or _copy_with_parts(fields[name], twins)
     return twin

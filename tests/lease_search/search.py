@@ -8,9 +8,16 @@ from typing import NamedTuple
 
 from tests.lease_search.bounds import NAMES, START_MAX, TICK
 from tests.lease_search.node import Nodes
-from tests.lease_search.world import Violation, World
+from tests.lease_search.with_quorum import WithQuorum
+from tests.lease_search.without_quorum import WithoutQuorum
+from tests.lease_search.world import Violation
 
-MODULES = ("serfd.gossip.leases.voter", "serfd.ownership.lease_state", "serfd.ownership.ranking")
+_PARTS = (
+    "values", "grants", "knowledge", "succession", "older_releases", "no_quorum", "watermark",
+    "ends", "schedule", "state", "overrides", "session", "holder_state",
+)  # fmt: skip
+MODULES = ("serfd.gossip.leases.voter", *(f"serfd.ownership.protocol.{it}" for it in _PARTS))
+"""The code under test. Each module comes after those that it imports."""
 SLOW_START = round(START_MAX / TICK)
 PACKETS_MAX = 200
 """In one tick."""
@@ -43,7 +50,7 @@ def run(world, ticks):
 
 def steady(nodes, **options):
     """n1 holds."""
-    return run(World(nodes, **options), SLOW_START + 8)
+    return run(WithQuorum(nodes, **options), SLOW_START + 8)
 
 
 def failing_stop(nodes):
@@ -60,7 +67,7 @@ def broken_link(nodes):
 
 def witness(nodes):
     """n1 holds, and n3 only votes."""
-    return steady(nodes, rankings=dict.fromkeys(NAMES, ("n1", "n2")))
+    return steady(nodes, orders=dict.fromkeys(NAMES, ("n1", "n2")))
 
 
 def moved(nodes):
@@ -80,7 +87,7 @@ def takeover(nodes):
 
 def starting(nodes):
     """n1 has begun a slow start with the vote of n3, and has just been cut off."""
-    world = run(World(nodes, start_ticks=SLOW_START, cuts={("n1", "n2"), ("n2", "n1")}), 2)
+    world = run(WithQuorum(nodes, start_ticks=SLOW_START, cuts={("n1", "n2"), ("n2", "n1")}), 2)
     world.inflict("isolate", "n1")
     world.set_programs(start_ticks=0)
     return world
@@ -88,7 +95,7 @@ def starting(nodes):
 
 def returned(nodes):
     """n1 holds again after a crash during its start. That request would still stand."""
-    world = run(World(nodes, start_ticks=SLOW_START), 2)
+    world = run(WithQuorum(nodes, start_ticks=SLOW_START), 2)
     world.set_programs(start_ticks=0)
     world.inflict("crash", "n1")
     run(world, 4)
@@ -98,7 +105,7 @@ def returned(nodes):
 
 def better_candidate(nodes):
     """n2 holds, and the maintenance of n1, which ranks first, has just ended."""
-    world = World(nodes)
+    world = WithQuorum(nodes)
     world.maintenance("n1")
     run(world, 10)
     world.inflict("maintenance", "n1")
@@ -107,19 +114,51 @@ def better_candidate(nodes):
 
 def disagreement(nodes):
     """Nobody holds yet, and each node ranks itself first."""
-    return World(nodes, rankings={name: (name, *(n for n in NAMES if n != name)) for name in NAMES})
+    return WithQuorum(
+        nodes, orders={name: (name, *(n for n in NAMES if n != name)) for name in NAMES}
+    )
 
 
 def cold_start(nodes):
     """All start for the first time, and n1 takes as long as it may to start the resource."""
-    return World(nodes, memory=0.0, start_ticks=SLOW_START)
+    return WithQuorum(nodes, memory=0.0, start_ticks=SLOW_START)
+
+
+def no_quorum(nodes, **options):
+    """n1 holds a lease without a quorum."""
+    return run(WithoutQuorum(nodes, **options), SLOW_START + 8)
+
+
+def no_quorum_failing_stop(nodes):
+    """n1 holds without a quorum, and the program that stops the resource fails."""
+    return no_quorum(nodes, stop_fails=True)
+
+
+def no_quorum_pair(nodes):
+    """n1 holds without a quorum, and n2 is the only other member that is left."""
+    world = no_quorum(nodes)
+    world.inflict("die", "n3")
+    return run(world, 12)
+
+
+def no_quorum_split(nodes):
+    """n1 holds without a quorum, and is cut off; n2 holds on the other side."""
+    world = no_quorum(nodes)
+    world.inflict("isolate", "n1")
+    return run(world, 16)
+
+
+def no_quorum_cold_start(nodes):
+    """All start for the first time, without a quorum."""
+    return WithoutQuorum(nodes, memory=0.0)
 
 
 STARTS = {
     start.__name__: start
     for start in (
         steady, failing_stop, broken_link, witness, moved, takeover, starting, returned,
-        better_candidate, disagreement, cold_start,
+        better_candidate, disagreement, cold_start, no_quorum, no_quorum_failing_stop,
+        no_quorum_pair, no_quorum_split, no_quorum_cold_start,
     )
 }  # fmt: skip
 

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from tests.lease_search.__main__ import RULES, without
-from tests.lease_search.fingerprint import LEASE_FIELDS, RANKING_FIELDS, of_message, of_node
-from tests.lease_search.node import Nodes
+from tests.lease_search.fingerprint import FIELDS, of_message, of_node
+from tests.lease_search.node import Nodes, parts_of
 from tests.lease_search.search import STARTS, Counterexample, load, replay, search, steady
 from tests.lease_search.world import Violation
 
@@ -42,7 +42,12 @@ def test_a_property_is_broken_without_each_rule_and_holds_with_it(code, name):
 
 def test_states_are_told_apart_by_all_that_a_lease_knows(code):
     node = steady(Nodes(code, remembers=False)).nodes["n1"]
-    assert (set(vars(node.lease)), set(vars(node.order))) == (LEASE_FIELDS, RANKING_FIELDS)
+    found, parts = {}, [node.lease, node.holder]
+    for part in parts:
+        if type(part).__name__ not in found:
+            found[type(part).__name__] = set(vars(part))
+            parts += [getattr(part, name) for name in parts_of(part)]
+    assert found == {name: set(fields.split()) for name, fields in FIELDS.items()}
 
 
 @pytest.mark.series

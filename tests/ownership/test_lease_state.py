@@ -1,7 +1,6 @@
 """The lease protocol alone, among members that disagree about the owner, on a hostile network.
 
-`tests/lease_search` tries every fault with a majority; these tests cover longer runs, no quorum and
-older releases.
+`tests/lease_search` tries every fault; these tests cover longer runs and older releases.
 """
 
 from heapq import heappop, heappush
@@ -12,8 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from serfd.gossip.leases.voter import Voter
-from serfd.ownership.lease_state import LeaseState, Phase, Terms, View, Work
-from serfd.wire.ballots import Ballot, Vote
+from serfd.ownership.protocol.state import LeaseState
+from serfd.ownership.protocol.values import Phase, Terms, View, Work
+from serfd.wire.ballots import Ballot, decode_vote
 
 NAMES = ["a", "b", "c"]
 
@@ -51,8 +51,8 @@ class World:
     def want(self, *names, **view):
         """These members are candidates, and each takes itself for the only one."""
         for name, state in self.states.items():
-            ranking = (name,) if name in names else ()
-            state.view = View(tuple(NAMES), ranking, NAMES)._replace(**view)
+            order = (name,) if name in names else ()
+            state.known.view = View(tuple(NAMES), order, NAMES)._replace(**view)
             self.step(name)
 
     def step(self, name):
@@ -88,10 +88,12 @@ class World:
     def asked(self, name, voter, ballot):
         table = self.tables[voter]
         vote, news = (
-            (Vote(voter, ballot), []) if table is None else table.vote(self.now, name, ballot)
+            (decode_vote(voter, ballot, b""), [])
+            if table is None
+            else table.vote(self.now, name, ballot)
         )
         if vote and voter in self.older:
-            vote = replace(vote, role=None, memory=0.0, holder="")
+            vote = replace(vote, role=None, memory=vote.uptime, holder="")
         if vote:
             self.send(voter, name, self.voted, name, vote)
         for each in news:
@@ -109,7 +111,7 @@ def test_no_two_members_run_whatever_they_want_and_the_network_does(start):
     rng, links = world.rng, [(a, b) for a in NAMES for b in NAMES if a != b]
     for _ in range(250):
         for state in world.states.values():
-            state.terms = state.terms._replace(term=rng.choice((2, 4, 8)))
+            state.known.terms = state.known.terms._replace(term=rng.choice((2, 4, 8)))
         world.want(*rng.sample(NAMES, rng.randint(1, 3)))
         world.cut = set(rng.sample(links, rng.randint(0, 4)))
         world.delay = rng.choice((0.01, 0.01, 0.5, 6))
@@ -200,11 +202,11 @@ def test_members_that_know_no_leases_count_while_they_answer():
 def test_a_holder_that_changes_its_term_unanswered_keeps_to_the_shorter_one(before, after):
     world = World()
     holder = world.states["a"]
-    holder.terms = world.terms._replace(term=before)
+    holder.known.terms = world.terms._replace(term=before)
     world.want("a")
     world.run(5.1)
     world.cut = {("b", "a"), ("c", "a")}
-    holder.terms = world.terms._replace(term=after)
+    holder.known.terms = world.terms._replace(term=after)
     world.want("a")
     world.run(1.01)
     assert holder.phase is Phase.STOPPING
@@ -239,12 +241,12 @@ def test_a_member_that_has_been_upgraded_is_not_taken_for_one_of_an_older_releas
 
 def test_without_a_quorum_two_members_that_cannot_hear_each_other_do_not_both_wait():
     world = World(quorum=0)
-    world.want(voters=("a", "b"), ranking=("b", "a"))
+    world.want(voters=("a", "b"), order=("b", "a"))
     assert world.run(20) == ["b"]
     world.cut = {("a", "b"), ("b", "a")}
     world.want(voters=("a", "b"))
     assert world.run(5) == []
-    world.want(voters=("a", "b"), ranking=("a", "b"))
+    world.want(voters=("a", "b"), order=("a", "b"))
     assert world.run(10) == ["a"]
 
 
@@ -253,18 +255,18 @@ def test_without_a_quorum_nobody_waits_for_a_silent_member_that_has_said_it_take
     world.want("c")
     world.run(20)
     world.cut = {(one, other) for one in NAMES for other in NAMES if "b" in (one, other)}
-    world.states["b"].view = View(tuple(NAMES), ("a", "b"), NAMES, failed=("c",))
+    world.states["b"].known.view = View(tuple(NAMES), ("a", "b"), NAMES, failed=("c",))
     world.is_split = True
     assert world.run(20) == ["b", "c"]
 
 
-@pytest.mark.parametrize(("ranking", "settled"), [(("a", "b"), NAMES), (("b", "a"), ["a"])])
-def test_without_a_quorum_a_broken_link_to_the_holder_makes_no_second_one(ranking, settled):
+@pytest.mark.parametrize(("order", "settled"), [(("a", "b"), NAMES), (("b", "a"), ["a"])])
+def test_without_a_quorum_a_broken_link_to_the_holder_makes_no_second_one(order, settled):
     world = World(quorum=0)
     world.want("a")
     world.run(5)
     world.cut = {("a", "b"), ("b", "a"), ("a", "c"), ("c", "a")}
-    world.want(ranking=ranking, settled=settled)
+    world.want(order=order, settled=settled)
     assert world.run(60) == ["a"]
 
 

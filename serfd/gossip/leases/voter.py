@@ -1,7 +1,7 @@
 """`Voter`: what one node remembers about leases, and how it answers ballots.
 
 For each key it keeps the members' requests in the order of their arrival, and answers a ballot with
-the members whose requests come first. `serfd.ownership.lease_state` draws the conclusions.
+the members whose requests come first. `serfd.ownership.protocol` draws the conclusions.
 """
 
 import math
@@ -10,7 +10,17 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from serfd.wire.ballots import ANY_MARK, RIVALS_MAX, Ballot, Ended, Role, Standing, Vote
+from serfd.wire.ballots import (
+    ANY_MARK,
+    NO_NEWS,
+    RIVALS_MAX,
+    Ballot,
+    Ended,
+    LocalNews,
+    LocalRole,
+    Role,
+    Vote,
+)
 
 KEYS_MAX = 1024
 """Keys on which a node votes. While all have requests, it drops ballots for further ones."""
@@ -19,7 +29,7 @@ REQUESTS_MAX = 16
 DURATION_MAX = 86_400.0
 """Seconds for which a request stands at most."""
 
-_NO_STANDING = Standing(Role.STRANGER, b"", 0.0)
+_NO_ROLE = LocalRole(Role.STRANGER, b"", 0.0)
 
 
 class TableFullError(Exception):
@@ -45,7 +55,7 @@ class _Local(NamedTuple):
     """The last ballot of a lease on the voter's own node."""
 
     ballot: Ballot
-    standing: Standing
+    local_role: LocalRole
     until: float
 
 
@@ -96,7 +106,7 @@ class Memory(Struct):
 
 
 class Voter:
-    """Has no clock and sends nothing."""
+    """Records lease requests in arrival order, and grants the earliest that has not expired."""
 
     def __init__(self, name: str, now: float) -> None:
         self._name = name
@@ -129,7 +139,7 @@ class Voter:
         news = []
         if member == self._name:
             was_in_charge = _is_in_charge(now, entry, ballot.session)
-            self._note_standing(now, entry, ballot)
+            self._note_local_role(now, entry, ballot)
             if is_given_back:
                 entry.given_back_at = now
             if _is_in_charge(now, entry, ballot.session) and not was_in_charge:
@@ -146,8 +156,9 @@ class Voter:
                 if local.until > now and not local.ballot.duration
             ]
         elif ballot.chosen_for or before.chosen_until > now:
+            move = LocalNews(chosen=_chosen(now, entry))
             news = [
-                Vote(self._name, Ballot(ballot.key, session, 0, 0.0), chosen=_chosen(now, entry))
+                Vote(self._name, Ballot(ballot.key, session, 0, 0.0), local=move)
                 for session, local in entry.local.items()
                 if local.until > now
             ]
@@ -274,14 +285,14 @@ class Voter:
         if not ballot.mark <= entry.mark <= ballot.mark_max:
             entry.mark, entry.mark_since = ballot.mark, min(ballot.mark_since, ballot.mark)
 
-    def _note_standing(self, now: float, entry: _Entry, ballot: Ballot) -> None:
-        if (standing := ballot.standing) is not None:
+    def _note_local_role(self, now: float, entry: _Entry, ballot: Ballot) -> None:
+        if (local_role := ballot.local_role) is not None:
             entry.local = {
                 session: local
                 for session, local in entry.local.items()
                 if local.until > now and (self._name, session) in entry.requests
             }
-            entry.local[ballot.session] = _Local(ballot, standing, now + standing.lasts)
+            entry.local[ballot.session] = _Local(ballot, local_role, now + local_role.lasts)
 
     def _ahead(self, now: float, entry: _Entry, own: tuple[str, int]) -> dict[str, float]:
         """Return the other members whose requests come before a session's, and when these end."""
@@ -302,23 +313,16 @@ class Voter:
             for (name, _), request in entry.requests.items()
             if request.is_holding and request.until > now and name != member
         )
-        questions = (
-            (name, now - request.until)
-            for (name, _), request in entry.requests.items()
-            if request.is_question and name != member
-        )
-        arrivals = (
-            it.arrived_at
-            for (name, _), it in entry.requests.items()
-            if name in ahead and it.until > now
-        )
         leftovers = (
             (session, request.number)
             for (name, session), request in entry.requests.items()
             if name == member and session != ballot.session and request.until > now
         )
-        standings = [local.standing for local in entry.local.values() if local.until > now]
-        standing = max(reversed(standings), key=lambda each: each.role, default=_NO_STANDING)
+        roles = [local.local_role for local in entry.local.values() if local.until > now]
+        local_role = max(reversed(roles), key=lambda each: each.role, default=_NO_ROLE)
+        news = NO_NEWS
+        if member == self._name:
+            news = self._local_news(now, entry, ballot.session, ahead, given_back_by)
         return Vote(
             voter=self._name,
             ballot=ballot,
@@ -327,20 +331,36 @@ class Voter:
             uptime=now - self._started,
             knows_holder=entry.knows_holder,
             mark_since=entry.mark_since,
-            role=standing.role,
+            role=local_role.role,
             memory=now - self._remembers_since,
             holder=next(holders, ""),
-            settings=standing.settings,
+            settings=local_role.settings,
             leftovers=tuple(leftovers)[:RIVALS_MAX],
             ended=self._ended(now, entry, member, ballot),
             announced=_announced(entry, (member, ballot.session)),
+            local=news,
+        )
+
+    def _local_news(
+        self, now: float, entry: _Entry, session: int, ahead: dict[str, float], given_back_by: str
+    ) -> LocalNews:
+        questions = (
+            (name, now - request.until)
+            for (name, _), request in entry.requests.items()
+            if request.is_question and name != self._name
+        )
+        arrivals = (
+            it.arrived_at
+            for (name, _), it in entry.requests.items()
+            if name in ahead and it.until > now
+        )
+        return LocalNews(
             remaining=max(ahead.values(), default=now) - now,
+            silence=now - max(arrivals, default=now),
             given_back_by=given_back_by,
-            questions=tuple(questions) if member == self._name else (),
-            chosen=_chosen(now, entry) if member == self._name else "",
-            silence=now - max(arrivals, default=now) if member == self._name else 0.0,
-            is_superseded=member == self._name
-            and any(_is_in_charge(now, entry, it) for it in entry.local if it != ballot.session),
+            questions=tuple(questions),
+            chosen=_chosen(now, entry),
+            is_superseded=any(_is_in_charge(now, entry, it) for it in entry.local if it != session),
         )
 
     def _ended(self, now: float, entry: _Entry, member: str, ballot: Ballot) -> tuple[Ended, ...]:
@@ -359,7 +379,7 @@ class Voter:
 
 def _is_in_charge(now: float, entry: _Entry, session: int) -> bool:
     local = entry.local.get(session)
-    return local is not None and local.until > now and local.standing.is_in_charge
+    return local is not None and local.until > now and local.local_role.is_in_charge
 
 
 def _announced(entry: _Entry, own: tuple[str, int]) -> int:

@@ -95,7 +95,7 @@ class Votes:
         return self.voter.memory(now)
 
     def _listen(self, ballot: Ballot, voted: Voted) -> None:
-        if ballot.standing is not None:
+        if ballot.local_role is not None:
             self._listeners.pop(ballot.key, None)
             if self._listeners.is_full:
                 del self._listeners[next(iter(self._listeners))]

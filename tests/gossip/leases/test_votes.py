@@ -1,5 +1,7 @@
 """What a voter remembers, and ballots on the wire."""
 
+from math import inf
+
 import pytest
 from msgspec import msgpack
 
@@ -8,8 +10,10 @@ from serfd.sim.cluster import Cluster
 from serfd.wire.ballots import (
     ANY_MARK,
     Ballot,
+    LocalNews,
+    LocalRole,
+    Release,
     Role,
-    Standing,
     decode_ballot,
     decode_vote,
     encode_ballot,
@@ -93,29 +97,29 @@ def test_a_member_is_told_of_the_requests_of_its_other_sessions():
 @pytest.mark.parametrize(("now", "sessions"), [(3.9, [2]), (4, [1, 2])])
 def test_a_node_does_not_end_the_request_of_a_session_that_still_runs_on_it(now, sessions):
     table = Table("v", 0)
-    table.vote(0, "v", ballot(7, 30, standing=Standing(Role.VOTER, b"", lasts=4)))
+    table.vote(0, "v", ballot(7, 30, local_role=LocalRole(Role.VOTER, b"", lasts=4)))
     sent = table.vetted(now, ballot(1, session=3, ended=((b"v", 1, 8), (b"v", 2, 8))))
     assert [session for _, session, _ in sent.ended] == sessions
 
 
 def test_a_session_with_a_request_is_told_once_that_another_on_its_node_is_in_charge():
     table = Table("v", 0)
-    old, new = Standing(Role.VOTER, b"", 4), Standing(Role.CANDIDATE, b"", 4, is_in_charge=True)
-    assert not table.vote(0, "v", ballot(7, standing=old)).is_superseded
-    assert not table.vote(1, "v", ballot(1, session=2, standing=new)).is_superseded
-    assert [(it.ballot.session, it.is_superseded) for it in table.news] == [(1, True)]
-    table.vote(2, "v", ballot(2, session=2, standing=new))
+    old, new = LocalRole(Role.VOTER, b"", 4), LocalRole(Role.CANDIDATE, b"", 4, is_in_charge=True)
+    assert not table.vote(0, "v", ballot(7, local_role=old)).local.is_superseded
+    assert not table.vote(1, "v", ballot(1, session=2, local_role=new)).local.is_superseded
+    assert [(it.ballot.session, it.local.is_superseded) for it in table.news] == [(1, True)]
+    table.vote(2, "v", ballot(2, session=2, local_role=new))
     assert table.news == []
-    assert not table.vote(6, "v", ballot(8, standing=old)).is_superseded
+    assert not table.vote(6, "v", ballot(8, local_role=old)).local.is_superseded
 
 
 def test_a_lease_on_the_voters_node_is_told_who_holds_and_who_gives_back():
     table = Table("v", 0)
-    table.vote(0, "v", ballot(1, 0, standing=Standing(Role.CANDIDATE, b"s", lasts=10)))
+    table.vote(0, "v", ballot(1, 0, local_role=LocalRole(Role.CANDIDATE, b"s", lasts=10)))
     assert table.vote(1, "a", ballot(1, is_holding=True)).role is Role.CANDIDATE
-    assert [(it.holder, it.remaining, it.given_back_by) for it in table.news] == [("a", 5, "")]
+    assert [(it.holder, it.local) for it in table.news] == [("a", LocalNews(remaining=5))]
     table.vote(2, "a", ballot(2, 0))
-    assert [(it.holder, it.rivals, it.given_back_by) for it in table.news] == [("", (), "a")]
+    assert [(it.holder, it.rivals, it.local.given_back_by) for it in table.news] == [("", (), "a")]
     assert (table.vote(10, "a", ballot(3)).role, table.news) == (Role.STRANGER, [])
 
 
@@ -130,13 +134,22 @@ def test_a_voter_resumes_with_the_time_that_remains_of_each_request():
 
 
 def test_ballots_and_votes_begin_as_those_of_earlier_releases():
-    sent = ballot(7, standing=Standing(Role.ASKING, b"s", lasts=1))
+    sent = ballot(7, local_role=LocalRole(Role.ASKING, b"s", lasts=1))
     assert msgpack.decode(encode_ballot(sent)[2:])[:8] == [b"k", 1, 7, 5.0, 0, 0, False, 0]
     vote = Table("v", 0).vote(3, "v", sent)
     assert msgpack.decode(encode_vote(vote)[2:])[:5] == [[], 0, 3.0, False, 0]
     assert decode_vote("v", sent, encode_vote(vote)) == vote
     old = decode_vote("v", sent, b"\xc1\x01" + msgpack.encode([[b"a"], 0, 3.0, True, 0]))
     assert (old.rivals, old.uptime, old.role) == (("a",), 3.0, None)
+
+
+def test_a_vote_shows_the_release_of_its_voter_and_how_far_that_remembers():
+    sent = ballot(1)
+    plain, old = b"", b"\xc1\x01" + msgpack.encode([[], 0, 3.0, False, 0])
+    new = encode_vote(Table("v", 0).vote(5, "a", sent))
+    votes = [decode_vote("v", sent, payload) for payload in (plain, old, new)]
+    assert [it.release for it in votes] == [Release.V0_2, Release.V0_3, Release.V0_4]
+    assert [it.memory for it in votes] == [inf, 3, 5]
 
 
 def test_the_highest_watermark_is_kept_unless_it_is_impossible():

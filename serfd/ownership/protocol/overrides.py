@@ -1,25 +1,26 @@
-"""`Ranking`: how a move and a drain change the order that membership gives the candidates.
+"""`Overrides`: how a move and a drain change the order that membership gives the candidates.
 
 Neither can make two members hold: they only say who asks for the lease, and who gives it back.
 """
 
 import math
 
-from serfd.ownership.lease_state import LeaseState, Phase, View
+from serfd.ownership.protocol.state import LeaseState
+from serfd.ownership.protocol.values import Phase, View
 from serfd.wire.ballots import Role
 
 _WILLING = (Role.CANDIDATE, Role.ASKING)
 
 
-class Ranking:
-    """Has no clock and sends nothing."""
+class Overrides:
+    """Puts the target of a move first, and takes a drained node out of its own order."""
 
     def __init__(self, state: LeaseState) -> None:
         self._state = state
         self.drained_at = math.inf
         """Since when this node is drained."""
         self.has_leader = False
-        """Whether the resource follows another one, which has been ranked already."""
+        """Whether the resource follows another one, to which moves and drains apply instead."""
         self._wanted_until = -math.inf
         """Until when this node tries to get the resource because it was chosen."""
         self._holds_by_choice = False
@@ -32,20 +33,11 @@ class Ranking:
         return self.drained_at < math.inf
 
     def needs_unfit_tag(self, view: View) -> bool:
-        """Whether this node is drained, and must tell candidates of 0.3.0 not to elect it.
-
-        Not if n2 runs 0.2.0, which ignores the tag. It would go on electing this node, while this
-        node left the resource to n2.
-        """
-        if not self.is_drained:
-            return False
-        heard = self._state.heard
-        votes = [heard[name].vote for name in view.ranking if name in heard]
-        older = [vote for vote in votes if vote.role is None]
-        return bool(older) and all(vote.uptime is not None for vote in older)
+        """Whether this node is drained, and must tell candidates of 0.3.0 not to elect it."""
+        return self.is_drained and self._state.older.heed_unfit_tag(view)
 
     def choose(self, until: float) -> None:
-        """This node is to get the resource, if it can by that time."""
+        """Make this node try to get the resource until then."""
         self._wanted_until = until
 
     def is_chosen(self, now: float) -> bool:
@@ -53,15 +45,15 @@ class Ranking:
         return self._holds_by_choice or now < self._wanted_until
 
     def note_phase(self, now: float) -> None:
-        """Call it after each step of the state: a choice ends with the holding that it led to."""
+        """End a choice with the holding that it led to; call it after each step of the state."""
         if self._state.phase is not Phase.HOLDING:
             self._holds_by_choice = False
         elif now < self._wanted_until:
             self._holds_by_choice, self._wanted_until = True, -math.inf
 
-    def heard_of(self, now: float, chosen: str) -> None:
-        """This node's own voter has said which member is chosen, if any."""
-        self._chosen, self._chosen_until = chosen, now + self._state.terms.term
+    def note_chosen(self, now: float, chosen: str) -> None:
+        """Record which member is chosen according to this node's own voter, if any."""
+        self._chosen, self._chosen_until = chosen, now + self._state.known.terms.term
 
     def chosen(self, now: float) -> str:
         """Return the member that a move puts first; empty if there is none."""
@@ -71,20 +63,20 @@ class Ranking:
         """Return what membership says, with a move and a drain taken into account."""
         if self.has_leader:
             return view
-        state, ranking, chosen = self._state, view.ranking, self.chosen(now)
+        state, order, chosen = self._state, view.order, self.chosen(now)
         if self.is_drained and (state.phase is not Phase.HOLDING or self._has_successor(view)):
-            ranking = tuple(name for name in ranking if name != state.name)
-        if chosen not in ranking or chosen in view.unfit:
-            return view._replace(ranking=ranking)
-        others = (name for name in ranking if name != chosen)
-        return view._replace(ranking=(chosen, *others), chosen=chosen)
+            order = tuple(name for name in order if name != state.known.name)
+        if chosen not in order or chosen in view.unfit:
+            return view if order is view.order else view._replace(order=order)
+        others = (name for name in order if name != chosen)
+        return view._replace(order=(chosen, *others), chosen=chosen)
 
     def _has_successor(self, view: View) -> bool:
         """Whether another candidate has answered since the drain began, and would take over."""
-        state = self._state
+        known = self._state.known
         return any(
-            vote.role in _WILLING and state.heard[vote.voter].asked_at >= self.drained_at
-            for vote in state.answering
-            if vote.voter != state.name and vote.voter in view.ranking
-            if vote.voter not in view.unfit or state.name in view.unfit
+            vote.role in _WILLING and known.heard[vote.voter].asked_at >= self.drained_at
+            for vote in known.answering
+            if vote.voter != known.name and vote.voter in view.order
+            if vote.voter not in view.unfit or known.name in view.unfit
         )

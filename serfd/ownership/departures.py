@@ -1,0 +1,28 @@
+"""`Departures`: since when the voters of a lease that have left the cluster have been gone."""
+
+from collections.abc import Callable, Collection
+
+from serfd.events import Member, Status
+
+
+class Departures:
+    """Remembers the latest former voters of one lease."""
+
+    def __init__(self, member: Callable[[str], Member | None]) -> None:
+        """`member` finds a member by its name."""
+        self._member = member
+        self._former: dict[str, float] = {}
+        """Until when each was a voter."""
+
+    def note_voters(
+        self, now: float, before: Collection[str], after: Collection[str], *, most: int
+    ) -> None:
+        """Record a change of the voters, and keep the `most` latest former ones."""
+        last = self._former | dict.fromkeys(before, now)
+        former = sorted(last.keys() - after, key=lambda name: (last[name], name))
+        self._former = {name: last[name] for name in former[-most:]}
+
+    def times(self) -> tuple[float, ...]:
+        """Return when each former voter that has left was last a voter."""
+        members = filter(None, map(self._member, self._former))
+        return tuple(self._former[each.name] for each in members if each.status is Status.LEFT)

@@ -1,0 +1,14 @@
+"""The decisions of a lease (docs/spec/leases.md), without a clock, a socket or a plugin.
+
+    grants          whether a quorum has granted the lease, and until when: why only one holds
+    succession      who bids, and when
+    no_quorum       without a majority: whom to wait for, and who gives way
+    older_releases  what members of 0.2.0 and 0.3.0 are about to do
+    watermark       how far a job has got
+    ends            which requests are over, for voters that have missed it
+    schedule        when a ballot is sent, and to whom
+
+These parts read the votes in `knowledge`, and `state` puts their answers together into phases.
+`session` is the way in: it adds the lease's users and the operator's `overrides`. `holder_state`
+decides when the resource is started and stopped.
+"""

@@ -1,0 +1,42 @@
+"""The ends of requests that a member passes on to voters that have missed them.
+
+Without these, a successor waits until such a request expires.
+"""
+
+from serfd.ownership.protocol.knowledge import Knowledge
+from serfd.wire.ballots import ANY_MARK, RIVALS_MAX, Ended
+
+
+def missed_ends(known: Knowledge) -> tuple[Ended, ...]:
+    """Return the last ballots of rivals that some voters name, if others know them to be over.
+
+    n2 gives the lease back, but cannot reach n3. n1 holds with the vote of n2, and then n2 dies.
+    n3 would refuse n1 for the request of n2, until the lease of n1 has expired too.
+    """
+    votes = known.votes
+    named = {name for vote in votes.values() for name in vote.rivals}
+    if known.own is None or not named:
+        return ()
+    missed = {
+        each: None
+        for vote in (votes | {known.name: known.own}).values()
+        for each in vote.ended
+        if each[0].decode("utf-8", "surrogateescape") in named.difference(vote.rivals)
+    }
+    return tuple(missed)[-RIVALS_MAX:]
+
+
+def ends_of_leftovers(known: Knowledge) -> tuple[Ended, ...]:
+    """Return the ballots that would end the requests of this member's earlier sessions.
+
+    The daemon of n1 crashes during `gained`, so the voters keep its request for `timeout`. The next
+    daemon holds at once, and later gives the lease back. n2 must not wait for the first request.
+    """
+    last = dict(sorted(each for it in known.heard.values() for each in it.vote.leftovers))
+    name = known.name.encode("utf-8", "surrogateescape")
+    return tuple((name, session, min(number + 1, ANY_MARK)) for session, number in last.items())
+
+
+def count_reported_ends(known: Knowledge) -> int:
+    """Return how many ends the other voters have reported in this round."""
+    return sum(len(vote.ended) for name, vote in known.votes.items() if name != known.name)

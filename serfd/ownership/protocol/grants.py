@@ -1,0 +1,115 @@
+"""Counts grants: whether a member may begin to hold a lease, and until when it may go on.
+
+A member sends numbered *ballots* to the voters. Each ballot *requests* the lease for some seconds.
+A voter keeps a request for that long from its arrival, unless a later ballot of the same member
+replaces it. Its *vote* names the *rivals*: the other members whose requests it got first and still
+keeps. A vote without rivals is a *grant*, so a voter grants one member at a time.
+
+Why no two members run the resource (Exclusion), if the quorum is a majority of the voters:
+
+1. A holds only for one term from the moment at which it *sent* a ballot that a quorum has granted
+   (`Grants`). If no later ballot is granted by then, A stops the resource, and must begin anew.
+2. Each voter of that quorum got the ballot after it was sent, and keeps the request for more than
+   a term plus the time that A needs to stop (`request_duration`). A withdraws its request only
+   when it has stopped. So while A may be running, a majority keeps its request, and grants only A.
+3. B begins only with the grants of a quorum (`may_begin`). Two majorities have a voter in common,
+   and that voter names A as a rival. So B cannot begin while A may be running.
+4. A voter that crashes forgets its requests. Its grant helps nobody to *begin* until all that it
+   may have forgotten has expired (`_is_reliable`), or unless all voters grant: A is then among
+   them, and knows its own request. The voter may *renew* a holder at once, because that only
+   prolongs a holding which has never lapsed.
+
+Only durations are compared, never two machines' dates. The argument fails if A cannot stop in time:
+its daemon is frozen or dead, or it is cut off and its stop takes longer than `allowance`.
+"""
+
+import math
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from serfd.ownership.protocol.values import Terms
+from serfd.wire.ballots import Vote
+
+MARGIN = 1.05
+"""Voters keep a request for this many terms: timers are late, and clocks differ in speed."""
+
+
+def request_duration(terms: Terms, *, may_be_starting: bool) -> float:
+    """Return for how many seconds the voters must keep a request."""
+    stopping = terms.allowance
+    if may_be_starting:  # a start is not interrupted: the stop comes after it
+        stopping += terms.start_max
+    return MARGIN * terms.term + stopping
+
+
+def may_begin(votes: Iterable[Vote], terms: Terms, left_ago: Iterable[float]) -> bool:
+    """Whether these votes, one for each voter, prove that no other member may be running.
+
+    `left_ago`: for each former voter that has left the cluster, the seconds since then.
+    """
+    return would_know_holder([vote for vote in votes if not vote.rivals], terms, left_ago)
+
+
+def would_know_holder(votes: Collection[Vote], terms: Terms, left_ago: Iterable[float]) -> bool:
+    """Whether at least one of these voters would know the request of any holder."""
+    if len(votes) < max(1, terms.quorum):
+        return False
+    if sum(_is_reliable(vote, terms) for vote in votes) >= terms.quorum:
+        return True
+    # Otherwise all voters must answer, except one that has left within the memory of all the
+    # others. It stopped the resource before it left, and cannot have begun again without them.
+    remembered = min(vote.memory for vote in votes)
+    absent = sum(seconds < remembered for seconds in left_ago)
+    return len(votes) >= terms.members - absent
+
+
+def _is_reliable(vote: Vote, terms: Terms) -> bool:
+    """Whether every request that the voter may have forgotten in a crash has expired.
+
+    `vote.memory` says how many seconds it remembers, and `terms.memory` how long a request lasts.
+    Unless it has heard from a holder since, it may have forgotten the longer request of a start.
+    """
+    longest = terms.memory + (0.0 if vote.knows_holder else terms.start_max)
+    return vote.memory >= longest
+
+
+class Sent(NamedTuple):
+    """When a ballot was sent, and until when a grant of it lets the member hold."""
+
+    at: float
+    until: float
+
+
+class Grants:
+    """The ballots that a member has sent in the last term, and the last that a quorum granted."""
+
+    def __init__(self) -> None:
+        self.sent: dict[int, Sent] = {}
+        """By number. A vote on any other ballot is too late to count."""
+        self._granted = 0
+
+    @property
+    def last(self) -> Sent:
+        """The last ballot that a quorum has granted. A holder must let go at its `until`."""
+        return self.sent.get(self._granted) or Sent(-math.inf, -math.inf)
+
+    def note_ballot(self, now: float, number: int, term: float) -> None:
+        """Record a ballot that is about to be sent."""
+        # A ballot replaces the request of those before it, so a shorter term shortens theirs too.
+        self.sent = {
+            earlier: Sent(at, min(until, now + term))
+            for earlier, (at, until) in self.sent.items()
+            if until > now
+        } | {number: Sent(now, now + term)}
+
+    def count(self, votes: Iterable[Vote], quorum: int) -> None:
+        """Count the last vote of each voter on the member's present request."""
+        granted = (vote.ballot.number for vote in votes if not vote.rivals)
+        numbers = sorted(number for number in granted if number in self.sent)
+        if len(numbers) >= quorum:
+            # A quorum has granted this ballot or a later one. That stands if a voter then leaves.
+            self._granted = max(self._granted, numbers[-quorum])
+
+    def clear(self) -> None:
+        """Rely on no earlier grant."""
+        self._granted = 0

@@ -1,0 +1,116 @@
+"""`Knowledge`: the votes that a member has heard about one resource; it draws no conclusions."""
+
+import math
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from serfd.ownership.protocol.values import Terms, View
+from serfd.wire.ballots import Release, Role, Vote
+
+
+class Heard(NamedTuple):
+    """A vote, and when its ballot was sent."""
+
+    vote: Vote
+    asked_at: float
+
+
+class Knowledge:
+    """What all parts of a lease read: the time, the settings, the members and their votes.
+
+    Votes are collected in *rounds*. Most phases begin one, and only its votes count.
+    """
+
+    def __init__(self, name: str, terms: Terms) -> None:
+        self.name, self.terms, self.view = name, terms, View()
+        self.now = -math.inf
+        self.since = -math.inf
+        """When the round began."""
+        self.first = 1
+        """The number of the round's first ballot."""
+        self.number = 0
+        """The number of the last ballot."""
+        self.sent_at = -math.inf
+        """When the last ballot was sent."""
+        self.heard: dict[str, Heard] = {}
+        """The last vote of each voter, however old."""
+        self.own: Vote | None = None
+        """The last vote of this node's own voter."""
+        self.own_until = -math.inf
+        """When the requests of the rivals in `own` expire."""
+        self.overdue_at = -math.inf
+        """When the rivals in `own` have been silent for longer than a holder's request lasts."""
+
+    def begin_round(self) -> None:
+        """Count only votes on later ballots."""
+        self.since, self.first = self.now, self.number + 1
+
+    def note_ballot(self) -> None:
+        """Number a new ballot, and forget the members that no longer vote."""
+        self.number, self.sent_at = self.number + 1, self.now
+        self.heard = {name: it for name, it in self.heard.items() if name in self.view.voters}
+
+    def note_own_vote(self, vote: Vote) -> None:
+        """Record what this node's own voter says, whether it was asked or not."""
+        self.own, self.own_until = vote, self.now + vote.local.remaining
+        self.overdue_at = self.now - vote.local.silence + self.terms.memory
+
+    def is_overtaken(self, vote: Vote) -> bool:
+        """Whether the voter has answered a later ballot already."""
+        before = self.heard.get(vote.voter)
+        return before is not None and before.vote.ballot.number > vote.ballot.number
+
+    @property
+    def votes(self) -> dict[str, Vote]:
+        """The last vote of each voter in this round."""
+        voters = self.view.voters
+        return {
+            name: heard.vote
+            for name, heard in self.heard.items()
+            if heard.vote.ballot.number >= self.first and name in voters
+        }
+
+    @property
+    def answering(self) -> list[Vote]:
+        """The votes of this round that are fresh, and count for the quorum."""
+        return [it for it in self.votes.values() if self.is_fresh(it.voter) and self._counts(it)]
+
+    @property
+    def left_ago(self) -> list[float]:
+        """For each former voter that has left the cluster, the seconds since it was a voter."""
+        return [self.now - at for at in self.view.departures]
+
+    @property
+    def has_slept(self) -> bool:
+        """Whether no ballot was sent for a term, as when the process did not run."""
+        return self.now > self.sent_at + self.terms.term
+
+    def is_fresh(self, name: str) -> bool:
+        """Whether a voter's last vote answers a ballot of the last half term."""
+        return self.heard[name].asked_at >= self.now - self.terms.term / 2
+
+    def rivals_in(self, vote: Vote) -> Sequence[str]:
+        """Return the rivals in a vote for which this member must wait."""
+        if self.terms.quorum:
+            return vote.rivals
+        # Without a quorum, two holders are better than none: nobody waits for a failed member.
+        return [name for name in vote.rivals if name not in self.view.failed]
+
+    def own_rivals(self) -> list[str]:
+        """Return the rivals whose requests this node's own voter still keeps."""
+        if self.own is None or self.now >= self.own_until:
+            return []
+        return list(self.rivals_in(self.own))
+
+    def counted(self, votes: Iterable[Vote]) -> list[Vote]:
+        """Return the votes that count for the quorum, each with only the rivals that count."""
+        if self.terms.quorum:
+            return [vote for vote in votes if self._counts(vote)]
+        return [replace(vote, rivals=tuple(self.rivals_in(vote))) for vote in votes]
+
+    def _counts(self, vote: Vote) -> bool:
+        if vote.voter not in self.view.unwell or not self.terms.quorum:
+            return True
+        return vote.release is Release.V0_4 and vote.role is not Role.STRANGER

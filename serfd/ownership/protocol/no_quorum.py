@@ -1,0 +1,110 @@
+"""`NoQuorum`: whom a member waits for, and who gives way, when no majority of votes decides.
+
+That is so without a quorum, which is the default, and with one that is too small for the voters. A
+lease then never expires for lack of votes (without a quorum) or can be granted twice (with a small
+one), so each side of a partition has a holder. A mistake here costs two holders on a healthy
+network, or none; it has no effect on a lease with a majority.
+"""
+
+import math
+
+from serfd.ownership.protocol.grants import MARGIN
+from serfd.ownership.protocol.knowledge import Knowledge
+from serfd.ownership.protocol.older_releases import is_elected_holder
+from serfd.ownership.protocol.succession import Succession
+from serfd.ownership.protocol.values import RENEWALS
+from serfd.wire.ballots import Role, Vote
+
+
+class NoQuorum:
+    """The rules that stand in for a majority."""
+
+    def __init__(self, known: Knowledge, succession: Succession) -> None:
+        self._known, self._succession = known, succession
+        self.woke_at = -math.inf
+        """When this member last woke from a stall in its present holding."""
+
+    # While the quorum is 0.
+
+    def request_duration(self) -> float:
+        """Return for how long the voters keep a request: no time is set aside for a stop."""
+        return MARGIN * self._known.terms.term
+
+    def confirmations(self) -> list[Vote]:
+        """Return the votes of which any one confirms a holder: not its own, unless it is alone."""
+        known = self._known
+        is_alone = len(known.view.voters) == 1
+        return known.counted(
+            it for it in known.votes.values() if is_alone or it.voter != known.name
+        )
+
+    def is_replaced(self) -> bool:
+        """Whether a living member says that it holds too, although its voter grants this one.
+
+        This holder then leaves a job's work to that member. Say n1 holds and hears nothing, so it
+        is declared failed, and n2 takes over. The ballots of n1 have still arrived, so the voters
+        grant them. n2 ignores a failed rival, and takes the same votes for grants of its own. If
+        both announced the work, neither might do it. Only n2's own vote counts: if n2 is out of
+        reach, it may not be doing the work either.
+        """
+        known = self._known
+        holders = (vote for vote in known.answering if vote.holder == vote.voter)
+        return any(
+            vote.voter not in vote.rivals and vote.voter not in known.view.failed
+            for vote in holders
+        )
+
+    # While the quorum is no majority of the voters.
+
+    def awaits_vote(self) -> bool:
+        """Whether a voter that has not granted may be the only one to know of a holder.
+
+        A member waits for all living voters at first, and then for those that are likely to hold.
+        """
+        known, succession = self._known, self._succession
+        if self._has_majority():
+            return False
+        view, term = known.view, known.terms.term
+        granting = {name for name, vote in known.votes.items() if not known.rivals_in(vote)}
+        silent = {name for name in view.voters if name not in view.failed} - granting
+        if known.now < succession.given_back_at + term:
+            silent.discard(succession.last_holder)
+        is_patient = known.now < known.since + term / RENEWALS
+        return bool(silent if is_patient else silent & self._likely_holders())
+
+    def is_outvoted(self) -> bool:
+        """Whether this holder must give way to another one that it has met after a partition.
+
+        The one that gives way is the one that has just woken from a stall, or the one that most
+        voters refuse, or else the one that comes later in the order, once the other has settled.
+        """
+        known = self._known
+        if self._has_majority():
+            return False
+        refusals = [vote for vote in known.votes.values() if known.rivals_in(vote)]
+        if known.now < self.woke_at + known.terms.term:
+            return bool(refusals)
+        if 2 * len(refusals) > len(known.view.voters):
+            return True
+        if any(is_elected_holder(vote, known.view) for vote in refusals):
+            return True
+        holders = [vote.voter for vote in refusals if vote.holder == vote.voter]
+        return any(known.view.outranks(name, known.name) for name in holders)
+
+    def _likely_holders(self) -> set[str]:
+        """Return the members that may hold behind a broken link.
+
+        Only membership, which asks through other members too, can say that one of them is gone.
+        """
+        known, last_holder = self._known, self._succession.last_holder
+        view = known.view
+        unwilling = {name for name, it in known.heard.items() if it.vote.role is Role.VOTER}
+        likely = set(view.before(known.name)) - unwilling
+        # The last holder may have let go unheard. Nobody would ever hold if this member waited for
+        # one that is no candidate any more, or for one that waits for this member in turn.
+        if last_holder in view.order and not view.outranks(known.name, last_holder):
+            likely.add(last_holder)
+        return likely
+
+    def _has_majority(self) -> bool:
+        return 2 * self._known.terms.quorum > len(self._known.view.voters)

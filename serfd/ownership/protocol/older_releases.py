@@ -1,0 +1,108 @@
+"""What members of 0.2.0 and 0.3.0 do with a resource (docs/spec/leases.md, "Older releases").
+
+Both take a resource when membership elects them. One of 0.3.0 bids for the lease first; one of
+0.2.0 knows no leases. A mistake here shows only during an upgrade.
+"""
+
+import math
+from typing import NamedTuple
+
+from serfd.ownership.protocol.knowledge import Knowledge
+from serfd.ownership.protocol.values import View
+from serfd.wire.ballots import Release, Vote
+
+
+class Unleased(NamedTuple):
+    """A time in which a member of 0.2.0 had the resource; on the reactor's clock."""
+
+    member: str
+    since: float
+    until: float
+    """When the member last answered."""
+
+
+def holder_in(vote: Vote, first_rival: str) -> str:
+    """Return the holder that a refusal names. A voter of 0.3.0 says only who is first in line."""
+    return vote.holder if vote.release is Release.V0_4 else first_rival
+
+
+def is_elected_holder(vote: Vote, view: View) -> bool:
+    """Whether the voter runs 0.3.0, has a request, and will not let go while it is elected."""
+    return vote.release is Release.V0_3 and vote.voter == view.elected and vote.voter in vote.rivals
+
+
+class OlderReleases:
+    """Tells from their votes and questions when older members are about to take the resource."""
+
+    def __init__(self, known: Knowledge) -> None:
+        self._known = known
+        self._questions: dict[str, float] = {}
+        """When other members last asked this node's voter without making a request."""
+        self._older_questions: dict[str, float] = {}
+        """The `_questions` of the members that have afterwards voted as an older release does."""
+        self.unleased: Unleased | None = None
+        """The last time in which the resource was left to a member of 0.2.0."""
+        self._is_unleased = False
+
+    def note_vote(self, vote: Vote) -> None:
+        """Record a vote of any voter."""
+        if vote.voter == self._known.name:
+            self._questions = {name: self._known.now - age for name, age in vote.local.questions}
+        elif vote.release is not Release.V0_4 and vote.voter in self._questions:
+            # A question counts only with a later vote: its sender may have been upgraded.
+            self._older_questions[vote.voter] = self._questions[vote.voter]
+        else:
+            self._older_questions.pop(vote.voter, None)
+
+    def forget_former_voters(self) -> None:
+        """Keep only the questions of the members whose votes are known."""
+        heard = self._known.heard
+        self._older_questions = {
+            name: at for name, at in self._older_questions.items() if name in heard
+        }
+
+    def note_unleased(self, member: str) -> None:
+        """Record which member of 0.2.0 probably runs the resource now; empty if none does."""
+        if member:
+            since, answered_at = self._known.now, self._known.heard[member].asked_at
+            if self._is_unleased and self.unleased is not None:
+                since, answered_at = self.unleased.since, max(answered_at, self.unleased.until)
+            self.unleased = Unleased(member, since, answered_at)
+        self._is_unleased = bool(member)
+
+    def release_of(self, name: str) -> Release | None:
+        """Return the release that a voter runs; None if it has never answered."""
+        heard = self._known.heard.get(name)
+        return None if heard is None else heard.vote.release
+
+    @property
+    def left_to(self) -> str:
+        """The member of an older release that is about to take the resource, if any.
+
+        A member of 0.3.0 keeps asking the voters while membership elects it, and cannot ask for a
+        handover in any other way. One of 0.2.0 does not even bid: it may hold while nobody has a
+        request, and goes on until a newcomer has settled.
+        """
+        known, view = self._known, self._known.view
+        if view.elected != known.name and (release := self.release_of(view.elected)) is not None:
+            asked_at = self._older_questions.get(view.elected, -math.inf)
+            if release is Release.V0_2 or asked_at >= known.now - known.terms.term / 2:
+                return view.elected
+        if known.name in view.settled:
+            return ""
+        return next((name for name in view.order if self.release_of(name) is Release.V0_2), "")
+
+    @property
+    def elected(self) -> str:
+        """The member that membership elects, if it runs an older release."""
+        name = self._known.view.elected
+        return name if self.release_of(name) in (Release.V0_2, Release.V0_3) else ""
+
+    def heed_unfit_tag(self, view: View) -> bool:
+        """Whether the tag `unfit-KEY` would make an older candidate take over from this member.
+
+        Only 0.3.0 reads the tag. A candidate of 0.2.0 would go on electing this member, while this
+        member left the resource to it.
+        """
+        releases = {self.release_of(name) for name in view.order}
+        return Release.V0_3 in releases and Release.V0_2 not in releases

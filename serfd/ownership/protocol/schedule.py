@@ -1,0 +1,62 @@
+"""`Schedule`: when a member repeats its ballot, and which voters get it."""
+
+import math
+
+from serfd.ownership.protocol.knowledge import Knowledge
+from serfd.ownership.protocol.values import RENEWALS, REQUESTING, STEPS, Phase
+from serfd.wire.ballots import Vote
+
+SLOW_STEPS = 3
+"""Steps between two ballots of a member that has been waiting for a whole term."""
+
+
+class Schedule:
+    """Keeps a standby quiet, and repeats the end of a request until each voter has confirmed it."""
+
+    def __init__(self, known: Knowledge) -> None:
+        self._known = known
+        self.requested: dict[str, float] = {}
+        """The other voters that may keep a request of this session, and until when."""
+        self._surveyed_at = -math.inf
+        """When a ballot last went to all voters."""
+        self._surveyed: tuple[str, ...] = ()
+        """The voters at that time."""
+
+    def forget_expired(self) -> None:
+        """Stop waiting for the voters whose requests have expired."""
+        now = self._known.now
+        self.requested = {name: until for name, until in self.requested.items() if until > now}
+
+    def note_vote(self, vote: Vote) -> None:
+        """A vote on a ballot of this round that requests nothing confirms the end of a request."""
+        if not vote.ballot.duration and vote.ballot.number >= self._known.first:
+            self.requested.pop(vote.voter, None)
+
+    def address(self, phase: Phase, duration: float) -> list[str]:
+        """Return the other members that get a new ballot, and record that they have it."""
+        known, now, voters = self._known, self._known.now, self._known.view.voters
+        if phase is Phase.STANDBY:
+            asks_all = now >= self._surveyed_at + known.terms.survey or voters != self._surveyed
+        else:
+            asks_all = phase is not Phase.IDLE
+        others = []
+        if asks_all:
+            others = [name for name in voters if name != known.name]
+            self._surveyed_at, self._surveyed = now, voters
+        if phase not in REQUESTING:
+            return others + [name for name in self.requested if name not in others]
+        for name in others:
+            self.requested[name] = max(now + duration, self.requested.get(name, now))
+        return others
+
+    def next_ballot(self, phase: Phase, *, is_calm: bool) -> float:
+        """Return when a ballot is due if nothing changes. A calm holder renews less often."""
+        known, terms = self._known, self._known.terms
+        if phase is Phase.HOLDING:
+            return known.sent_at + terms.term / (RENEWALS if is_calm else STEPS)
+        if phase is Phase.STANDBY and not self.requested:
+            return self._surveyed_at + terms.survey
+        if phase is Phase.IDLE and not self.requested:
+            return math.inf
+        is_slow = known.sent_at > known.since + terms.term
+        return known.sent_at + (SLOW_STEPS * terms.step if is_slow else terms.step)

@@ -1,0 +1,180 @@
+"""`Session`: one plugin's lease on one resource, from the plugin's start to its stop.
+
+It turns what the lease's users, membership, the operator and the voters say into inputs of
+`LeaseState`, and decides when the users are told of a change. `Lease` runs it on an agent, and
+`tests/lease_search` on the machines of the search.
+"""
+
+import math
+from collections.abc import Collection
+from enum import Enum, auto
+
+from msgspec.structs import replace
+
+from serfd.ownership.protocol.overrides import Overrides
+from serfd.ownership.protocol.state import LeaseState
+from serfd.ownership.protocol.values import Phase, Terms, View, Work
+from serfd.wire.ballots import Ballot, Release, Vote
+
+FAIL_AFTER_SHARE = 0.85
+"""Of `fail_after`, the longest term: the request then expires as the failure becomes known."""
+
+
+class Change(Enum):
+    """Why the users of a lease must look at it again."""
+
+    DECIDED = auto()
+    """The lease is won, confirmed or given up; or it turns out not to be this member's."""
+    LOST = auto()
+    """This member wants to go on holding, but the voters have not renewed the lease."""
+
+
+class Session:
+    """A *step* is `advance`, then `take_change`, then `ballots`.
+
+    From the first `set_members` on, take one at `state.due` and after each input, unless the input
+    returns false.
+    """
+
+    def __init__(
+        self, name: str, key: bytes, number: int, terms: Terms, witnesses: Collection[str] = ()
+    ) -> None:
+        self.state = LeaseState(name, key, number, terms)
+        self.overrides = Overrides(self.state)
+        self.term = terms.term
+        """As it is configured; `fail_after` may shorten the one in effect."""
+        self.witnesses = witnesses
+        self.members = View()
+        """What membership says; the state gets it as the overrides have changed it."""
+        self.is_urgent = False
+        """Whether the next step sends a ballot even if none is due."""
+        self._work: dict[object, Work] = {}
+        self._stuck_until: dict[object, float] = {}
+        self._has_acted: dict[object, bool] = {}
+        self._is_superseded = False
+        self._told: bool | None = None
+        """Whether the users were last told that the lease is held; None before they are told."""
+        self._decided_by = math.inf
+        """When the users are told at the latest."""
+        self._doubted_at = math.inf
+        """A user waits for the grant of a ballot that is sent after this time."""
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether the first votes are still awaited."""
+        return self._told is None
+
+    def is_held(self, now: float) -> bool:
+        """Whether this member may run the resource, even if a step is overdue."""
+        return self.state.phase is Phase.HOLDING and now < self.state.expiry
+
+    def is_confirmed(self, now: float, since: float) -> bool:
+        """Whether this member holds, and the voters have granted a ballot sent since then."""
+        return self.is_held(now) and self.state.is_confirmed(since)
+
+    # Inputs.
+
+    def use(
+        self, now: float, user: object, *, is_running: bool, is_starting: bool, stuck_for: float
+    ) -> bool:
+        """Record what one user does with the resource; the request covers all users."""
+        state, before = self.state, (self.state.work, self.state.stuck_until)
+        self._work[user] = Work.STARTING if is_starting else Work(is_running)
+        self._stuck_until[user] = now + stuck_for if stuck_for else -math.inf
+        state.work = max(self._work.values())
+        state.stuck_until = -math.inf if self._is_superseded else max(self._stuck_until.values())
+        return (state.work, state.stuck_until) != before
+
+    def set_acted(self, user: object, *, has_acted: bool) -> bool:
+        """Record whether a user has ever started or stopped the resource with success."""
+        self._has_acted[user], before = has_acted, self.state.knows_resource
+        self.state.knows_resource = all(self._has_acted.values())
+        return self.state.knows_resource is not before
+
+    def doubt(self, since: float) -> bool:
+        """Ask the voters at once, and report a change when `is_confirmed` holds for this time."""
+        if since == self._doubted_at:
+            return False
+        self._doubted_at, self.is_urgent = since, True
+        return True
+
+    def set_members(self, now: float, view: View) -> None:
+        """Take over what membership says."""
+        self.state.known.view = self.members = view
+        self._decided_by = min(self._decided_by, now + self.term / 2)
+
+    def set_drained(self, now: float, *, is_drained: bool) -> bool:
+        """Start or stop handing the resource to other candidates."""
+        if is_drained is self.overrides.is_drained:
+            return False
+        self.overrides.drained_at, self.is_urgent = now if is_drained else math.inf, True
+        return True
+
+    def choose(self, now: float, seconds: float) -> None:
+        """Ask the holder for the resource, for so many seconds at most."""
+        self.is_urgent |= not self.overrides.is_chosen(now)
+        self.overrides.choose(now + seconds)
+
+    def voted(self, now: float, vote: Vote) -> bool:
+        """Take in a vote, or news from this node's own voter."""
+        # A witness must know leases: a plain ack would grant the requests of both n1 and n2.
+        if vote.voter in self.witnesses and vote.release is Release.V0_2:
+            return False
+        if vote.voter == self.state.known.name:
+            self._note_own_vote(now, vote)
+        if vote.ballot.number:
+            self.state.known.view = self.overrides.apply(now, self.members)
+            self.state.voted(now, vote)
+        return True
+
+    def _note_own_vote(self, now: float, vote: Vote) -> None:
+        state, chosen = self.state, vote.local.chosen
+        self.is_urgent |= chosen != self.overrides.chosen(now)
+        self.overrides.note_chosen(now, chosen)
+        # A holder answers each ballot of a move's target with one of its own. n1 may have asked n2
+        # before a quorum had answered n2, and must not wait for a step to ask again.
+        is_news_of_move = not vote.ballot.number and chosen not in ("", state.known.name)
+        self.is_urgent |= is_news_of_move and state.phase is Phase.HOLDING
+        # A failed stop no longer counts once a later session on this node has acted. n1 is
+        # reloaded, `lost` fails, and the new session starts and stops the resource: n2 may start.
+        if vote.local.is_superseded and state.known.view.is_closed:
+            self._is_superseded, state.stuck_until = True, -math.inf
+
+    # A step.
+
+    def advance(self, now: float, fail_after: float = math.inf) -> None:
+        """Make the transitions that are due."""
+        state, known = self.state, self.state.known
+        if (term := min(self.term, FAIL_AFTER_SHARE * fail_after)) != known.terms.term:
+            known.terms = known.terms._replace(term=term)
+        known.view = self.overrides.apply(now, self.members)
+        state.advance(now)
+        self.overrides.note_phase(now)
+        state.older.note_unleased(state.unleased_holder)
+
+    def take_change(self, now: float) -> Change | None:
+        """Return what the users must be told now, if anything. They answer with `use`."""
+        state, was_held = self.state, self._told
+        is_held = state.phase is Phase.HOLDING
+        if self.is_confirmed(now, self._doubted_at):
+            self._doubted_at = math.inf
+        elif is_held is was_held or (was_held is None and self._may_win_soon(now)):
+            return None
+        self._told = is_held
+        return Change.LOST if was_held and not is_held and state.is_wanted else Change.DECIDED
+
+    def ballots(self, now: float) -> list[tuple[list[str], Ballot]]:
+        """Return what to send now, and to whom; set `state.due`."""
+        is_urgent, self.is_urgent = self.is_urgent, False
+        ballots = self.state.ballots(is_urgent=is_urgent)
+        if not self.overrides.is_chosen(now):
+            return ballots
+        term = float(self.state.known.terms.term)
+        return [(voters, replace(ballot, chosen_for=term)) for voters, ballot in ballots]
+
+    def _may_win_soon(self, now: float) -> bool:
+        """What may run here from before the start is not stopped only to be started again."""
+        state = self.state
+        if state.phase is Phase.HOLDING or now >= self._decided_by or not state.is_wanted:
+            return False
+        return state.is_involved() and state.known.view.may_begin and not state.rivals

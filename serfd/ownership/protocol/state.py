@@ -1,0 +1,403 @@
+"""`LeaseState`: the phases of one member's lease, and the ballots that it sends in each.
+
+`TRANSITIONS`, at the end of the file, lists every change of phase. Its conditions ask the other
+parts of this package; `grants` has the argument that only one member holds.
+"""
+
+import math
+from collections.abc import Callable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from serfd.ownership.protocol.ends import count_reported_ends, ends_of_leftovers, missed_ends
+from serfd.ownership.protocol.grants import Grants, may_begin, request_duration, would_know_holder
+from serfd.ownership.protocol.knowledge import Heard, Knowledge
+from serfd.ownership.protocol.no_quorum import NoQuorum
+from serfd.ownership.protocol.older_releases import OlderReleases, holder_in
+from serfd.ownership.protocol.schedule import Schedule
+from serfd.ownership.protocol.succession import Succession
+from serfd.ownership.protocol.values import REQUESTING, Phase, Terms, Work
+from serfd.ownership.protocol.watermark import Watermark
+from serfd.wire.ballots import ANY_MARK, RIVALS_MAX, Ballot, Ended, LocalRole, Release, Role, Vote
+
+
+class _Occasion(NamedTuple):
+    """What a ballot was sent for. When any of it changes, the next ballot is sent at once."""
+
+    round: int
+    phase: Phase
+    work: Work
+    stuck_until: float
+    role: Role
+    mark: int
+    term: float
+    voters: tuple[str, ...]
+    ends_reported: int
+    """For the rival that the member awaits; its own voter must hear of each."""
+    has_leftovers: bool
+    was_too_early: bool
+
+
+class LeaseState:
+    """After each input, and at `due`: call `advance`, act on `phase`, and send the `ballots`."""
+
+    def __init__(self, name: str, key: bytes, session: int, terms: Terms) -> None:
+        self._key, self._session = key, session
+        self.known = Knowledge(name, terms)
+        """Its `terms` and `view` are inputs."""
+        self.work = Work.NONE
+        """An input: what this member does with the resource."""
+        self.stuck_until = -math.inf
+        """An input: until when a stop that has failed counts as running."""
+        self.knows_resource = False
+        """An input: whether this member has started or stopped the resource, and so knows what
+        runs on its machine."""
+        self.phase = Phase.IDLE
+        self.due = math.inf
+        self.grants = Grants()
+        self.watermark = Watermark()
+        self.older = OlderReleases(self.known)
+        self._succession = Succession(self.known)
+        self._no_quorum = NoQuorum(self.known, self._succession)
+        self._schedule = Schedule(self.known)
+        self._occasion: _Occasion | None = None
+        self._has_held = False
+        """Whether the current work began under the lease."""
+
+    # Inputs.
+
+    def voted(self, now: float, vote: Vote) -> None:
+        """Take in a vote that has arrived."""
+        self.advance(now)  # a lease that has expired is not renewed by a vote that was waiting
+        known = self.known
+        if vote.voter == known.name:
+            known.note_own_vote(vote)
+        self.watermark.note_vote(vote)
+        self.older.note_vote(vote)
+        if vote.local.given_back_by and self.phase not in REQUESTING:
+            self._succession.note_given_back(vote.local.given_back_by)
+            self._begin_round()  # the votes so far name the holder
+        else:
+            self._succession.note_holder_in(vote)
+        sent = self.grants.sent.get(vote.ballot.number)
+        if sent is not None and not known.is_overtaken(vote):
+            self._schedule.note_vote(vote)
+            if vote.voter in known.view.voters:
+                known.heard[vote.voter] = Heard(vote, sent.at)
+
+    def advance(self, now: float) -> None:
+        """Make the transitions that are due."""
+        self.known.now = now
+        if self.phase in REQUESTING:
+            self._count_grants()
+        if self.is_involved() and self.known.view.may_begin:
+            self._succession.note_able()
+        if self.phase is Phase.HOLDING and self.known.has_slept:
+            self._no_quorum.woke_at = now
+        while (phase := self._next_phase()) is not None:
+            self._enter(phase)
+
+    def ballots(self, *, is_urgent: bool = False) -> list[tuple[list[str], Ballot]]:
+        """Return what to send now, and to whom; set `due`."""
+        self._schedule.forget_expired()
+        occasion = self._present_occasion()
+        has_begun = self.phase is not Phase.IDLE or self.known.number > 0
+        is_due = is_urgent or self.known.now >= self._next_ballot()
+        ballots = []
+        if is_due or (has_begun and occasion != self._occasion):
+            self._occasion = occasion
+            ballots = self._new_ballots()
+        self.due = min(self._next_ballot(), self._next_transition())
+        return ballots
+
+    # Conclusions.
+
+    @property
+    def rivals(self) -> list[str]:
+        """The members whose requests come before this one's."""
+        known = self.known
+        votes = [vote for name, vote in known.votes.items() if known.is_fresh(name)]
+        rivals = [name for vote in votes for name in known.rivals_in(vote)]
+        if self._was_too_early():  # that vote is no grant, but no reason to give up either
+            rivals = [name for name in rivals if name != self._succession.last_holder]
+        return known.own_rivals() or rivals
+
+    @property
+    def holder(self) -> str:
+        """The member that holds the lease, for all that this one knows; empty if nobody does."""
+        known = self.known
+        if self.phase is Phase.HOLDING:
+            return known.name
+        if known.own is not None and known.own_rivals():
+            return known.own.holder
+        for name, vote in known.votes.items():
+            if known.is_fresh(name) and (rivals := known.rivals_in(vote)):
+                return holder_in(vote, rivals[0])
+        return ""
+
+    @property
+    def unleased_holder(self) -> str:
+        """The member of 0.2.0 that probably runs the resource, if any."""
+        name = self.older.left_to if self.phase is Phase.LOOKING and not self.rivals else ""
+        return name if name and self.older.release_of(name) is Release.V0_2 else ""
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether this member would hold if it could."""
+        succession = self._succession
+        gives_way = succession.is_asked() or succession.has_fit_rival() or self.older.left_to
+        return self._is_candidate() and not gives_way
+
+    @property
+    def expiry(self) -> float:
+        """When a holder must let go unless more votes arrive."""
+        return self.grants.last.until if self.known.terms.quorum else math.inf
+
+    def is_confirmed(self, since: float) -> bool:
+        """Whether the voters have granted a ballot that was sent since then, and to no other."""
+        if self.grants.last.at < since:
+            return False
+        return bool(self.known.terms.quorum) or not self._no_quorum.is_replaced()
+
+    # The conditions of `TRANSITIONS`.
+
+    def is_involved(self) -> bool:
+        """Whether this member is a voter, and its plugin runs."""
+        return self.known.name in self.known.view.voters and not self.known.view.is_closed
+
+    def is_uninvolved(self) -> bool:
+        """Whether this member is no voter, or its plugin has stopped."""
+        return not self.is_involved()
+
+    def has_overslept(self) -> bool:
+        """Whether the process did not run for a term, so the voters had no chance to answer."""
+        return self.known.number >= self.known.first and self.known.has_slept
+
+    def sees_request(self) -> bool:
+        """Whether this node's voter has another member's request, and still hears from it."""
+        return bool(self.known.own_rivals()) and self.known.now < self.known.overdue_at
+
+    def sees_no_request(self) -> bool:
+        """Whether this node's voter has no request of another member, or only an overdue one.
+
+        Other voters may know that an overdue request is over. n1 is starting, so its request is
+        long, when it loses its link to n2. It shortens the request with n3, and crashes.
+        """
+        return not self.sees_request()
+
+    def should_start_asking(self) -> bool:
+        """Whether this member has a better right to the resource than the holder."""
+        rivals, name = self.known.own_rivals(), self.known.name
+        return bool(rivals) and self._may_take() and self._succession.may_replace(name, rivals[0])
+
+    def should_stop_asking(self) -> bool:
+        """Whether this member no longer has a better right to the resource than the holder."""
+        return not self.should_start_asking()
+
+    def is_successor(self) -> bool:
+        """Whether the holder has just given the lease back, and no other candidate comes first."""
+        own = self.known.own
+        if own is None or not own.local.given_back_by or self.known.own_rivals():
+            return False
+        return self._may_take() and not self._succession.place()
+
+    def is_next(self) -> bool:
+        """Whether the lease has been free for so long that no better candidate is going to bid."""
+        return self.known.now >= self._succession.bid_time()
+
+    def is_free(self) -> bool:
+        """Whether this member wants the resource, and the votes show that nobody else has it."""
+        known = self.known
+        if not self._may_take() or self.rivals:
+            return False
+        is_granted = may_begin(known.counted(known.answering), known.terms, known.left_ago)
+        return is_granted and not self._no_quorum.awaits_vote()
+
+    def has_failed_to_win(self) -> bool:
+        """Whether a rival was first, too few voters answer, or this member has ceased to want."""
+        is_late = self.known.now > self.known.since + self.known.terms.term / 2
+        return is_late or bool(self.rivals) or not self._may_take()
+
+    def must_let_go(self) -> bool:
+        """Whether this member is no candidate any more, or must leave the resource to another."""
+        return not self.is_wanted
+
+    def has_expired(self) -> bool:
+        """Whether no quorum has granted a ballot of the last term."""
+        return self.known.now >= self.expiry
+
+    def is_outvoted(self) -> bool:
+        """Whether there are two holders for lack of a majority, and this one gives way."""
+        return self._no_quorum.is_outvoted()
+
+    def has_stopped(self) -> bool:
+        """Whether nothing that began under the lease is running any more."""
+        return not (self._has_held and (self.work or self.known.now < self.stuck_until))
+
+    # Phases.
+
+    def _count_grants(self) -> None:
+        known = self.known
+        if known.terms.quorum:
+            self.grants.count(known.counted(known.votes.values()), known.terms.quorum)
+        else:
+            self.grants.clear()  # what a member has granted itself while alone proves nothing later
+            self.grants.count(self._no_quorum.confirmations(), 1)
+
+    def _next_phase(self) -> Phase | None:
+        if self.phase is Phase.LOOKING:
+            self._succession.note_free(is_free=self.is_free())
+        for phases, condition, then in TRANSITIONS:
+            if self.phase in phases and condition(self):
+                return then
+        return None
+
+    def _enter(self, phase: Phase) -> None:
+        if self.phase is Phase.BIDDING and (rivals := self.rivals):
+            self._succession.note_collision(min(rivals))
+        self.phase = phase
+        if phase is Phase.HOLDING:  # the round goes on: the votes on the bid are the first grants
+            self._has_held, self._no_quorum.woke_at = True, -math.inf
+            self._succession.note_won()
+            return
+        self.watermark.withdraw_announcement()
+        if phase not in REQUESTING:
+            self._has_held = False
+        self._begin_round()
+
+    def _begin_round(self) -> None:
+        self.known.begin_round()
+        self._succession.note_free(is_free=False)
+        self.grants.clear()
+
+    def _next_transition(self) -> float:
+        """Return when time alone changes the phase, unless a ballot is due before."""
+        known = self.known
+        match self.phase:
+            case Phase.HOLDING:
+                return self.expiry
+            case Phase.LOOKING:
+                return known.own_until if known.own_rivals() else self._succession.bid_time()
+            case Phase.STANDBY | Phase.ASKING:
+                return min(known.own_until, known.overdue_at)
+            case Phase.STOPPING if known.now < self.stuck_until:
+                return self.stuck_until
+            case _:
+                return math.inf
+
+    def _is_candidate(self) -> bool:
+        return self.known.name in self.known.view.order and not self.known.view.is_closed
+
+    def _may_take(self) -> bool:
+        return self.known.view.may_begin and self.is_wanted
+
+    def _was_too_early(self) -> bool:
+        return self.phase is Phase.BIDDING and self._succession.has_overtaken_give_back()
+
+    # Ballots.
+
+    def _present_occasion(self) -> _Occasion:
+        known = self.known
+        return _Occasion(
+            round=known.first,
+            phase=self.phase,
+            work=self.work,
+            stuck_until=self.stuck_until,
+            role=self._role(),
+            mark=self.watermark.mark,
+            term=known.terms.term,
+            voters=known.view.voters,
+            ends_reported=count_reported_ends(known) if self._awaited() else 0,
+            has_leftovers=bool(self._ends_of_leftovers()),
+            was_too_early=self._was_too_early(),
+        )
+
+    def _next_ballot(self) -> float:
+        is_granted = self.phase is Phase.HOLDING and self.grants.last.at >= self.known.sent_at
+        is_calm = is_granted and not self._succession.expects_asker()
+        return self._schedule.next_ballot(self.phase, is_calm=is_calm)
+
+    def _new_ballots(self) -> list[tuple[list[str], Ballot]]:
+        known, watermark, duration = self.known, self.watermark, self._duration()
+        known.note_ballot()
+        self.grants.note_ballot(known.now, known.number, known.terms.term)
+        self.older.forget_former_voters()
+        ballot = Ballot(
+            self._key,
+            self._session,
+            known.number,
+            duration,
+            mark=watermark.mark,
+            mark_max=watermark.limit if duration else ANY_MARK,
+            is_holding=self.phase is Phase.HOLDING,
+            mark_since=watermark.since,
+            ended=(*missed_ends(known), *self._ends_of_leftovers())[:RIVALS_MAX],
+            waits_for=self._awaited().encode("utf-8", "surrogateescape"),
+            announced=watermark.announced,
+        )
+        own = [known.name], replace(ballot, local_role=self._local_role())
+        others = self._schedule.address(self.phase, duration)
+        if not self._schedule.requested:
+            # Only a holder spreads its watermark: that of a standby may come from a wrong clock.
+            ballot = replace(ballot, mark=0, mark_since=0)
+        return [own, (others, ballot)] if others else [own]
+
+    def _duration(self) -> float:
+        """Return for how long the voters are to keep the request."""
+        if self.phase not in REQUESTING:
+            return 0.0
+        stuck = self.stuck_until - self.known.now
+        if not self.known.terms.quorum:
+            return max(self._no_quorum.request_duration(), stuck)
+        may_be_starting = self.phase is Phase.BIDDING or self.work is Work.STARTING
+        return max(request_duration(self.known.terms, may_be_starting=may_be_starting), stuck)
+
+    def _role(self) -> Role:
+        known = self.known
+        is_asking = self.phase is Phase.ASKING
+        if is_asking and would_know_holder(known.answering, known.terms, known.left_ago):
+            return Role.ASKING
+        return Role.CANDIDATE if self._is_candidate() else Role.VOTER
+
+    def _local_role(self) -> LocalRole:
+        role, terms = self._role(), self.known.terms
+        if role is Role.ASKING:
+            lasts = terms.term / 2
+        elif self.phase is Phase.IDLE or self.phase in REQUESTING:
+            lasts = terms.term
+        else:
+            lasts = 3 * max(terms.survey, terms.term)
+        is_in_charge = self.knows_resource and not self.known.view.is_closed
+        return LocalRole(role, terms.digest, lasts, is_in_charge)
+
+    def _awaited(self) -> str:
+        """Return the rival whose request only other voters can show to be over, if any."""
+        return next(iter(self.known.own_rivals()), "") if self.phase is Phase.LOOKING else ""
+
+    def _ends_of_leftovers(self) -> tuple[Ended, ...]:
+        """What an earlier session has failed to stop may run until this one has acted."""
+        return ends_of_leftovers(self.known) if self.knows_resource else ()
+
+
+_WAITING = (Phase.STANDBY, Phase.ASKING)
+
+TRANSITIONS: tuple[tuple[tuple[Phase, ...], Callable[[LeaseState], bool], Phase], ...] = (
+    # In these phases, if this is true, then. The first row that applies is taken, until none does.
+    ((Phase.IDLE,), LeaseState.is_involved, Phase.LOOKING),
+    ((Phase.LOOKING, *_WAITING), LeaseState.is_uninvolved, Phase.IDLE),
+    ((Phase.LOOKING,), LeaseState.has_overslept, Phase.LOOKING),
+    ((Phase.LOOKING,), LeaseState.sees_request, Phase.STANDBY),
+    ((Phase.LOOKING,), LeaseState.is_next, Phase.BIDDING),
+    (_WAITING, LeaseState.is_successor, Phase.BIDDING),
+    (_WAITING, LeaseState.sees_no_request, Phase.LOOKING),
+    ((Phase.STANDBY,), LeaseState.should_start_asking, Phase.ASKING),
+    ((Phase.ASKING,), LeaseState.should_stop_asking, Phase.STANDBY),
+    ((Phase.BIDDING,), LeaseState.has_failed_to_win, Phase.STOPPING),
+    ((Phase.BIDDING,), LeaseState.is_free, Phase.HOLDING),
+    ((Phase.HOLDING,), LeaseState.must_let_go, Phase.STOPPING),
+    ((Phase.HOLDING,), LeaseState.has_expired, Phase.STOPPING),
+    ((Phase.HOLDING,), LeaseState.is_outvoted, Phase.STOPPING),
+    ((Phase.STOPPING,), LeaseState.has_stopped, Phase.LOOKING),
+    ((Phase.STOPPING,), LeaseState.is_free, Phase.BIDDING),
+)

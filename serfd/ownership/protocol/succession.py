@@ -1,0 +1,155 @@
+"""`Succession`: who bids for a free lease and when, and who may ask a holder for it.
+
+A mistake here makes a failover slow. It cannot make two members hold.
+"""
+
+import math
+
+from serfd.limits import Backoff
+from serfd.ownership.protocol.knowledge import Knowledge
+from serfd.ownership.protocol.values import STEPS
+from serfd.wire.ballots import Role, Vote
+
+PLACES_MAX = 3
+"""Steps for which a candidate lets others go first."""
+
+
+class Succession:
+    """Remembers the last holder and this member's failed bids, and gives it its place in line."""
+
+    def __init__(self, known: Knowledge) -> None:
+        self._known = known
+        self.last_holder = ""
+        """The last other member that held; empty once this one has held."""
+        self.given_back_at = -math.inf
+        """When `last_holder` gave the lease back."""
+        self._able_since = math.inf
+        """When this member could first have taken the resource."""
+        self._free_since = math.inf
+        self._collisions = 0
+        """The bids that a rival's request has defeated since somebody last held."""
+        self._collided_with = ""
+
+    # What has happened.
+
+    def note_able(self) -> None:
+        """This member votes, and trusts its list of members."""
+        self._able_since = min(self._able_since, self._known.now)
+
+    def note_free(self, *, is_free: bool) -> None:
+        """Record whether the lease seems to be free; the wait for a bid counts from then."""
+        self._free_since = min(self._free_since, self._known.now) if is_free else math.inf
+
+    def note_given_back(self, holder: str) -> None:
+        """A holder has stopped, and has ended its request."""
+        self.last_holder, self.given_back_at = holder, self._known.now
+
+    def note_holder_in(self, vote: Vote) -> None:
+        """Remember the holder that a vote names, unless it is known to have stopped since."""
+        if vote.holder and (vote.voter == self._known.name or not self._is_outdated(vote)):
+            self.last_holder, self.given_back_at = vote.holder, -math.inf
+            self._collisions = 0
+
+    def note_collision(self, rival: str) -> None:
+        """A rival's request has defeated this member's bid."""
+        self._collisions, self._collided_with = min(self._collisions + 1, STEPS), rival
+
+    def note_won(self) -> None:
+        """This member has begun to hold."""
+        self.last_holder, self.given_back_at, self._collisions = "", -math.inf, 0
+
+    # Handovers.
+
+    def may_replace(self, name: str, holder: str) -> bool:
+        """Whether a candidate may ask a holder for the resource; both of them check this."""
+        view, is_sticky = self._known.view, self._known.terms.is_sticky
+        if name == holder:
+            return False
+        if holder in view.unfit and name in view.order and name not in view.unfit:
+            return True
+        return name == view.chosen or (not is_sticky and view.outranks(name, holder))
+
+    def is_asked(self) -> bool:
+        """Whether a candidate that may replace this member asks for the resource."""
+        known = self._known
+        return any(
+            heard.vote.role is Role.ASKING
+            and known.is_fresh(name)
+            and self.may_replace(name, known.name)
+            for name, heard in known.heard.items()
+        )
+
+    def expects_asker(self) -> bool:
+        """Whether a candidate may replace this member, and will soon ask for the resource."""
+        return any(
+            vote.role is Role.CANDIDATE and self.may_replace(name, self._known.name)
+            for name, vote in self._known.votes.items()
+        )
+
+    def has_fit_rival(self) -> bool:
+        """Whether this member is unfit, and another candidate is not.
+
+        An unfit holder does not wait to be asked. Say n1 holds without a quorum and loses its link:
+        n2 takes the address, and n1 would never hear of it.
+        """
+        view, heard = self._known.view, self._known.heard
+        return self._known.name in view.unfit and any(
+            name not in heard or heard[name].vote.role not in (Role.VOTER, Role.STRANGER)
+            for name in view.order
+            if name not in view.unfit
+        )
+
+    # Bids.
+
+    def place(self) -> int:
+        """Return how many members may be about to bid, and should do so before this one."""
+        known = self._known
+        if self._collisions:
+            # After a collision the names decide: the two bidders disagree about the order, but each
+            # has learned the other's name from the refusal.
+            return 1 if self._collided_with < known.name else 0
+        # A candidate that has never answered may run 0.2.0, and hold without a request.
+        is_known = {known.name, self.last_holder, *known.heard}.issuperset(known.view.order)
+        return min(len(self._better()) + (0 if is_known else 1), PLACES_MAX)
+
+    def bid_time(self) -> float:
+        """Return when this member bids if the lease stays free: one step later for each place."""
+        view, terms = self._known.view, self._known.terms
+        if self._free_since == math.inf:
+            return math.inf
+        if view.is_reserved and not self._collisions:
+            return self._free_since
+        # The step grows with each collision, because packets may take longer than it.
+        step = Backoff(terms.step, terms.term / 2).pause(self._collisions + 1)
+        at = self._free_since + self.place() * step
+        # When a cluster starts, a better candidate gets a term to become ready. Otherwise n2, which
+        # is up a second before n1, would take the resource only to hand it over.
+        if self._known.name not in view.settled and not self.last_holder and self._better():
+            return max(at, self._able_since + terms.term)
+        return at
+
+    def has_overtaken_give_back(self) -> bool:
+        """Whether a voter has refused this round's bid for a holder that has given the lease back.
+
+        Such a refusal is no defeat, and the bid is repeated at once. n1 gives the lease back, n2
+        bids, and its ballot reaches n3 before n1's does. If n1 has crashed lately, n2 needs n3.
+        """
+        known = self._known
+        if known.since >= self.given_back_at + known.terms.step:
+            return False
+        return any(self.last_holder in vote.rivals for vote in known.votes.values())
+
+    def _better(self) -> list[str]:
+        """Return the candidates before this one, without those that seem to be out."""
+        votes = self._known.votes
+        return [
+            name
+            for name in self._known.view.before(self._known.name)
+            if (votes[name].role is not Role.VOTER if name in votes else name != self.last_holder)
+        ]
+
+    def _is_outdated(self, vote: Vote) -> bool:
+        known = self._known
+        is_just_back = known.now < self.given_back_at + known.terms.step
+        is_overtaken = is_just_back and vote.holder == self.last_holder
+        return is_overtaken or vote.ballot.number < known.first

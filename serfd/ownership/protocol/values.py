@@ -1,0 +1,112 @@
+"""The values that all parts of a lease share: its settings, its members and its phases."""
+
+from collections.abc import Container
+from enum import Enum, IntEnum, auto
+from typing import NamedTuple
+
+RENEWALS = 4
+"""Ballots per term while a holder's voters answer."""
+STEPS = 16
+"""Ballots per term while something is about to change."""
+STEP_MAX = 0.25
+"""Seconds between two such ballots, however long the term is."""
+
+
+class Phase(Enum):
+    """Where a member stands with one resource."""
+
+    IDLE = auto()
+    """The member is none of the resource's voters, or its plugin has stopped."""
+    STANDBY = auto()
+    """The member's own voter has another member's request, and will say when that ends."""
+    ASKING = auto()
+    """Another member has a request, and this one should replace it. Its votes ask for a handover
+    while a quorum answers it."""
+    LOOKING = auto()
+    """The member's own voter has no request, or an overdue one. The member asks the other voters
+    without making a request, so that it blocks nobody if it cannot hear the answers."""
+    BIDDING = auto()
+    """Nobody seemed to have a request, so the member has made one, and waits for the votes."""
+    HOLDING = auto()
+    """A quorum has granted the member's request within the last term: it may run the resource."""
+    STOPPING = auto()
+    """The right to run has ended, but the resource may still be running. The member renews its
+    request, so that nobody else starts."""
+
+
+REQUESTING = (Phase.BIDDING, Phase.HOLDING, Phase.STOPPING)
+"""The phases in which a member's ballots request the lease; in the others they only ask."""
+
+
+class Work(IntEnum):
+    """What a member does with the resource."""
+
+    NONE = 0
+    RUNNING = 1
+    """The member has the resource, or is stopping it."""
+    STARTING = 2
+    """The member is starting the resource, and can begin to stop it only afterwards."""
+
+
+class Terms(NamedTuple):
+    """The settings of a lease; times are in seconds."""
+
+    quorum: int
+    """Votes that a holder needs; with 0, only the absence of rivals counts."""
+    term: float
+    allowance: float
+    """How long stopping may take."""
+    start_max: float
+    """How long starting may take."""
+    memory: float
+    """How long the request of any holder lasts once its start has ended."""
+    members: int
+    """The number of voters of which the quorum is a majority."""
+    is_sticky: bool = False
+    digest: bytes = b""
+    """Of the settings on which all voters should agree."""
+    survey: float = 15.0
+    """How often a standby asks the other voters, to know their releases and settings."""
+
+    @property
+    def step(self) -> float:
+        """The time between two ballots while something is about to change."""
+        return min(self.term / STEPS, STEP_MAX)
+
+
+class View(NamedTuple):
+    """What membership says about a resource."""
+
+    voters: tuple[str, ...] = ()
+    order: tuple[str, ...] = ()
+    """The candidates, best one first. Each is a voter too."""
+    settled: Container[str] = ()
+    """The candidates that have been there for `settle`."""
+    unfit: Container[str] = ()
+    """The candidates that should hold only if nobody else can."""
+    unwell: Container[str] = ()
+    """The voters that only their health excludes. They may have nothing to do with the resource, so
+    their votes count only if they say that they are configured for it."""
+    failed: Container[str] = ()
+    departures: tuple[float, ...] = ()
+    """When each former voter that has left the cluster was last a voter."""
+    elected: str = ""
+    """The member that releases up to 0.3.0 would choose, by membership alone."""
+    has_joined: bool = True
+    """Whether this node has met the cluster, if there is one to meet."""
+    may_begin: bool = True
+    """Whether this node's list of members is good enough to take something."""
+    is_closed: bool = False
+    """Whether the plugin has finished with the resource."""
+    chosen: str = ""
+    """The candidate that a move has put first. Neither `settle` nor `sticky` holds it back."""
+    is_reserved: bool = False
+    """Whether a lease that this one replaces in a reload still keeps the others from bidding."""
+
+    def before(self, name: str) -> tuple[str, ...]:
+        """Return the candidates that come before a candidate."""
+        return self.order[: self.order.index(name)]
+
+    def outranks(self, name: str, other: str) -> bool:
+        """Whether `name` has settled, and comes before the candidate `other`."""
+        return other in self.order and name in self.settled and name in self.before(other)

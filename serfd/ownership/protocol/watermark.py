@@ -1,0 +1,38 @@
+"""`Watermark`: how far the holders of a job have got (docs/spec/leases.md, "The watermark").
+
+A mistake here loses or repeats an occurrence.
+"""
+
+from serfd.wire.ballots import Vote
+
+
+class Watermark:
+    """What one member knows of the watermark, and what its ballots say about it."""
+
+    def __init__(self) -> None:
+        self.mark = 0
+        """All work up to here is dealt with; 0 if nobody knows."""
+        self.since = 0
+        """Where a holder that knew no watermark began; `mark` says nothing about earlier work."""
+        self.limit = 0
+        """A higher watermark comes from a wrong clock."""
+        self.announced = 0
+        """The watermark of work that this member is about to begin, or has begun."""
+
+    def note_vote(self, vote: Vote) -> None:
+        """Take over a voter's watermark if it is higher, and can be right."""
+        if self.mark < vote.mark <= self.limit:
+            self.mark, self.since = vote.mark, min(vote.mark_since, vote.mark)
+
+    def raise_to(self, mark: int, *, limit: int, since: int) -> None:
+        """Raise the watermark, discarding any above `limit`. The first one begins at `since`."""
+        if not 0 < self.mark <= limit:
+            self.mark, self.since = 0, since if mark <= limit else 0
+            self.withdraw_announcement()
+        self.mark = max(self.mark, mark if mark <= limit else 0)
+        self.limit = limit
+
+    def withdraw_announcement(self) -> None:
+        """Let the next ballot say so if the announced work has not begun."""
+        if self.announced > self.mark:
+            self.announced = 0
