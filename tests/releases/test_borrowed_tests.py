@@ -1,0 +1,89 @@
+"""`make test-release`, with a small release of its own."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.releases.sources import ROOT
+
+pytestmark = pytest.mark.slow
+
+HELPER = """
+from serfd.agent.old_place import ANNOUNCEMENT_BURST, Mailbox, Vanished
+from serfd.old_package import stop_deadline
+
+class Derived(Vanished):
+    kinds: Vanished | None = Vanished(1).kind
+"""
+TESTS = """
+import pytest
+from tests.helper import ANNOUNCEMENT_BURST, Derived, Mailbox, Vanished, stop_deadline
+
+def test_moved():
+    assert len(Mailbox()) == 0 < stop_deadline.EXIT_TIME * ANNOUNCEMENT_BURST
+
+def test_gone():
+    Vanished()
+
+def test_derived():
+    Derived()
+
+def test_public():
+    from serfd.hooks import Mailbox
+
+@pytest.mark.parametrize("case", [1, 2])
+def test_listed(case):
+    assert False
+
+def test_listed_not():
+    pass
+"""
+LEFT_OUT = """
+takes_long = {}
+wrong_result = { "tests/test_old.py::test_listed" = "why", "tests/test_old.py::test_typo" = "why" }
+[uses_internals]
+"tests/test_internals.py" = "why"
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    (tmp_path / "conftest.py").symlink_to(ROOT / "tests/releases/borrowed_tests.py")
+    (tmp_path / "left_out.toml").write_text(LEFT_OUT)
+    (tmp_path / "tests").mkdir()
+    files = {"__init__": "", "helper": HELPER, "test_old": TESTS, "test_internals": "1 / 0"}
+    for name, text in files.items():
+        (tmp_path / f"tests/{name}.py").write_text(text)
+
+    def run():
+        return subprocess.run(
+            [sys.executable, "-m", "pytest", "-rA", "--tb=line"],
+            cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+            env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        ).stdout  # fmt: skip
+
+    return run
+
+
+def test_only_the_use_of_a_lost_name_fails_and_an_entry_that_matches_no_test(run):
+    output = run()
+    results = [line.split()[:2] for line in output.splitlines() if line[:6] in ("PASSED", "FAILED")]
+    assert {name.partition("::")[2]: result for result, name in results} == {
+        "test_moved": "PASSED", "test_listed_not": "PASSED", "test_gone": "FAILED",
+        "test_derived": "FAILED", "test_public": "FAILED", "left_out": "FAILED",
+    }, output  # fmt: skip
+    assert "nothing matches tests/test_old.py::test_typo\n" in output
+
+
+def test_an_entry_that_matches_no_file_is_an_error(run, tmp_path):
+    (tmp_path / "tests/test_internals.py").unlink()
+    assert "ERROR: left_out.toml: nothing matches tests/test_internals.py" in run()
+
+
+def test_another_serfd_is_refused(run, tmp_path):
+    (tmp_path / "serfd").mkdir()
+    (tmp_path / "serfd/__init__.py").touch()
+    (tmp_path / "serfd/package_files.py").write_text("bundled_plugins = lambda: 'plugins'")
+    assert f"ERROR: the tests would use {tmp_path}/serfd/package_files.py" in run()
