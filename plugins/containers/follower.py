@@ -167,6 +167,7 @@ class Follower:
             if (failure := ended[0]) is not None:
                 failure.raiseException()
         finally:
+            self._pause = succeed(result=False)  # the end of the stream must wake nobody now
             events.cancel()
             networks.cancel()
 

@@ -1,6 +1,7 @@
 """From running containers to the instances that they offer."""
 
 from collections.abc import Collection, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from serfd.hooks import ProvidedInstance
@@ -36,12 +37,11 @@ class Offer(NamedTuple):
         ):
             check = {"tcp": str(self.endpoint), "interval": "5s", "status": "passing"}
             table = {**table, "check": check}
+        lasting = partial(ProvidedInstance, keeps_maintenance=True, outlasts_restart=True)
         if not health:
-            return ProvidedInstance(table, keeps_maintenance=True)
+            return lasting(table)
         note = f"the container is {health}"
-        return ProvidedInstance(
-            table, "passing" if health == "healthy" else "critical", note, keeps_maintenance=True
-        )
+        return lasting(table, "passing" if health == "healthy" else "critical", note)
 
 
 def offers_of(

@@ -107,7 +107,9 @@ def _check(values: Mapping[str, str], endpoint: Endpoint) -> dict[str, Any]:
     for key in ("interval", "timeout"):
         if f"check_{key}" in values:
             check[key] = values[f"check_{key}"]
-    return check | {"failures": 1, "status": values.get("check_initial_status", "critical")}
+    if "check_initial_status" in values:  # only if given: it also counts after a restart of serfd
+        check["status"] = values["check_initial_status"]
+    return check | {"failures": 1}
 
 
 def _is_set(values: Mapping[str, str], key: str) -> bool:

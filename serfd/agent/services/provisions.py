@@ -1,7 +1,7 @@
 """`Provisions`: the instances that plugins provide, and which of them the node has room for.
 
-They mirror something else, such as the containers of a host, so they are never stored: after a
-restart their plugin provides them again.
+They mirror something else, such as the containers of a host, so after a restart their plugin
+provides them again. `LastProvisions` bridges the time until then.
 """
 
 from bisect import bisect_left
@@ -30,6 +30,9 @@ class ProvidedInstance(msgspec.Struct, frozen=True):
     """That check's output."""
     keeps_maintenance: bool = False
     """Whether its maintenance stays while it is gone, as for a container that is restarted."""
+    outlasts_restart: bool = False
+    """Whether it is announced right after a quick restart of serfd, until its plugin calls
+    `provide` again or a minute has passed. Its table is then stored, and must be JSON."""
 
 
 _Key: TypeAlias = tuple[str, str]
@@ -70,6 +73,12 @@ class Provisions:
         has_changed = (entries, awaited) != (self._entries, self.awaited)
         self._entries, self.awaited = entries, awaited
         return has_changed
+
+    def presume(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> None:
+        """Like `replace`, but not on the plugin's word: what is awaited of it stays so."""
+        awaited = self.awaited
+        self.replace(plugin, instances)
+        self.awaited = awaited
 
     def admit(self, others: Definitions) -> Definitions:
         """Return `others` together with the provided instances that fit beside them.
@@ -119,6 +128,14 @@ class Provisions:
     def returning(self) -> set[str]:
         """Return the admitted instances whose maintenance stays while they are gone."""
         return {key[1] for key in self._admitted if self._entries[key].provided.keeps_maintenance}
+
+    def outlasting_restart(self) -> dict[str, dict[str, ProvidedInstance]]:
+        """Return the admitted instances that outlast a restart, by plugin and id."""
+        found: dict[str, dict[str, ProvidedInstance]] = {}
+        for plugin, instance in self._admitted:
+            if (provided := self._entries[plugin, instance].provided).outlasts_restart:
+                found.setdefault(plugin, {})[instance] = provided
+        return found
 
     def plugins(self) -> set[str]:
         """Return the plugins that provide instances, or are expected to."""

@@ -15,10 +15,11 @@ from msgspec import Struct, to_builtins
 from twisted.internet.defer import Deferred, gatherResults
 
 from serfd.agent.running_node import RunningNode
-from serfd.agent.services import services_file
+from serfd.agent.services import last_health, last_provisions, services_file
 from serfd.agent.services.batched_call import BatchedCall
 from serfd.agent.services.check_owner import NodeCheckOwner, Record
 from serfd.agent.services.definitions import NODE, RATE_MAX, Definitions
+from serfd.agent.services.last_health import LastHealth
 from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_checks import NodeChecks
 from serfd.agent.services.node_health import MAINTENANCE, TAG, NodeHealth
@@ -32,7 +33,6 @@ from serfd.events import Event, MemberEvent, MemberEventKind, Query, Service
 from serfd.storage.state_file import StateFile
 
 if TYPE_CHECKING:
-    from serfd.agent.services.last_health import LastHealth
     from serfd.checks.rounds import Rounds
 
 T = TypeVar("T")
@@ -86,6 +86,7 @@ class Registry:
         self._configured = self._registered = self._all = Definitions()
         self._provisions = Provisions(self._check_room)
         self._state_dir: Path | None = None
+        self._last_provisions = self._opened_last_provisions()
         self._file = StateFile(None, dict, node.in_thread, node.reactor)
         self._announcement = BatchedCall(node.reactor, self._publish)
         self._rounds: Rounds | None = None
@@ -214,14 +215,13 @@ class Registry:
         """Replace all instances of a plugin, given by id; pass `agent.plugin`.
 
         An instance that is invalid, has the id of another or finds no room is left out, and
-        affects no other; the result has the reason for each. The instances are not stored, and
-        programs cannot change them. They stay until the plugin is removed from the configuration.
+        affects no other; the result has the reason for each. Programs cannot change the
+        instances. They stay until the plugin is removed from the configuration or serfd restarts;
+        see `ProvidedInstance.outlasts_restart`.
         """
         if self._provisions.replace(plugin, instances):
-            before = self._maintenance.stored()
-            self._take(self._configured, self._registered)
-            if before != self._maintenance.stored():
-                self._file.save_soon()
+            self._admit_provided()
+        self._last_provisions.provided(plugin)
         return self._provisions.refusals(plugin)
 
     def node_checks(self, plugin: str) -> NodeChecks:
@@ -359,6 +359,7 @@ class Registry:
         if (stored := self._file.load(services_file.from_json)) is not None:
             self._registered, maintenance, self._provisions.awaited = stored
             self._maintenance.resume(maintenance)
+        self._last_provisions = self._opened_last_provisions()
         if self._maintenance.ending():
             self._first_review = self._node.reactor.callLater(0, self._publish)
         self.prepare(tables)()
@@ -390,19 +391,29 @@ class Registry:
             stopped.append(self._rounds.stop())
         if self._last_health is not None:
             stopped.append(self._last_health.stop())
-        return gatherResults([self._file.stop(), *stopped])
+        return gatherResults([self._file.stop(), self._last_provisions.stop(), *stopped])
 
     # Steps.
 
     def _path(self, name: str) -> Path | None:
         return None if self._state_dir is None else self._state_dir / name
 
-    def _opened_last_health(self) -> "LastHealth":
+    def _opened_last_health(self) -> LastHealth:
         if self._last_health is None:
-            from serfd.agent.services.last_health import FILE, LastHealth
-
-            self._last_health = LastHealth(self._node, self._path(FILE))
+            self._last_health = LastHealth(self._node, self._path(last_health.FILE))
         return self._last_health
+
+    def _opened_last_provisions(self) -> last_provisions.LastProvisions:
+        path = self._path(last_provisions.FILE)
+        return last_provisions.LastProvisions(
+            self._node, path, self._provisions, self._admit_provided
+        )
+
+    def _admit_provided(self) -> None:
+        before = self._maintenance.stored()
+        self._take(self._configured, self._registered)
+        if before != self._maintenance.stored():
+            self._file.save_soon()
 
     def _stored(self) -> Any:
         plugins = self._provisions.owners(self._maintenance.withdrawals.by_instance())

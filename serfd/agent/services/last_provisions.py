@@ -1,0 +1,60 @@
+"""`LastProvisions`: what plugins had provided before a restart of serfd, until they do again.
+
+A plugin may need many seconds to learn its instances, and other members must not miss them
+meanwhile. They are trusted by the same rule as the checks' last results.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred, succeed
+
+from serfd.agent.running_node import RunningNode
+from serfd.agent.services.last_health import STOP_TIME_MAX, LastResults
+from serfd.agent.services.provisions import ProvidedInstance, Provisions
+
+FILE = "last-instances.json"
+
+
+class LastProvisions:
+    """Stores the instances with `outlasts_restart`, by plugin and id."""
+
+    def __init__(
+        self,
+        node: RunningNode,
+        path: Path | None,
+        provisions: Provisions,
+        admit: Callable[[], None],
+    ) -> None:
+        """Give `provisions` the earlier instances. `admit` is called when they have expired."""
+        self._provisions = provisions
+        self._admit = admit
+        self._results = LastResults(node, path, dict[str, ProvidedInstance])
+        earlier = self._results.earlier()
+        self._unconfirmed = set(earlier)
+        """The plugins that have not provided anything since the restart."""
+        self._is_used = bool(earlier)
+        self._expiry: Any = node.reactor.callLater(STOP_TIME_MAX, self._expire) if earlier else None
+        for plugin, instances in earlier.items():
+            provisions.presume(plugin, instances)
+        self._results.keep(earlier)
+
+    def provided(self, plugin: str) -> None:
+        """A plugin has provided its instances, and the node has admitted what it can."""
+        self._unconfirmed.discard(plugin)
+        lasting = self._provisions.outlasting_restart()
+        self._is_used |= bool(lasting)
+        self._results.keep(lasting)
+
+    def stop(self) -> Deferred[str]:
+        """Store the time, unless there never was anything to store; fires when that is done."""
+        if self._expiry is not None and self._expiry.active():
+            self._expiry.cancel()
+        return self._results.stop() if self._is_used else succeed("")
+
+    def _expire(self) -> None:
+        for plugin in sorted(self._unconfirmed):
+            self._provisions.presume(plugin, {})
+            self._admit()
+            self.provided(plugin)
