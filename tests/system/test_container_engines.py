@@ -1,12 +1,13 @@
 """The plugin `containers` where Docker and Podman differ, with the real ones."""
 
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
 
 from tests.system import docker, podman
-from tests.system.container_hosts import start_serfd
+from tests.system.container_hosts import kill_serfd, start_serfd
 from tests.system.hosts import switch as switch
 from tests.system.pages import Reader
 from tests.system.podman import IMAGE, SOCKET
@@ -51,7 +52,7 @@ def site(request, switch, tmp_path):
         yield Site(engine, reader)
 
 
-def test_an_instance_follows_pauses_networks_signals_and_a_stop(site):
+def test_an_instance_follows_pauses_networks_and_stops_and_outlasts_serfd(site):
     engine, address = site.engine, "10.9.0.1:8001"
     engine("network", "create", "shop")
     site.run("web", "-p=8001:80", "--network=shop", "--stop-signal=SIGQUIT", WEB)
@@ -77,6 +78,15 @@ def test_an_instance_follows_pauses_networks_signals_and_a_stop(site):
             engine("kill", "web")
     engine("start", "web")
     site.shows(address, "10.9.0.1:8002")
+
+    site.reader.see("$ grep -c 8001 state/last-instances.json\n1\n")
+    engine.service.send_signal(signal.SIGSTOP)
+    try:
+        kill_serfd(site.reader)
+        start_serfd(site.reader, 1, CONFIG)
+        site.shows(address, "10.9.0.1:8002")
+    finally:
+        engine.service.send_signal(signal.SIGCONT)
 
 
 def test_an_instance_is_announced_only_where_it_is_reached(site):
