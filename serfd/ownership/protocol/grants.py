@@ -1,9 +1,10 @@
 """Counts grants: whether a member may begin to hold a lease, and until when it may go on.
 
-A member sends numbered *ballots* to the voters. Each ballot *requests* the lease for some seconds.
-A voter keeps a request for that long from its arrival, unless a later ballot of the same member
-replaces it. Its *vote* names the *rivals*: the other members whose requests it got first and still
-keeps. A vote without rivals is a *grant*, so a voter grants one member at a time.
+A member that wants the resource sends numbered *ballots* to the voters, of which it is one. Each
+ballot *requests* the lease for some seconds. A voter keeps a request for that long from its
+arrival, unless a later ballot of the same member replaces it. Its *vote* names the *rivals*: the
+other members whose requests it got first and still keeps. A vote without rivals is a *grant*, so a
+voter grants one member at a time. A *term* is the setting `lease`, four seconds by default.
 
 Why no two members run the resource (Exclusion), if the quorum is a majority of the voters:
 
@@ -52,12 +53,12 @@ def may_begin(votes: Iterable[Vote], terms: Terms, left_ago: Iterable[float]) ->
 
 def would_know_holder(votes: Collection[Vote], terms: Terms, left_ago: Iterable[float]) -> bool:
     """Whether at least one of these voters would know the request of any holder."""
-    if len(votes) < max(1, terms.quorum):
+    if len(votes) < max(1, terms.quorum):  # a quorum of 0 promises nothing: see `no_quorum`
         return False
     if sum(_is_reliable(vote, terms) for vote in votes) >= terms.quorum:
         return True
-    # Otherwise all voters must answer, except one that has left within the memory of all the
-    # others. It stopped the resource before it left, and cannot have begun again without them.
+    # Otherwise all `terms.members` voters must answer, except one that has left within the memory
+    # of all the others. It stopped before it left, and cannot have begun again without them.
     remembered = min(vote.memory for vote in votes)
     absent = sum(seconds < remembered for seconds in left_ago)
     return len(votes) >= terms.members - absent
