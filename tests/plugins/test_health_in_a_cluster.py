@@ -325,7 +325,7 @@ def test_other_plugins_leave_out_members_that_are_not_well(serf_cluster, tmp_pat
     for name in ("n4", "n5"):
         cluster.update_tags(name, health="critical")
     cluster.run(10)
-    assert names() == [["n4", "n5"], everybody]  # nobody is well: the file stays as it was
+    assert names() == [["n5"], everybody]  # nobody is well: the file keeps the last who was
 
 
 @pytest.mark.parametrize(
