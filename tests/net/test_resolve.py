@@ -67,7 +67,8 @@ def test_a_name_resolves_to_each_of_its_addresses_once(resolved):
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("nobody.invalid", "lookup nobody.invalid: no such host"),
+        # The C library refuses such a name by itself, so the answer needs no name server.
+        ("nobody!.invalid", "lookup nobody!.invalid: no such host"),
         ("/127.0.0.1", "empty node name provided"),
         ("", "address '' has no host"),
         (":7946", "address ':7946' has no host"),

@@ -203,7 +203,8 @@ def test_an_address_in_use_is_reported(kind, option, reason):
     ("target", "reason"),
     [
         ("127.0.0.1:1", "Failed to join 127.0.0.1: dial tcp 127.0.0.1:1: connect: connection refu"),
-        ("nobody.invalid", "Failed to resolve nobody.invalid: lookup nobody.invalid: no such host"),
+        # The C library refuses such a name by itself, so the answer needs no name server.
+        ("none!.invalid", "Failed to resolve none!.invalid: lookup none!.invalid: no such host"),
         ("127.0.0.1:x", "'x' is not a port"),
     ],
 )

@@ -257,7 +257,8 @@ def test_the_printed_example_configuration_is_valid_and_the_unit_runs_this_progr
 )
 def test_requested_output_that_cannot_be_written_is_an_error(option):
     with open("/dev/full", "wb") as full:
-        done = subprocess.run([SERFD, option], stdout=full, stderr=subprocess.PIPE)
+        command = [SERFD, option, "-bind=127.0.0.1"]
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE)
     assert done.returncode == 1
     assert done.stderr == b"serfd: cannot write output: No space left on device\n"
 

@@ -123,7 +123,7 @@ def test_lines_that_the_system_refuses_are_counted_and_the_outage_is_logged_once
     clock: Clock, metrics: Metrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
-    names = Names(clock, "255.255.255.255")  # a broadcast address, which is not allowed
+    names = Names(clock, "127.255.255.255")  # a broadcast address, which is not allowed
     statsd = Statsd("broadcast:8125", metrics, names)
     for _ in range(3):
         statsd.send([b"a:1|c\n", b"b:1|c\n"])
