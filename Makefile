@@ -31,7 +31,9 @@ ALL_STAGES = $(CI_STAGES) test-series sim+sweep lowest-rest$(and $(NEWEST),+newe
 
 # What `make ci` takes from the long tests. `make test-all` runs the others.
 REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
-PROGRAMS = tests/interop/test_mixed_membership.py
+PROGRAMS = tests/client/test_real_agents.py tests/system/test_pages.py tests/system/test_walk_through.py \
+	$(patsubst %,tests/interop/test_%.py,consul dns foreign_command_lines http mixed_answers \
+	mixed_encryption mixed_events mixed_membership service_templates)
 # The tests of the code that calls third-party packages, and of the code that differs between Pythons.
 LIBRARY_TESTS = tests/checks tests/config tests/discovery tests/http tests/net tests/subprocesses \
 	tests/host/test_checking.py tests/host/test_journal.py tests/host/test_specs.py \
