@@ -46,6 +46,15 @@ class Diagnosis(Struct, frozen=True):
     """What could not be tested, and why."""
 
 
+class Reloaded(Struct, frozen=True):
+    """The outcome of a reload."""
+
+    error: str = ""
+    """Why it has failed; empty if it has not."""
+    needs_restart: list[str] = []
+    """The settings that differ from those of the start, and that no reload applies."""
+
+
 Report: TypeAlias = Callable[[NodeProblem], Callable[[], None]]
 """Lists a problem until its result is called."""
 

@@ -7,11 +7,13 @@ do that. Members that this node has met are sought in the core, by `serfd.serf.s
 import logging
 import math
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from ipaddress import ip_address
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -42,6 +44,7 @@ MDNS_WAIT = 2.0
 """Seconds that a node with `bootstrap` waits for answers to its first mDNS question."""
 
 _EXEC, _PROVIDER = "exec=", "provider="
+_START_JOIN, _RETRY_JOIN = "start_join", "retry_join"
 _NO_PROVIDERS = (
     "Consul's provider=... is not supported: let the cloud's command-line tool print the "
     'addresses, with retry_join = ["exec=COMMAND"]'
@@ -61,14 +64,16 @@ class ClusterJoin:
         self._reactor = reactor
         self._rng = rng
         self._wait = max(config.retry_interval, SHORTEST_WAIT)
-        self._targets: list[str] = []
-        """Addresses, as configured, of joins that were answered."""
-        self._answered = 0
-        """How many addresses answered them."""
+        self._answered: dict[str, int] = {}
+        """How many addresses have answered, for each join list that has been joined."""
+        self._is_retrying = True
+        """Whether `_retry` runs, or `in_background` is still to come."""
+        self._pause: Any = None
         self._mdns: Mdns | None = None
         self._is_stopped = self._has_met = False
         # What runs in the background; kept here because each Deferred must have an owner.
         self._looking: Deferred[None] | None = None
+        self._retrying: Deferred[None]
         self._joining_found: Deferred[None]
         self._joining_again: Deferred[Any]
         self._tried_at = math.inf
@@ -78,9 +83,7 @@ class ClusterJoin:
             check_interface(self._mdns_interface)
         elif config.discover and (bound := bind_address(config)).is_watched:
             self._mdns_interface = multicast_interface(bound.host)
-        targets = config.start_join + config.retry_join
-        if targets and all(map(_is_provider, targets)):
-            raise ConfigError(_NO_PROVIDERS)
+        _check_targets(config.start_join + config.retry_join)
         self._printed: dict[str, list[str]] = {}
         """What each command of the join lists printed the last time."""
         self._commands: set[Deferred[list[str]]] = set()
@@ -112,7 +115,7 @@ class ClusterJoin:
     async def at_start(self) -> None:
         """Join start_join, then ask by mDNS. Raises JoinFailed if no start_join address answers."""
         if self._config.start_join:
-            await self._join(self._config.start_join)
+            await self._join(_START_JOIN, self._config.start_join)
         if self._mdns is not None:
             self._mdns.poll()
 
@@ -121,27 +124,12 @@ class ClusterJoin:
 
         Raises UnavailableError after retry_max_attempts failed attempts.
         """
-        config = self._config
-        attempts = 0
-        if not config.retry_join:
-            await self._bootstrap_if_first()
-        while config.retry_join and not self._is_over():
-            try:
-                await self._join(config.retry_join, is_retry=attempts > 0)
-                await self._bootstrap_if_first()
-                return
-            except CommandError as error:
-                attempts += 1
-                if config.retry_max_attempts and attempts > config.retry_max_attempts:
-                    _log.error("maximum retry join attempts made, exiting")
-                    raise UnavailableError(
-                        f"no address of retry_join answered in {attempts} tries: {error}"
-                    ) from None
-                # The message has a line for each address.
-                why = " ".join(str(error).split())
-                _log.warning("Join failed: %s, retrying in %gs", why, self._wait)
-                await self._bootstrap_if_first()
-            await deferLater(self._reactor, self._wait)
+        await self._retry(is_start=True)
+
+    def prepare(self, retry_join: list[str]) -> Callable[[], None]:
+        """Check a new retry_join, and return a function that changes to it. Raises ConfigError."""
+        _check_targets(self._config.start_join + retry_join)
+        return partial(self._take, retry_join)
 
     def stop(self) -> None:
         """Stop looking for members, because this node leaves or stops."""
@@ -160,6 +148,61 @@ class ClusterJoin:
         return [(_shown(each), Deferred.fromCoroutine(self._seed(each))) for each in targets]
 
     # Steps.
+
+    def _take(self, retry_join: list[str]) -> None:
+        if retry_join == self._config.retry_join:
+            return
+        self._config = replace(self._config, retry_join=retry_join)
+        self._agent.problem_list.join_error = ""
+        if not (retry_join or self._config.start_join or self._config.discover):
+            # As after a restart, there is nobody left to wait for.
+            _ = self._agent.bootstrap().addErrback(lambda why: why.trap(CommandError))
+        if not self._is_retrying:
+            self._is_retrying = True
+            retrying = Deferred.fromCoroutine(self._retry(is_start=False))
+            self._retrying = retrying.addErrback(self._cannot_look)
+        elif self._pause is not None and self._pause.active():
+            self._pause.reset(0)
+
+    async def _retry(self, *, is_start: bool) -> None:
+        """Go on until the list that is current has been joined; only a start may give up."""
+        attempts, tried = 0, self._config.retry_join
+        try:
+            while not self._is_over():
+                targets = self._config.retry_join
+                if targets != tried:
+                    attempts, tried = 0, targets
+                try:
+                    await self._join_retry_list(targets, is_retry=attempts > 0 or not is_start)
+                except CommandError as error:
+                    attempts += 1
+                    self._note_failure(error, attempts, may_give_up=is_start)
+                else:
+                    attempts = 0
+                await self._bootstrap_if_first()
+                if targets == self._config.retry_join:
+                    if not attempts:
+                        return
+                    paused: Deferred[None] = Deferred()
+                    self._pause = self._reactor.callLater(self._wait, paused.callback, None)
+                    await paused
+        finally:
+            self._is_retrying = False
+
+    async def _join_retry_list(self, targets: Sequence[str], *, is_retry: bool) -> None:
+        self._answered.pop(_RETRY_JOIN, None)
+        if targets:
+            await self._join(_RETRY_JOIN, targets, is_retry=is_retry)
+
+    def _note_failure(self, error: CommandError, attempts: int, *, may_give_up: bool) -> None:
+        if may_give_up and 0 < self._config.retry_max_attempts < attempts:
+            _log.error("maximum retry join attempts made, exiting")
+            raise UnavailableError(
+                f"no address of retry_join answered in {attempts} tries: {error}"
+            ) from None
+        # The message has a line for each address.
+        why = " ".join(str(error).split())
+        _log.warning("Join failed: %s, retrying in %gs", why, self._wait)
 
     async def _seed(self, target: str) -> list[Address]:
         texts = self._printed.get(target) or await self._expanded(target)
@@ -211,7 +254,7 @@ class ClusterJoin:
                 _log.debug("looking for %s again: %s", text, error)
         return addresses
 
-    async def _join(self, targets: Sequence[str], *, is_retry: bool = False) -> None:
+    async def _join(self, setting: str, targets: Sequence[str], *, is_retry: bool = False) -> None:
         # n1 restarts during a partition, and rejoins n2 from its snapshot. Its seeds answer a
         # minute later. The events that they have sent meanwhile are not past ones for n1.
         is_member = is_retry and self._has_met and not self._agent.awaits_others
@@ -231,8 +274,7 @@ class ClusterJoin:
             _log.warning("%s", failure)
         answered = await self._agent.join(texts, replay=replay)
         _log.info("Join completed. Synced with %d initial agents", answered)
-        self._targets += targets
-        self._answered += answered
+        self._answered[setting] = answered
         if self._looking is None:
             self._looking = Deferred.fromCoroutine(self._look_again()).addErrback(self._cannot_look)
 
@@ -276,7 +318,7 @@ class ClusterJoin:
             found = [await self._agent.resolve(text) for text in texts]
         except ValueError:
             return False
-        return sum(map(len, found)) == self._answered
+        return sum(map(len, found)) == sum(self._answered.values())
 
     async def _look_again(self) -> None:
         """Join the configured addresses whose nodes are not members.
@@ -293,7 +335,7 @@ class ClusterJoin:
                 continue
             looks = looks + 1 if self._others else 0
             due = self._reactor.seconds() + backoff.pause(looks + 1, self._rng)
-            for target in self._targets:
+            for target in [it for each in self._answered for it in getattr(self._config, each)]:
                 try:
                     await self._look_for(target)
                 except CancelledError:
@@ -377,6 +419,11 @@ def _is_alive(member: Member) -> bool:
 
 def _address(member: Member) -> Address:
     return Address(member.ip, member.port)
+
+
+def _check_targets(targets: Sequence[str]) -> None:
+    if targets and all(map(_is_provider, targets)):
+        raise ConfigError(_NO_PROVIDERS)
 
 
 def _is_provider(target: str) -> bool:

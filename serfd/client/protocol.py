@@ -18,7 +18,7 @@ IPC_VERSION = 1
 REPLIES_WITH_BODY = frozenset(
     (
         "get-coordinate", "install-key", "join", "list-keys", "members", "members-filtered",
-        "history", "plugins", "problems", "remove-key", "services", "stats", "use-key",
+        "history", "plugins", "problems", "reload", "remove-key", "services", "stats", "use-key",
         "move-resource", "resources",
     )
 )  # fmt: skip

@@ -393,6 +393,16 @@ COMMANDS = {
             error_prefix="Error sending query: ",
         ),
         Command(
+            "reload",
+            "agent.reload",
+            "Makes the agent read its configuration again",
+            about="As SIGHUP, but it waits, and names settings that need a restart. Exits with\n"
+            "1 if the configuration is invalid, which changes nothing, or if a plugin is failing.",
+            example="serfctl reload",
+            options=(_FORMAT, *AGENT_OPTIONS),
+            error_prefix="Error reloading: ",
+        ),
+        Command(
             "rtt",
             "members.rtt",
             "Estimates the round-trip time between two members",
@@ -487,15 +497,31 @@ COMMANDS = {
 }
 
 
-def general_usage() -> str:
-    """Return the list of all commands."""
+TASKS = {
+    "Set up": (AGENT_ITSELF, "init", "keygen", "token", "plugin", "completion"),
+    "See the cluster": ("members", "services", "owner", "top", "inventory", "rtt"),
+    "Find a fault": ("status", "doctor", "history", "monitor", "plugins", "info", "reachability"),
+    "Change this node": ("reload", "tags", "maint", "join", "leave"),
+    "Act on the cluster": ("run", "event", "query", "keys", "force-leave"),
+}
+"""The commands by what they are for; the help lists any others last."""
+
+
+def general_usage(*, by_task: bool = False) -> str:
+    """Return the list of all commands: for people `by_task`, for programs in one sorted list."""
     width = max(map(len, COMMANDS))
     summaries = {AGENT_ITSELF: "Runs the agent itself, as serfd does"}
     summaries.update((name, command.summary) for name, command in COMMANDS.items())
-    rows = "\n".join([f"    {name:<{width}}    {what}" for name, what in summaries.items()])
+    groups = {"Available commands are": tuple(summaries)}
+    if by_task:
+        listed = {name for names in TASKS.values() for name in names}
+        groups = {**TASKS, "Other": tuple(name for name in summaries if name not in listed)}
+    lists = "".join(
+        f"{heading}:\n" + "".join(f"    {it:<{width}}    {summaries[it]}\n" for it in names) + "\n"
+        for heading, names in groups.items()
+    )
     return (
-        "Usage: serfctl [--version] [--help] <command> [<args>]\n\n"
-        f"Available commands are:\n{rows}\n\n"
+        f"Usage: serfctl [--version] [--help] <command> [<args>]\n\n{lists}"
         "`serfctl <command> --help` shows a command's options, with an example.\n\n"
         f"{ENVIRONMENT}\n"
     )

@@ -53,10 +53,11 @@ def _dispatch(argv: list[str]) -> int:
         sys.stdout.write(COMMANDS["version"].run(Parsed({}, [])))
         return 0
     if any(word in _HELP for word in words) and (command or not name):
-        sys.stdout.write(command.help() if command else general_usage())
+        sys.stdout.write(command.help() if command else general_usage(by_task=sys.stdout.isatty()))
         return 0
     if command is None:
-        complain((f"{unknown_command(name)}\n\n" if name else "") + general_usage())
+        usage = general_usage(by_task=sys.stderr.isatty())
+        complain((f"{unknown_command(name)}\n\n" if name else "") + usage)
         return EXIT_USAGE
     if rest[0] != name:
         return complain(f"Invalid flags before the subcommand: {rest[0]}. See: serfctl --help")

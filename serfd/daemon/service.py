@@ -14,7 +14,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, DeferredLock, TimeoutError, maybeDeferred
+from twisted.internet.defer import Deferred, DeferredLock, TimeoutError, maybeDeferred, succeed
 
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
@@ -22,6 +22,7 @@ from serfd.config.settings import Config
 from serfd.daemon import systemd
 from serfd.daemon.assembly import Daemon
 from serfd.daemon.exposure import exposed
+from serfd.daemon.pending_restart import PendingRestart
 from serfd.daemon.setup import (
     rpc_text,
     serve_rpc,
@@ -41,6 +42,7 @@ from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics, report
 from serfd.net.reactor import install
 from serfd.net.sockets import find_group, rpc_address
+from serfd.problems import Reloaded
 from serfd.rpc.server import RpcFactory
 from serfd.storage import queued_output
 from serfd.subprocesses.orphans import Orphans
@@ -54,10 +56,7 @@ FLUSH_TIME_MAX = 1.0
 """Seconds that the daemon, when it stops, waits for RPC clients to read their last replies, and for
 statsite to read the last metrics."""
 
-_RELOADABLE = frozenset(
-    {"log_level", "tags", "role", "leave_on_terminate", "skip_leave_on_interrupt", "plugins",
-     "plugin_dirs", "own_process", "event_handlers", "rpc_tls", "services", "serve_when_all_fail"}
-)  # fmt: skip
+_ENDING = Reloaded(error="the agent is shutting down")
 
 _log = logging.getLogger("serfd.agent")
 _serf_log = logging.getLogger("serfd.serf")
@@ -100,6 +99,8 @@ class Service:
         self._telemetry: Telemetry | None = None
         self._node: LocalNode
         self._daemon: Daemon
+        self._joining: ClusterJoin
+        self._pending_restart: PendingRestart
         self._status_report: systemd.StatusReport
         self._rpc: RpcFactory
         self._rpc_port: Any
@@ -109,7 +110,6 @@ class Service:
         """Held by the start and by each reload."""
         # What runs in the background; kept here because each Deferred must have an owner.
         self._starting: Deferred[None]
-        self._reloading: Deferred[None]
         self._ending: Deferred[None]
         self._closing: Deferred[None]
 
@@ -190,7 +190,8 @@ class Service:
         )
         agent = node.agent
         agent.log, agent.reload = ring, self._reload
-        joining = ClusterJoin(agent, config, reactor, rng=Random())
+        self._pending_restart = PendingRestart(config, agent.report_problem)
+        self._joining = joining = ClusterJoin(agent, config, reactor, rng=Random())
         self._daemon = daemon = Daemon(config, agent, joining)
         if (interval := systemd.watchdog_interval()) is not None:
             # The node may have fed it a whole interval before a plugin begins to block.
@@ -202,6 +203,7 @@ class Service:
         daemon.load()
 
         self._rpc = RpcFactory(agent, ring, auth=config.rpc_auth, clock=reactor)
+        self._rpc.clients.reload = self._reload_with_outcome
         self._rpc_port = serve_rpc(rpc, self._rpc, self._tls, reactor)
         if rpc.family != socket.AF_UNIX:
             self._rpc_host = rpc.getsockname()[0]
@@ -350,46 +352,52 @@ class Service:
     # Reload.
 
     def _reload(self) -> None:
-        if self._is_ending():
-            return
-        # Reloads run one after the other, and not before the start is complete.
-        self._reloading = self._work.run(
-            lambda: Deferred.fromCoroutine(self._read_again())
-        ).addErrback(self._reload_failed)
+        _ = self._reload_with_outcome()
 
-    def _reload_failed(self, failure: Any) -> None:
+    def _reload_with_outcome(self) -> Deferred[Reloaded]:
+        """Fires when the reload is over, and never fails."""
+        if self._is_ending():
+            return succeed(_ENDING)
+        # A Deferred of its own, so that a client that disconnects does not stop the reload halfway.
+        outcome: Deferred[Reloaded] = Deferred()
+        # Reloads run one after the other, and not before the start is complete.
+        reloading = self._work.run(lambda: Deferred.fromCoroutine(self._read_again()))
+        _ = reloading.addErrback(self._reload_failed).chainDeferred(outcome)
+        return outcome
+
+    def _reload_failed(self, failure: Any) -> Reloaded:
         """Log a bug. systemd must learn that the reload is over, or it waits for its timeout."""
         _log.error("Reload failed", extra={"details": failure})
         systemd.notify("READY=1")
+        return Reloaded(error="internal error, see the log")
 
-    async def _read_again(self) -> None:
+    async def _read_again(self) -> Reloaded:
         """Read the files again. If anything in them is invalid, nothing changes."""
         systemd.reloading()
         _log.info("Reloading configuration...")
-        old = self._config
         try:
             config = self._read_config()
             tls = server_tls(config)
             use_keys = self._node.prepare_keys()
+            use_seeds = self._joining.prepare(config.retry_join)
             # Last, because it builds the new plugins.
             change = await self._daemon.prepare_reload(config)
         except SerfdError as error:
             _log.error("Failed to reload configs, nothing is changed: %s", error)
             systemd.notify("READY=1")
-            return
+            return Reloaded(error=f"nothing is changed: {error}")
         if self._is_ending():
-            return
+            return _ENDING
         self._config = config
         logs.set_level(config.log_level)
         await use_keys()
         self._warn()
-        for key in config.__struct_fields__:
-            if key not in _RELOADABLE and getattr(config, key) != getattr(old, key):
-                _log.warning("%s has changed: needs a restart", key)
+        switches_tls = (self._tls is None) != (tls is None)
+        waiting = self._pending_restart.review(config, switches_tls=switches_tls)
         if self._tls is not None and tls is not None:
             self._tls.replace_by(tls)
-        elif self._tls is not tls:
-            _log.warning("rpc_tls is switched on or off: needs a restart")
         await change()
+        use_seeds()  # last, so that the new members meet this node with its new tags
         systemd.notify("READY=1")
         _log.info("Reload complete")
+        return Reloaded(needs_restart=waiting)

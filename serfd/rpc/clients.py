@@ -1,14 +1,16 @@
 """What all RPC clients share: their slots, the wrong keys, the log, the list of members."""
 
 import logging
+from collections.abc import Callable
 from typing import Final, Protocol
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from serfd.agent.agent import Agent
 from serfd.limits import LimitedLog
 from serfd.logs.ring import LogRing
+from serfd.problems import Reloaded
 from serfd.rpc.auth_throttle import AuthThrottle
 from serfd.rpc.connection_slots import Occupant, choose_evicted, is_full
 from serfd.rpc.messages import PackedMembers
@@ -37,6 +39,8 @@ class Clients:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
         self.agent = agent
         self.auth = auth
+        self.reload: Callable[[], Deferred[Reloaded]] = lambda: succeed(Reloaded())
+        """Reads the configuration again, and never fails. Set by the daemon."""
         self.clock = clock
         self.connections: dict[Connection, None] = {}
         self.throttle = AuthThrottle()

@@ -24,6 +24,7 @@ from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, Status
 from serfd.logs.formats import LEVELS
+from serfd.problems import Reloaded
 from serfd.rpc.messages import (
     I32,
     I64,
@@ -82,6 +83,7 @@ class Session(Protocol):
     peer: str
     """`127.0.0.1:5000`."""
     stage: LoginStage
+    reload: "Callable[[], Deferred[Reloaded]]"
 
     records: RecordSender
 
@@ -273,6 +275,16 @@ def problems(session: Session) -> Body:
         "Maintenance": dict(agent.registry.maintenance()),
         "Withdrawals": msgspec.to_builtins(agent.registry.withdrawals()),
     }
+
+
+async def reload(session: Session) -> Body:
+    """Read the configuration again, as SIGHUP does; reply when that is over."""
+    agent = session.agent
+    outcome = await session.reload()
+    if outcome.error:
+        raise CommandError(outcome.error)
+    failing = {each.name: each.last_error for each in agent.plugins() if each.state == "failing"}
+    return {"NeedsRestart": outcome.needs_restart, "Failing": failing}
 
 
 def doctor(session: Session, member: str) -> None:
@@ -480,6 +492,7 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "stats": RpcCommand(stats),
     "plugins": RpcCommand(plugins),
     "problems": RpcCommand(problems),
+    "reload": RpcCommand(reload),
     "doctor": RpcCommand(doctor, (("Node", string),)),
     "history": RpcCommand(history, (("Node", string), ("Since", I64), ("Limit", I64))),
     "services": RpcCommand(services, (("Name", string), ("Healthy", boolean), ("Stale", boolean))),

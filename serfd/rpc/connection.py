@@ -79,6 +79,7 @@ class RpcConnection(Protocol):
     def __init__(self, clients: Clients, peer: str, source: str) -> None:
         self.agent = clients.agent
         self.auth = clients.auth
+        self.reload = clients.reload
         self.peer = peer
         self.source = source
         """Whose share of the slots the client counts in."""

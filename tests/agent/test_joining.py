@@ -452,3 +452,54 @@ def test_a_node_that_is_joined_by_a_newcomer_tries_its_own_list_before_it_serves
     start(network.agent("n3", "10.0.0.3", start_join=["10.0.0.1"])[1])
     network.run(0.1)
     assert seen == [(False, 2), (True, 3)]
+
+
+# After a reload
+
+
+def test_a_corrected_list_is_tried_at_once_and_the_old_one_never_again(network):
+    network.agent("n1", "10.0.0.1")
+    agent, joining = network.agent("n2", "10.0.0.2", retry_join=["10.0.0.7"], retry_interval="1m")
+    started = start(joining)
+    network.run(1)
+    change = joining.prepare(["10.0.0.1"])
+    network.run(1)
+    assert statuses(agent) == {"n2": "alive"}
+    change()
+    network.run(1)
+    assert (started, statuses(agent)) == ([None], {"n1": "alive", "n2": "alive"})
+    network.run(2 * LOOK_INTERVAL)
+    assert (network.connected["10.0.0.7"], agent.problems()) == (1, [])
+
+
+@pytest.mark.parametrize("before", [[], ["old"]])
+def test_a_node_that_runs_joins_a_new_list_without_giving_up_and_forgets_the_old(network, before):
+    network.agent("n1", "10.0.0.1")
+    network.names["old"] = ["10.0.0.1"]
+    settings = {"retry_join": before, "retry_interval": "1s", "retry_max_attempts": 1}
+    agent, joining = network.agent("n2", "10.0.0.2", **settings)
+    start(joining)
+    network.run(0.5)
+    joining.prepare(["10.0.0.3"])()
+    network.run(5)
+    network.agent("n3", "10.0.0.3")
+    network.run(2 * LOOK_INTERVAL)
+    assert statuses(agent)["n3"] == "alive"
+    assert network.looked_up["old"] == len(before)
+
+
+@pytest.mark.parametrize("targets", [[], ["10.0.0.2"]])
+def test_a_node_waits_no_longer_if_its_new_list_names_nobody_else(network, targets):
+    agent, joining = network.agent("n2", "10.0.0.2", retry_join=["10.0.0.7"])
+    start(joining)
+    network.run(1)
+    assert agent.awaits_others
+    joining.prepare(targets)()
+    network.run(1)
+    assert (agent.awaits_others, agent.problems()) == (False, [])
+
+
+def test_a_new_list_that_can_never_work_is_refused(network):
+    _, joining = network.agent("n2", "10.0.0.2")
+    with pytest.raises(ConfigError, match="provider="):
+        joining.prepare(["provider=aws"])

@@ -1,6 +1,7 @@
 """The table of commands: the help it makes, and commands against recorded agents."""
 
 import json
+import sys
 from importlib import import_module
 from inspect import get_annotations
 
@@ -304,6 +305,20 @@ def test_an_option_is_a_flag_in_every_command_or_in_none():
     for command in COMMANDS.values():
         for option in command.options:
             assert flags.setdefault(option.name, option.flag) is option.flag
+
+
+@pytest.mark.parametrize("argv", [["help"], ["--help"], []])
+def test_at_a_terminal_the_usage_lists_each_command_once_under_its_task(run, monkeypatch, argv):
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    _, out, err = run(*argv)
+    groups = {
+        heading: [row.split()[0] for row in rows]
+        for heading, *rows in map(str.splitlines, (out + err).strip().split("\n\n"))
+        if rows and rows[0].startswith("    ")
+    }
+    assert groups["Find a fault:"][:2] == ["status", "doctor"]
+    assert sorted(name for each in groups.values() for name in each) == ["agent", *COMMANDS]
 
 
 def test_the_usage_lists_all_commands_sorted(run):

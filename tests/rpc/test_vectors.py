@@ -64,6 +64,7 @@ def test_every_command_of_the_vectors_is_served():
     not_in_serf = {"plugins", "services", "register", "deregister", "report", "maintenance"}
     not_in_serf |= {
         "problems",
+        "reload",
         "doctor",
         "history",
         "resources",

@@ -660,6 +660,41 @@ def test_a_reload_logs_which_changes_need_a_restart(reloads):
     assert "profile has changed" not in log
 
 
+def test_serfctl_reload_prints_the_outcome_and_status_names_what_waits(agents, reloads, tmp_path):
+    seed, reloading = agents.start("serfd", "seed"), reloads({})
+
+    def serfctl(*words):
+        done = run(SERFCTL, *words, f"-rpc-addr={reloading.agent.rpc_addr}")
+        return done.returncode, done.stdout + done.stderr
+
+    reloading.write({"bogus": 1})
+    code, said = serfctl("reload")
+    assert code == 1
+    assert said.startswith("Error reloading: nothing is changed: ")
+    assert "unknown key 'bogus'" in said
+
+    for _ in range(2):  # the second reload changes nothing, and the setting still waits
+        reloading.write({"rpc_auth": "secret", "retry_join": [seed.bind]})
+        assert serfctl("reload") == (
+            0,
+            "Reload complete\nThese settings need a restart: rpc_auth\n",
+        )
+    all_see([seed], reloads="alive")
+    code, said = serfctl("status")
+    assert (code, "secret" in said) == (0, False)
+    assert "changed settings wait for a restart: rpc_auth" in said
+
+    reloading.write({})
+    assert serfctl("reload") == (0, "Reload complete\n")
+    assert "restart" not in serfctl("status")[1]
+
+    plugin(tmp_path, "broken", "@hookimpl\ndef start(self): raise OSError('no database')")
+    reloading.write(enabled(tmp_path, "broken"))
+    code, said = serfctl("reload")
+    assert code == 1
+    assert re.search("Plugin broken is failing: .*no database", said)
+
+
 # systemd
 
 

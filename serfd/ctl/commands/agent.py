@@ -1,4 +1,4 @@
-"""Commands about the agent itself: `info`, `leave`, `plugins`, `status`, `tags`."""
+"""Commands about the agent itself: `info`, `leave`, `plugins`, `reload`, `status`, `tags`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from serfd.ctl.agent_output import (
 from serfd.ctl.invocation import Failure, Misuse, connect, parse_tags, render, say, wants_json
 from serfd.ctl.output import json_text
 from serfd.ctl.service_output import instances_of
+from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,6 +47,29 @@ def plugins(given: Parsed) -> str:
     if as_json:
         return render(json_text, {"plugins": [_snake_case(plugin) for plugin in found]})
     return render(plugins_text, found) if found else "No plugins are running.\n"
+
+
+def reload(given: Parsed) -> str:
+    """Make the agent read its configuration again, and show the outcome."""
+    as_json = wants_json(given)
+    with connect(given, "the agent to reload") as client:
+        outcome = render(_reload_outcome, client.call("reload"))
+    say(render(json_text if as_json else _reload_text, outcome))
+    if failing := outcome["failing"]:
+        raise Failure(f"serfctl reload: {len(failing)} plugin(s) failing")
+    return ""
+
+
+def _reload_outcome(reply: Mapping[str, Any]) -> dict[str, Any]:
+    return {"needs_restart": list(reply["NeedsRestart"]), "failing": dict(reply["Failing"])}
+
+
+def _reload_text(outcome: Mapping[str, Any]) -> str:
+    lines = ["Reload complete"]
+    if waiting := outcome["needs_restart"]:
+        lines.append(f"These settings need a restart: {', '.join(waiting)}")
+    lines += [f"Plugin {name} is failing: {why}" for name, why in outcome["failing"].items()]
+    return "".join(f"{escape_line(line)}\n" for line in lines)
 
 
 def status(given: Parsed) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 
 from serfd import __version__
 from serfd.ctl.command_table import AGENT_ITSELF, COMMANDS, general_usage, unknown_command
@@ -26,7 +27,7 @@ def completion(given: Parsed) -> str:
 def help(given: Parsed) -> str:
     """Show the help of a command, or the list of commands."""
     if not given.arguments:
-        return general_usage()
+        return general_usage(by_task=sys.stdout.isatty())
     name = given.arguments[0]
     if name == AGENT_ITSELF:
         return "`serfctl agent` runs the agent itself; `serfctl agent --help` lists its options.\n"

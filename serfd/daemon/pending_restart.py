@@ -1,0 +1,40 @@
+"""`PendingRestart`: the settings that a reload has read, but that only a restart applies."""
+
+import logging
+
+from serfd.config.settings import Config
+from serfd.problems import NodeProblem, ProblemSlot, Report
+
+_RELOADABLE = frozenset(
+    {"log_level", "tags", "role", "leave_on_terminate", "skip_leave_on_interrupt", "plugins",
+     "plugin_dirs", "own_process", "event_handlers", "rpc_tls", "services", "serve_when_all_fail",
+     "retry_join"}
+)  # fmt: skip
+
+_log = logging.getLogger("serfd.agent")
+
+
+class PendingRestart:
+    """Reports them as a problem for as long as they differ from those of the start."""
+
+    def __init__(self, config: Config, report: Report) -> None:
+        """`config` is the configuration of the start."""
+        self._running = config
+        self._problem = ProblemSlot(report)
+
+    def review(self, config: Config, *, switches_tls: bool) -> list[str]:
+        """Take the configuration of a reload; return the names of the settings that wait."""
+        waiting = [
+            key
+            for key in config.__struct_fields__
+            if key not in _RELOADABLE and getattr(config, key) != getattr(self._running, key)
+        ]
+        for key in waiting:
+            _log.warning("%s has changed: needs a restart", key)
+        if switches_tls:
+            _log.warning("rpc_tls is switched on or off: needs a restart")
+            waiting.append("rpc_tls")
+        cause = f"changed settings wait for a restart: {', '.join(waiting)}"
+        problem = NodeProblem("restart", cause, "restart serfd, or undo the change and reload")
+        self._problem.set(problem if waiting else None)
+        return waiting
