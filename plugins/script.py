@@ -28,6 +28,8 @@ from serfd.hooks import (
     RunLimits,
     RunQueues,
     Seconds,
+    ServiceChange,
+    ServiceEvent,
     Struct,
     UserEvent,
     hookimpl,
@@ -35,9 +37,11 @@ from serfd.hooks import (
     last_lines,
 )
 
+SERVICE_CHANGED = "service-changed"
+"""Serf has no such event, so scripts get it only by this name: not by `*`, nor in `all`."""
 _FILTERS = (
     "*", "member-join", "member-leave", "member-failed", "member-update", "member-reap", "user",
-    "query",
+    "query", SERVICE_CHANGED,
 )  # fmt: skip
 OUTPUT_MAX = 8192
 """Bytes of a script's output to keep, counted from its end."""
@@ -66,6 +70,8 @@ class Handler(NamedTuple):
 
     def times(self, event: str, name: str) -> int:
         """Return how often the script runs for an event: once for each matching filter."""
+        if event == SERVICE_CHANGED:
+            return self.filters.count(event)
         matching = ("*", event, f"{event}:", f"{event}:{name}")
         return sum(item in matching for item in self.filters)
 
@@ -79,13 +85,15 @@ class Run(QueuedRun):
     """The script, as the log shows it."""
     event: str
     """The kind of event in Serf's words: `member-join`, `user`, `query`."""
-    what: Sequence[Member] | UserEvent | Query
+    what: Sequence[Member] | ServiceEvent | UserEvent | Query
     ended: Deferred[None] | None = None
     """To be fired when this script for a query has ended and responded."""
 
     @property
     def input(self) -> bytes:
         """The script's standard input. spec/agent 6."""
+        if isinstance(self.what, ServiceEvent):
+            return "".join(map(_change_line, self.what.changes)).encode("utf-8", "surrogateescape")
         if not isinstance(self.what, UserEvent | Query):
             return member_lines(self.what)
         payload = self.what.payload
@@ -115,7 +123,7 @@ class ScriptDirectories:
         """Yield directory and path of each script, sorted by name within a directory."""
         # Compare names only: a name from the network must not become part of a path.
         there = self._list(self._root)
-        for folder in ("all", event, f"{event}:{name}"):
+        for folder in (event,) if event == SERVICE_CHANGED else ("all", event, f"{event}:{name}"):
             if folder in there:
                 for script in self._list(os.path.join(self._root, folder)):
                     path = os.path.join(self._root, folder, script)
@@ -230,6 +238,11 @@ class Plugin:
         self._put(self._events, "member-reap", "", members)
 
     @hookimpl
+    def service_changed(self, changes: Sequence[ServiceChange]) -> None:
+        """Run the scripts for `service-changed`."""
+        self._put(self._events, SERVICE_CHANGED, "", ServiceEvent(tuple(changes)))
+
+    @hookimpl
     def user_event(self, event: UserEvent) -> None:
         """Run the scripts for `user`."""
         self._put(self._events, "user", event.name, event)
@@ -281,7 +294,7 @@ class Plugin:
         queues: RunQueues[Run],
         event: str,
         name: str,
-        what: Sequence[Member] | UserEvent | Query,
+        what: Sequence[Member] | ServiceEvent | UserEvent | Query,
         ended: Deferred[None] | None = None,
     ) -> bool:
         """Queue the scripts for an event, if it has any; `ended` fires after the last one."""
@@ -423,6 +436,12 @@ def _member_line(member: Member) -> str:
         text.translate(_ESCAPES) for text in (member.name, member.tags.get("role", ""), tags)
     )
     return f"{name}\t{member.ip}\t{role}\t{tags}\n"
+
+
+def _change_line(change: ServiceChange) -> str:
+    """No field is empty, because a shell's `read` takes two tabs for one."""
+    fields = ("none" if each is None else str(each) for each in change.as_json().values())
+    return "\t".join(each.translate(_ESCAPES) for each in fields) + "\n"
 
 
 def _text(output: bytes) -> str:

@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from serfd.address import unmap_ipv4
 
@@ -129,6 +130,11 @@ class Instance(Struct, frozen=True):
     service: Service
 
     @property
+    def key(self) -> tuple[str, str, str]:
+        """Identifies it in the cluster: its member, its service in lower case, and its id."""
+        return self.member.name, self.service.name.lower(), self.service.id
+
+    @property
     def host(self) -> str:
         """The IP address or host name at which it listens."""
         return self.service.address or self.member.ip
@@ -210,6 +216,59 @@ class MemberEvent(Struct, frozen=True):
     def with_more(self, other: "MemberEvent") -> "MemberEvent":
         """Return one event for both, which are of the same kind."""
         return MemberEvent(self.kind, self.members + other.members, self.before + other.before)
+
+
+class ServiceChange(Struct, frozen=True, kw_only=True):
+    """An instance has appeared, has gone, or has another health.
+
+    The `member` of `before` and `after` comes without its `services`.
+    """
+
+    before: Instance | None
+    """None if it has appeared."""
+    after: Instance | None
+    """None if it has gone: it was removed, or its member has left or been forgotten."""
+    healthy: int
+    """How many instances of its service are passing or have a warning after the change."""
+    total: int
+    """How many instances its service has after the change."""
+    time: float
+    """When this node noticed the change, in seconds since 1970."""
+    is_initial: bool = False
+    """Whether it appears only because this node has started, or has met the cluster."""
+
+    @property
+    def instance(self) -> Instance:
+        """The instance after the change; if it has gone, before."""
+        instance = self.after or self.before
+        assert instance is not None
+        return instance
+
+    def as_json(self) -> dict[str, str | int | None]:
+        """Return the fields that webhooks and the HTTP stream show."""
+        instance = self.instance
+        return {
+            "service": instance.service.name,
+            "id": instance.service.id,
+            "member": instance.member.name,
+            "address": instance.address,
+            "before": self.before.health if self.before else None,
+            "after": self.after.health if self.after else None,
+            "healthy": self.healthy,
+            "total": self.total,
+        }
+
+    def followed_by(self, later: "ServiceChange") -> "ServiceChange | None":
+        """Return one change for both; None if the later one undoes this one."""
+        if (self.before and self.before.health) == (later.after and later.after.health):
+            return None
+        return replace(later, before=self.before, is_initial=self.is_initial)
+
+
+class ServiceEvent(Struct, frozen=True):
+    """Changes of different instances at one moment."""
+
+    changes: tuple[ServiceChange, ...]
 
 
 class UserEvent(Struct, frozen=True):

@@ -23,6 +23,7 @@ from serfd.hooks import (
     HttpServer,
     Member,
     Query,
+    ServiceChange,
     ServiceRule,
     Struct,
     TlsFiles,
@@ -37,7 +38,7 @@ from .check_output import CheckOutput
 from .consul import FAMILIES, ConsulSettings, consul_routes
 from .directory import Directory
 from .encoding import member_json, payload_json
-from .events import DIFFERENCES_MAX, EventLog, Streams
+from .events import DIFFERENCES_MAX, SERVICE_CHANGED, EventLog, Streams
 from .listings import Listings
 from .maintenance import Maintenance
 from .reads import Reads
@@ -210,6 +211,13 @@ class Plugin:
     def member_reap(self, members: Sequence[Member]) -> None:
         """Report forgotten members to clients."""
         self._changed("member-reap", members)
+
+    @hookimpl
+    def service_changed(self, changes: Sequence[ServiceChange]) -> None:
+        """Report changes of instances to the clients that ask for them."""
+        for start in range(0, len(changes) if self._log.keeps_services else 0, DIFFERENCES_MAX):
+            some = changes[start : start + DIFFERENCES_MAX]
+            self._log.publish(SERVICE_CHANGED, {"changes": [each.as_json() for each in some]})
 
     @hookimpl
     def user_event(self, event: UserEvent) -> None:

@@ -27,14 +27,17 @@ RETRY = b"retry: 2000\n"
 """Milliseconds after which a browser connects again."""
 
 DIFFERENCES_MAX = 256
-"""Changes that one event `member-update` lists."""
+"""Changes that one event `member-update` or `service-changed` lists."""
 
 SSE, NDJSON = "text/event-stream", "application/x-ndjson"
 STREAM_HEADERS = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 """Headers that keep proxies such as nginx from holding records back."""
 
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
-_TYPE = re.compile(r"\*|member-\*|" + "|".join(MEMBER_EVENTS) + r"|(user|query)(:.+)?", re.DOTALL)
+SERVICE_CHANGED = "service-changed"
+"""Only a client that names this type gets it."""
+_NAMED = (*MEMBER_EVENTS, SERVICE_CHANGED)
+_TYPE = re.compile(r"\*|member-\*|" + "|".join(_NAMED) + r"|(user|query)(:.+)?", re.DOTALL)
 
 
 class Record(NamedTuple):
@@ -58,7 +61,7 @@ class Types(NamedTuple):
         """Whether the client gets this record."""
         wanted, kind = self.wanted, record.kind
         return (
-            "*" in wanted
+            ("*" in wanted and kind != SERVICE_CHANGED)
             or kind in wanted
             or (kind.startswith("member-") and "member-*" in wanted)
             or (bool(record.name) and f"{kind}:{record.name}" in wanted)
@@ -70,7 +73,7 @@ def types(text: str) -> Types:
     wanted = frozenset(text.split(",")) if text else frozenset("*")
     for each in wanted:
         if not _TYPE.fullmatch(each):
-            known = ", ".join(("member-*", *MEMBER_EVENTS, "user", "user:NAME", "query"))
+            known = ", ".join(("member-*", *_NAMED, "user", "user:NAME", "query"))
             raise Refused(
                 400, f"unknown type {each!r}", hint=f"there are {known}, query:NAME and *"
             )
@@ -163,6 +166,8 @@ class EventLog:
         self._records: deque[Record] = deque()
         self._size = 0
         self._last = 0
+        self.keeps_services = False
+        """Whether a client has asked for changes of instances; until then, they take no room."""
         self._followers: dict[HttpStream, tuple[Types, Format]] = {}
 
     @property
@@ -207,6 +212,7 @@ class EventLog:
                 events that it missed are no longer stored.
             snapshot: the list of members, which such a client gets after the past events.
         """
+        self.keeps_services |= SERVICE_CHANGED in wanted.wanted
         missed = self._missed(since) if since else None
         past = self._records if missed is None else missed
         first = [

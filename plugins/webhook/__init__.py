@@ -22,6 +22,7 @@ from serfd.hooks import (
     RetryLater,
     Seconds,
     Selection,
+    ServiceChange,
     Struct,
     UserEvent,
     hookimpl,
@@ -31,7 +32,8 @@ from . import alerts
 from .formats import Format
 from .once import Once
 from .posting import Poster
-from .reports import Report, new_id
+from .reports import SERVICE_CHANGED, Report, Subject, name_of, new_id
+from .service_alerts import ServiceAlerts
 from .slack import Slack
 from .template import ContentType, Template
 
@@ -54,7 +56,8 @@ class Plugin:
         """The address, `https://` or `http://`, to post to; it may contain a user and password."""
 
         events: tuple[str, ...] = MEMBER_EVENTS
-        """What is posted: `member-join` and so on, `user`, `user:NAME`, `*` for everything."""
+        """What is posted: `member-join` and so on, `user`, `user:NAME`, `*` for all of these;
+        `service-changed`."""
 
         format: Literal["json", "slack", "alertmanager"] = "json"
         """What the receiver expects: serfd's own `"json"`, `"slack"` or `"alertmanager"`."""
@@ -98,8 +101,9 @@ class Plugin:
         def __post_init__(self) -> None:
             """Check the values that types cannot describe."""
             for item in self.events:
-                if item not in (*MEMBER_EVENTS, "*", "user") and not item.startswith("user:"):
-                    known = ", ".join((*MEMBER_EVENTS, "user", "user:NAME"))
+                names = (*MEMBER_EVENTS, SERVICE_CHANGED, "user")
+                if item not in (*names, "*") and not item.startswith("user:"):
+                    known = ", ".join((*names, "user:NAME"))
                     raise ValueError(f"events contains {item!r}, expected {known} or *")
             for name, value in self.headers.items():
                 if not _TOKEN.fullmatch(name) or _OWN_HEADERS.fullmatch(name.lower()):
@@ -131,17 +135,26 @@ class Plugin:
         self._once: Once | None = None
         self._postponed: Report | None = None
         """The report whose event has gone back into the mailbox."""
-        self._posted: dict[tuple[str, str], Member] = {}
-        """The members of that event that have had their own posts, by event and name."""
+        self._posted: dict[tuple[str, str], Subject] = {}
+        """The subjects of that event that have had their own posts, by event and name."""
+        self._service_alerts: ServiceAlerts | None = None
+        if SERVICE_CHANGED not in settings.events:
+            vars(self)["service_changed"] = None  # so that serfd need not look for changes
 
     @hookimpl
     def start(self) -> None:
         """Begin to repeat alerts, and to agree with the other members on who posts what."""
-        ledger, raised = self._agent.take_over() or (None, None)
+        settings = self._settings
+        ledger, raised, of_services = self._agent.take_over() or (None, None, None)
         if self._alerts is not None:
             self._alerts.start(self._poster.repeat, raised)
-        if self._settings.once:
-            tags = self._settings.once_tags
+            if SERVICE_CHANGED in settings.events:
+                self._service_alerts = ServiceAlerts(
+                    self._agent, self._poster.repeat, settings.labels,
+                    settings.once_tags if settings.once else None, of_services,
+                )  # fmt: skip
+        if settings.once:
+            tags = settings.once_tags
             self._once = Once(self._agent, self._poster, tags, self._is_wanted, ledger)
 
     @hookimpl
@@ -149,7 +162,8 @@ class Plugin:
         """Leave what may still have to be posted to a successor."""
         ledger = None if self._once is None else self._once.close()
         raised = None if self._alerts is None else self._alerts.kept()
-        self._agent.hand_over((ledger, raised))
+        of_services = None if self._service_alerts is None else self._service_alerts.kept()
+        self._agent.hand_over((ledger, raised, of_services))
         if self._alerts is not None:
             await self._alerts.stop()
 
@@ -179,49 +193,59 @@ class Plugin:
         await self._happened("member-reap", members)
 
     @hookimpl
+    async def service_changed(self, changes: Sequence[ServiceChange]) -> None:
+        """Post changes of instances, or bring their alerts up to date."""
+        if self._service_alerts is not None:
+            self._service_alerts.changed()
+        await self._happened(SERVICE_CHANGED, changes)
+
+    @hookimpl
     async def user_event(self, event: UserEvent) -> None:
         """Post the user event."""
-        await self._happened("user", event)
+        await self._happened("user", [event])
 
     @hookimpl
     def events_lost(self, count: int) -> None:
         """Log the loss: nothing else reports it."""
         self._agent.logger.warning("%d user events were dropped and will not be posted", count)
 
-    async def _happened(self, event: str, what: Sequence[Member] | UserEvent) -> None:
-        if isinstance(what, UserEvent):
-            if not self._is_wanted(event, what):
-                return
-        elif not (what := [each for each in what if self._is_wanted(event, each)]):
+    async def _happened(self, event: str, subjects: Sequence[Subject]) -> None:
+        if not (subjects := [each for each in subjects if self._is_wanted(event, each)]):
             return
         if self._once is not None:
-            await self._once.delivered(event, [what] if isinstance(what, UserEvent) else what)
-        elif self._format.is_per_member and not isinstance(what, UserEvent):
-            await self._post_each(event, what)
+            await self._once.delivered(event, subjects)
+        elif self._format.is_per_member:
+            await self._post_each(event, subjects)
         else:
-            await self._post(event, what)
+            await self._post(event, subjects)
 
-    async def _post_each(self, event: str, members: Sequence[Member]) -> None:
-        """Post one member, and get the event again for the next: each has a whole hook's time."""
-        left = [each for each in members if self._posted.get((event, each.name)) != each]
+    async def _post_each(self, event: str, subjects: Sequence[Subject]) -> None:
+        """Post one subject, and get the event again for the next: each has a whole hook's time."""
+        left = [each for each in subjects if self._posted.get((event, name_of(each))) != each]
         if left:
             await self._post(event, left[:1])
         if len(left) > 1:
-            self._posted[event, left[0].name] = left[0]
+            self._posted[event, name_of(left[0])] = left[0]
             raise RetryLater(0)
         self._posted.clear()
 
-    async def _post(self, event: str, what: Sequence[Member] | UserEvent) -> None:
+    async def _post(self, event: str, subjects: Sequence[Subject]) -> None:
         report, self._postponed = self._postponed, None
-        if report is None or (report.event, report.what) != (event, what):
-            report = Report(new_id(self._agent), self._agent.wall_clock(), event, what)
+        if report is None or report.event != event or report.about(subjects) != report:
+            report = Report(new_id(self._agent), self._agent.wall_clock(), event, ()).about(
+                subjects
+            )
         try:
             await self._poster.post(report, self._poster.deadline())
         except RetryLater:
             self._postponed = report
             raise
 
-    def _is_wanted(self, event: str, subject: Member | UserEvent) -> bool:
+    def _is_wanted(self, event: str, subject: Subject) -> bool:
+        if isinstance(subject, ServiceChange):
+            # With `once`, the members that were there before this node have posted what it finds.
+            is_news = not (subject.is_initial and self._settings.once)
+            return event in self._settings.events and is_news and self._alerts is None
         if self._alerts is not None and isinstance(subject, Member):
             # Whoever wants alerts wants them resolved.
             is_raised = not {"*", "member-failed"}.isdisjoint(self._settings.events)

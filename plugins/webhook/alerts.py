@@ -32,7 +32,7 @@ from serfd.hooks import (
 
 from .formats import Format, encode, text_of, timestamp
 from .ledger import renew
-from .reports import Report
+from .reports import SERVICE_CHANGED, Report
 from .sentences import lines_of, plain, tags_of
 
 EVENTS = ("member-failed", "member-join", "member-leave", "member-reap")
@@ -54,6 +54,7 @@ TIMEOUT_MAX = 365 * 86_400.0
 
 _LABEL_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OWN_LABELS = ("alertname", "member", "event", "ltime")
+_SERVICE_LABELS = ("service", "instance", "plugin", "resource")
 
 
 class Raised(Struct, kw_only=True):
@@ -253,12 +254,11 @@ class Alerts(Format):
 
 def check(events: Sequence[str], labels: Mapping[str, str], timeout: float) -> None:
     """Raise ValueError for settings with which Alertmanager would get no valid alerts."""
-    if events and not any(
-        each.partition(":")[0] in ("*", "member-failed", "user") for each in events
-    ):
+    raising = ("*", "member-failed", "user", SERVICE_CHANGED)
+    if events and not any(each.partition(":")[0] in raising for each in events):
         raise ValueError("events has nothing that raises an alert: add member-failed")
     for name in labels:
-        if name in _OWN_LABELS:
+        if name in _OWN_LABELS or (name in _SERVICE_LABELS and SERVICE_CHANGED in events):
             raise ValueError(f"labels: serfd itself sets {name!r}")
         if not _LABEL_NAME.fullmatch(name):
             raise ValueError(f"labels: {name!r} is not a name of letters, digits and underscores")

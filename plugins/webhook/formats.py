@@ -27,12 +27,23 @@ class Format:
 
 def fields_of(report: Report, node: str) -> dict[str, Any]:
     """Return the fields of serfd's own format."""
-    fields = {"id": report.id, "time": timestamp(report.time), "node": node, "event": report.event}
+    fields: dict[str, Any] = {
+        "id": report.id,
+        "time": timestamp(report.time),
+        "node": node,
+        "event": report.event,
+    }
     if isinstance(report.what, UserEvent):
         event = report.what
         payload = {"payload": b64encode(event.payload).decode(), "text": text_of(event)}
         return {**fields, "name": event.name, "ltime": event.ltime, **payload}
-    return {**fields, "members": [_member(member) for member in report.what]}
+    fields["members"] = [_member(member) for member in report.what]
+    if report.changes:
+        fields["changes"] = [
+            {**each.as_json(), "output": report.outputs.get(each.instance.key, "")}
+            for each in report.changes
+        ]
+    return fields
 
 
 def _member(member: Member) -> dict[str, Any]:

@@ -4,15 +4,15 @@ import math
 from collections import OrderedDict
 from enum import Enum, auto
 from hashlib import sha256
-from typing import Any, TypeAlias
+from typing import Any
 
-from serfd.hooks import Member, Struct, UserEvent
+from serfd.hooks import Member, ServiceChange, Struct, UserEvent
+
+from .reports import Subject, name_of
 
 ENTRIES_MAX = 8192
 """Events that are remembered, and as many joins: of more, the oldest are forgotten."""
 DIGEST_SIZE = 12
-
-Subject: TypeAlias = Member | UserEvent
 
 
 class Stage(Enum):
@@ -31,7 +31,7 @@ class Stage(Enum):
 
 
 class Entry(Struct, eq=False, kw_only=True):
-    """A user event, or the change of one member. Times are those of the reactor."""
+    """A user event, or the change of one member or instance. Times are those of the reactor."""
 
     event: str
     subject: Subject
@@ -54,8 +54,8 @@ class Entry(Struct, eq=False, kw_only=True):
 
     @property
     def about(self) -> str:
-        """The name of the member that has changed; empty for a user event."""
-        return self.subject.name if isinstance(self.subject, Member) else ""
+        """The name of the member or instance that has changed; empty for a user event."""
+        return name_of(self.subject)
 
     @property
     def is_open(self) -> bool:
@@ -77,6 +77,8 @@ def key_of(event: str, subject: Subject) -> bytes:
     """Return the key that ranks the members for an event; all releases must agree on it."""
     if isinstance(subject, UserEvent):
         return _bytes(f"user\0{subject.ltime}\0{subject.name}\0") + subject.payload
+    if isinstance(subject, ServiceChange):
+        return _bytes(event)  # one reporter for all, so that a dead rack is one post
     return _bytes(f"{event}\0{subject.name}")
 
 
@@ -85,6 +87,9 @@ def digest_of(event: str, subject: Subject) -> bytes:
     text = key_of(event, subject)
     if isinstance(subject, Member) and event == "member-update":
         text += ascii((subject.address, sorted(subject.tags.items()))).encode()
+    elif isinstance(subject, ServiceChange):
+        # Not `before`, which differs on a node that has missed a change.
+        text += ascii((subject.instance.key, subject.after and subject.after.health)).encode()
     return sha256(text).digest()[:DIGEST_SIZE]
 
 

@@ -23,21 +23,25 @@ from serfd.hooks import (
     MemberEvent,
     Query,
     RetryLater,
+    ServiceChange,
+    ServiceEvent,
     Status,
     Trust,
     UserEvent,
 )
 
 from .false_alarms import RETURN_TIME, FalseAlarms
-from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, Subject, digest_of
+from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of
 from .posting import Poster
 from .reporters import CLAIM_TIME, Reporters
-from .reports import Report, new_id
+from .reports import SERVICE_CHANGED, Report, Subject, new_id
 
 LAG = 30.0
 """Seconds by which a reporter may have learned of a member's change before this node could."""
 MEMBERS_MAX = 64
 """Members in one post."""
+CHANGES_MAX = 1024
+"""Changes of instances in one post."""
 BEFORE_START = (0, 0)
 """The place of the joins of the members that were there when the plugin started."""
 
@@ -73,6 +77,7 @@ class Once:
         self._cancel_timer: Callable[[], None] = lambda: None
         self._resume(kept)
         agent.follow(self._arrived)
+        agent.follow_services(self._arrived)
 
     def close(self) -> object:
         """Stop, and return the ledger for the plugin that replaces this one."""
@@ -86,13 +91,16 @@ class Once:
         """The mailbox has got to an event. Raises RetryLater while it must keep the event."""
         deadline = self._poster.deadline()
         entries = [self._entry_of(event, subject) for subject in subjects]
-        self._reached = max(self._reached, *(each.place[0] for each in entries))
+        last = max(each.place[0] for each in entries)
+        if event != SERVICE_CHANGED:  # those wait for each other's reporter, to be one post
+            self._reached = max(self._reached, last)
         # The first answers take a round trip; others take too long for a hook.
         patience = min(2 * CLAIM_TIME, self._agent.hook_timeout / 4)
         if not await self._reporters.changes.until(
             lambda: not any(map(self._is_undecided, entries)), patience
         ):
             raise RetryLater(CLAIM_TIME)
+        self._reached = max(self._reached, last)
         if any(each.stage is Stage.OWN for each in entries):
             if self._posting.locked:
                 await self._posting.run(lambda: None)
@@ -119,11 +127,16 @@ class Once:
                 entry.stage = Stage.IGNORED if member.name == self._agent.name else Stage.DONE
                 self._ledger.add(entry)
 
-    def _arrived(self, event: MemberEvent | UserEvent | Query) -> None:
-        if isinstance(event, Query):
+    def _arrived(self, event: MemberEvent | ServiceEvent | UserEvent | Query) -> None:
+        subjects: Sequence[Subject]
+        if isinstance(event, MemberEvent):
+            name, subjects = event.name, event.members
+        elif isinstance(event, ServiceEvent):
+            name, subjects = SERVICE_CHANGED, event.changes
+        elif isinstance(event, UserEvent):
+            name, subjects = "user", [event]
+        else:
             return
-        name = "user" if isinstance(event, UserEvent) else event.name
-        subjects = [event] if isinstance(event, UserEvent) else event.members
         for subject in subjects:
             if self._is_wanted(name, subject):
                 entry = self._new_entry(name, subject, place=(next(self._numbers), 0))
@@ -137,8 +150,8 @@ class Once:
         if entry is None or _is_other_change(entry, subject):
             entry = self._new_entry(event, subject, place=(self._reached, next(self._numbers)))
             entry.is_replayed, entry.is_doubtful = True, event == "member-failed"
-            if isinstance(subject, Member) and subject.since is not None:
-                entry.arrived -= max(0.0, entry.date - subject.since)
+            if (time := _time_of(subject)) is not None:
+                entry.arrived -= max(0.0, entry.date - time)
             self._enter(entry, delay=0.0 if self._agent.trust else RETURN_TIME)
         return entry
 
@@ -230,7 +243,7 @@ class Once:
         first = self._own[0]
         report = Report(new_id(self._agent), first.date, first.event, ())
         if isinstance(first.subject, UserEvent):
-            return [first], report._replace(what=first.subject)
+            return [first], report.about([first.subject])
         names: set[str] = set()
 
         def fits(entry: Entry) -> bool:
@@ -239,9 +252,11 @@ class Once:
             names.add(entry.about)
             return is_alike and is_new
 
-        most = 1 if self._poster.format.is_per_member else MEMBERS_MAX
-        entries = list(takewhile(fits, self._own[:most]))
-        return entries, report._replace(what=_members(entries))
+        most = CHANGES_MAX if first.event == SERVICE_CHANGED else MEMBERS_MAX
+        entries = list(
+            takewhile(fits, self._own[: 1 if self._poster.format.is_per_member else most])
+        )
+        return entries, report.about([each.subject for each in entries])
 
     async def _without_false_alarms(self, failures: list[Entry], report: Report) -> Report | None:
         for entry in await self._false_alarms.among(failures):
@@ -252,9 +267,12 @@ class Once:
             is_last_failure = self._ledger.get(digest_of(entry.event, entry.subject)) is entry
             if is_last_failure and latest is not None and latest.event == "member-join":
                 self._ignore(latest)  # its return is no news either
-        report = report._replace(what=_members(failures))
-        self._unfinished = (failures, report) if failures else None
-        return report if failures else None
+        if not failures:
+            self._unfinished = None
+            return None
+        report = report.about([each.subject for each in failures])
+        self._unfinished = failures, report
+        return report
 
     def _ignore(self, entry: Entry) -> None:
         self._reporters.abandon(entry)
@@ -276,12 +294,16 @@ class Once:
 
 def _is_other_change(entry: Entry, subject: Subject) -> bool:
     """Whether a change in the mailbox has only the same digest as an entry, and never arrived."""
-    if not (isinstance(subject, Member) and isinstance(entry.subject, Member) and subject.since):
+    time, entered = _time_of(subject), _time_of(entry.subject)
+    if not time:
         return False
     if entry.place == BEFORE_START:
-        return subject.since != entry.subject.since
-    return entry.subject.since is not None and subject.since > entry.subject.since
+        return time != entered
+    return entered is not None and time > entered
 
 
-def _members(entries: Sequence[Entry]) -> list[Member]:
-    return [each.subject for each in entries if isinstance(each.subject, Member)]
+def _time_of(subject: Subject) -> float | None:
+    """Return when this node learned of a change, in seconds since 1970; None if unknown."""
+    if isinstance(subject, ServiceChange):
+        return subject.time
+    return subject.since if isinstance(subject, Member) else None

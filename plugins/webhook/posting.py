@@ -23,6 +23,7 @@ from serfd.hooks import (
 
 from .formats import Format
 from .reports import Report, new_id
+from .sentences import NAMED_MAX
 
 RETRY = Backoff(first=1.0, longest=60.0)
 """Seconds to wait after failed attempts."""
@@ -78,6 +79,7 @@ class Poster:
         agent, now = self._agent, self._agent.reactor.seconds
         if self._not_before > now():
             raise RetryLater(self._not_before - now())
+        report = await self._with_outputs(report)
         for attempts in count(1):
             await self._wait_for_rate()
             reply = None
@@ -122,6 +124,13 @@ class Poster:
         if reply.is_accepted:
             self._agent.metrics.count("repeated")
         return reply.is_accepted
+
+    async def _with_outputs(self, report: Report) -> Report:
+        """Ask the members of the first few instances that do not pass for the cause."""
+        unwell = [it.after for it in report.changes if it.after and it.after.health != "passing"]
+        timeout = min(1.0, self._agent.hook_timeout / 4)
+        asked = {it.key: self._agent.check_output(it, timeout=timeout) for it in unwell[:NAMED_MAX]}
+        return report._replace(outputs={key: await output for key, output in asked.items()})
 
     def _note(self, reply: HttpReply) -> None:
         if reply.is_accepted:

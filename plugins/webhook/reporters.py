@@ -23,6 +23,7 @@ from serfd.hooks import Agent, Backlog, Member, Rendezvous, Status, Struct, Trus
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
 from .older_releases import OlderReleases
 from .questions import Answer, Questions, State
+from .reports import SERVICE_CHANGED
 
 INTERVAL = 2.0
 """Seconds after an event at which the second member asks the first, and between two questions."""
@@ -249,8 +250,13 @@ class Reporters:
         for inquiry in list(self._by_digest.get(digest, ())):
             if answer is not None:
                 self._consider(inquiry, member, answer)
-            elif inquiry.entry.stage is Stage.CLAIMING or inquiry.unaware:
-                # An older release may have left the event to a member that does not know it.
+            elif (
+                inquiry.entry.stage is Stage.CLAIMING
+                or inquiry.unaware
+                or inquiry.entry.event == SERVICE_CHANGED
+            ):
+                # An older release may have left the event to a member that does not know it, and
+                # knows no changes of instances.
                 self._consider(inquiry, member, Answer(State.UNKNOWN))
             elif member == next(iter(inquiry.asked), None):
                 waiting = self._guessed.setdefault(member, {})

@@ -1,10 +1,14 @@
 """`Report`: an event as it is posted."""
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, TypeAlias
 from uuid import UUID
 
-from serfd.hooks import Agent, Member, UserEvent
+from serfd.hooks import Agent, Member, ServiceChange, UserEvent
+
+SERVICE_CHANGED = "service-changed"
+Subject: TypeAlias = Member | ServiceChange | UserEvent
+"""What an event is about; it has several, unless it is a user event."""
 
 
 class Report(NamedTuple):
@@ -16,6 +20,19 @@ class Report(NamedTuple):
     event: str
     """`member-failed`, `user` …"""
     what: Sequence[Member] | UserEvent
+    """For changes of instances, their members."""
+    changes: Sequence[ServiceChange] = ()
+    outputs: Mapping[tuple[str, str, str], str] = {}
+    """By `Instance.key`, the output of the check of some instances that do not pass."""
+
+    def about(self, subjects: Sequence[Subject]) -> "Report":
+        """Return the same report with these subjects."""
+        if isinstance(subjects[0], UserEvent):
+            return self._replace(what=subjects[0])
+        changes = [each for each in subjects if isinstance(each, ServiceChange)]
+        members = [each for each in subjects if isinstance(each, Member)]
+        members += {it.instance.member.name: it.instance.member for it in changes}.values()
+        return self._replace(what=members, changes=changes)
 
     def __str__(self) -> str:
         """Describe the event for logs."""
@@ -24,6 +41,13 @@ class Report(NamedTuple):
         first, *others = self.what
         more = f" and {len(others)} more" if others else ""
         return f"{self.event} of {first.name!r}{more}"
+
+
+def name_of(subject: Subject) -> str:
+    """Return a name for the member or instance that has changed; empty for a user event."""
+    if isinstance(subject, ServiceChange):
+        return "\0".join(subject.instance.key)
+    return subject.name if isinstance(subject, Member) else ""
 
 
 def new_id(agent: Agent) -> str:

@@ -3,13 +3,24 @@
 from collections.abc import Callable
 from typing import TypeAlias
 
-from serfd.hooks import SERVICES_TAG, Instance, Member, Service, Status, UserEvent, is_printable
+from serfd.hooks import (
+    SERVICES_TAG,
+    Instance,
+    Member,
+    Service,
+    ServiceChange,
+    Status,
+    UserEvent,
+    is_printable,
+)
 
 from .formats import text_of
 from .reports import Report
 
 NAMED_MAX = 15
 """Members that a message names; the others are counted."""
+PLACES_MAX = 5
+"""Instances that one line names; the others are counted."""
 VALUE_MAX = 200
 """Characters of a name, of a member's tags or of a payload in a message."""
 
@@ -32,16 +43,19 @@ _VERBS = {
 
 
 def lines_of(report: Report, quote: Quote) -> list[str]:
-    """Return a line for each member, or one for a user event."""
+    """Return a line for each member or kind of change of a service, or one for a user event."""
     if isinstance(report.what, UserEvent):
         text = text_of(report.what)
         line = f"User event {quote(report.what.name)}"
         if text is None:
             return [f"{line} with {len(report.what.payload)} bytes"]
         return [f"{line}: {quote(text)}" if text else line]
-    lines = [_line(report.event, member, quote) for member in report.what[:NAMED_MAX]]
-    more = len(report.what) - NAMED_MAX
-    return [*lines, f"… and {more} more"] if more > 0 else lines
+    if report.changes:
+        lines = _lines_of_changes(report, quote)
+    else:
+        lines = [_line(report.event, member, quote) for member in report.what]
+    more = len(lines) - NAMED_MAX
+    return [*lines[:NAMED_MAX], f"… and {more} more"] if more > 0 else lines
 
 
 def tags_of(member: Member) -> str:
@@ -72,6 +86,40 @@ def as_code(value: str) -> str:
     """Like `escaped`, as a span of code: there Markdown knows no emphasis, links or mentions."""
     text = escaped(value).replace("`", "'")
     return f"`{text or ' '}`"
+
+
+def _lines_of_changes(report: Report, quote: Quote) -> list[str]:
+    """Return `shop on n2, n3 is critical: 503; 1 of 3 healthy` for all that have changed alike."""
+    alike: dict[tuple[str, str], list[Instance]] = {}
+    latest: dict[str, ServiceChange] = {}
+    for change in report.changes:
+        _, service, _ = key = change.instance.key
+        state = _state(change, report.outputs.get(key, ""), quote)
+        alike.setdefault((service, state), []).append(change.instance)
+        latest[service] = change
+    lines = []
+    for (service, state), instances in alike.items():
+        places = quote(", ".join(map(_place, instances[:PLACES_MAX])))
+        more = f" and {len(instances) - PLACES_MAX} more" if len(instances) > PLACES_MAX else ""
+        count = f"{latest[service].healthy} of {latest[service].total} healthy"
+        lines.append(f"{quote(instances[0].service.name)} on {places}{more} is {state}; {count}")
+    return lines
+
+
+def _state(change: ServiceChange, output: str, quote: Quote) -> str:
+    if change.after is None:
+        return "gone"
+    state = HEALTH_WORDS[change.after.health]
+    if change.before is None:
+        state = f"new and {state}"
+    if change.after.member.status is Status.FAILED:
+        return f"{state}: its member has failed"
+    return f"{state}: {quote(output)}" if output else state
+
+
+def _place(instance: Instance) -> str:
+    member, service = instance.member.name, instance.service
+    return member if service.id == service.name else f"{member} ({service.id})"
 
 
 def _line(event: str, member: Member, quote: Quote) -> str:

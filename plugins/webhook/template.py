@@ -21,10 +21,12 @@ ContentType: TypeAlias = Literal[
     "application/json", "application/x-www-form-urlencoded", "text/plain"
 ]
 
-OF_ANY_POST = ("id", "time", "node", "event", "summary", "markdown", "members")
+OF_ANY_POST = ("id", "time", "node", "event", "summary", "markdown", "members", "changes")
 OF_A_USER_EVENT = ("ltime", "payload", "text")
 OF_ONE_MEMBER = ("name", "ip", "port", "status", "tags")
 """A user event has a `name` too. `${tags.role}` is one tag."""
+
+OF_ONE_CHANGE = ("service", "instance", "health", "output")
 
 _BARE_TAG = re.compile(r"\$tags\.\w+")
 
@@ -60,20 +62,23 @@ class Template(Format):
             raise ValueError("body has a $ that begins no variable: write $$ for a dollar sign")
         if found := _BARE_TAG.search(source.replace("$$", "")):
             raise ValueError(f"body has {found[0]}: write ${{{found[0][1:]}}}")
-        known = (*OF_ANY_POST, *OF_ONE_MEMBER, *OF_A_USER_EVENT)
+        known = (*OF_ANY_POST, *OF_ONE_MEMBER, *OF_ONE_CHANGE, *OF_A_USER_EVENT)
         for variable in text.get_identifiers():
             name = variable.partition(".")[0]
             if name not in known:
                 raise ValueError(
                     f"body has the unknown variable ${name[:12]}, expected {', '.join(known)}"
                 )
-            if name in OF_ONE_MEMBER:
+            if name in (*OF_ONE_MEMBER, *OF_ONE_CHANGE):
                 self.is_per_member = True
 
     def _values(self, report: Report) -> dict[str, Any]:
         values = fields_of(report, self.node)
         values["summary"] = "\n".join(lines_of(report, plain))
         values["markdown"] = "\n".join(lines_of(report, as_code))
+        for change in values.setdefault("changes", [])[:1]:
+            values |= {"service": change["service"], "instance": change["id"]}
+            values |= {"health": change["after"] or "gone", "output": change["output"]}
         if isinstance(report.what, UserEvent):
             return values | {"members": [], "tags": {}}
         first: dict[str, Any] = values["members"][0]
@@ -107,8 +112,8 @@ def _with_strings(value: Any, change: Callable[[str], object]) -> Any:
 
 
 def _json_value(source: str, values: Mapping[str, Any]) -> object:
-    """A string that is only `$members` or `$tags` becomes that list or object."""
-    for name in ("members", "tags"):
+    """A string that is only `$members`, `$changes` or `$tags` becomes that list or object."""
+    for name in ("members", "changes", "tags"):
         if source in (f"${name}", f"${{{name}}}"):
             return values[name]
     return _filled(source, values, str)

@@ -14,6 +14,7 @@ from serfd.agent import asking
 from serfd.agent.drain.topic import DRAINS
 from serfd.agent.history import History
 from serfd.agent.running_node import NodeDriver, RunningNode
+from serfd.agent.services.check_output import CHECK_OUTPUT, output_of
 from serfd.agent.services.registry import Registry
 from serfd.agent.view.watches import Watches
 from serfd.config.settings import Config
@@ -36,6 +37,7 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.agent.drain.drains import Drains
     from serfd.agent.drain.readers import Readers
     from serfd.agent.resources.resources import Resources
+    from serfd.agent.view.service_changes import ServiceChanges
     from serfd.gossip.examiner import Listener, TestPing
     from serfd.gossip.member_table import MemberTable
     from serfd.serf.joins import Joined
@@ -134,6 +136,7 @@ class Agent(RunningNode):
         """Fires when the plugins are prepared; None before the first leave."""
         self.registry.follow_drained(lambda it: self.resources.set_drained(is_drained=it))
         asking.answer(self, DRAINS, lambda *question: self.drains.reply(*question))
+        asking.answer(self, CHECK_OUTPUT, lambda _, id_: output_of(self.registry, id_, self.tags))
 
     @cached_property
     def drains(self) -> "Drains":
@@ -149,6 +152,16 @@ class Agent(RunningNode):
         from serfd.agent.drain.readers import Readers
 
         return Readers(self, self.watches)
+
+    @cached_property
+    def service_changes(self) -> "ServiceChanges":
+        """Finds the changes of instances, while a plugin wants them."""
+        from serfd.agent.view.service_changes import ServiceChanges
+
+        return ServiceChanges(
+            self.watches, self.reactor,
+            wall_clock=self.wall_clock, has_suspects=lambda: bool(self._node.memberlist.suspects),
+        )  # fmt: skip
 
     def declare_readers(self, reads: Mapping[str, Sequence[str]]) -> None:
         """Take the services that each plugin reads; see `Readers.declare`."""

@@ -19,7 +19,7 @@ from serfd.config.files import Tables
 from serfd.config.load import check
 from serfd.config.settings import Config
 from serfd.errors import CommandError, ConfigError, SerfdError
-from serfd.events import Event, MemberEvent, Query, UserEvent
+from serfd.events import Event, MemberEvent, Query, ServiceEvent, UserEvent
 from serfd.metrics import Metrics
 from serfd.net.reactor import BorrowedReactor
 
@@ -89,7 +89,9 @@ class Events(Arrivals[ClusterEvent]):
     def _take(self) -> ClusterEvent | None:
         if self._queries:
             return self._queries.popleft()
-        return self._mailbox.take().pending if self._mailbox else None
+        pending = self._mailbox.take().pending if self._mailbox else None
+        assert not isinstance(pending, ServiceEvent)  # only plugins get these
+        return pending
 
 
 class EmbeddedNode:

@@ -1,26 +1,33 @@
 """`Mailbox`: the events that wait for one plugin, in order and limited in number.
 
 When a mailbox is full, changes of members are merged rather than dropped: each holds the member's
-whole state, so the last change of a member replaces all earlier ones. User events cannot be merged;
-the oldest are dropped, and the plugin learns how many.
+whole state, so the last change of a member replaces all earlier ones. So are changes of instances.
+User events cannot be merged; the oldest are dropped, and the plugin learns how many.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from typing import TypeAlias
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, succeed
 
-from serfd.events import Member, MemberEvent, MemberEventKind, UserEvent
+from serfd.events import (
+    Member,
+    MemberEvent,
+    MemberEventKind,
+    ServiceChange,
+    ServiceEvent,
+    UserEvent,
+)
 
 MAILBOX_SIZE = 1024
 """The most events that may wait for a plugin."""
 CHANGES_MAX = MAILBOX_SIZE // 8
-"""If more changes of members than this are in a full mailbox, they are merged to make room;
-otherwise a user event is dropped."""
+"""If more changes of members and instances than this are in a full mailbox, they are merged to
+make room; otherwise a user event is dropped."""
 TOGETHER_MAX = 64
-"""A change is merged into the one before it while that one has fewer members than this. The limit
-does not apply in a full mailbox."""
+"""A change is merged into the one before it while that one has fewer members or instances than
+this. The limit does not apply in a full mailbox."""
 
 
 class Lost(Struct, frozen=True):
@@ -29,8 +36,9 @@ class Lost(Struct, frozen=True):
     count: int
 
 
-Pending: TypeAlias = MemberEvent | UserEvent | Lost
+Pending: TypeAlias = MemberEvent | ServiceEvent | UserEvent | Lost
 """What waits in a mailbox."""
+_MERGEABLE = (MemberEvent, ServiceEvent)
 Changes: TypeAlias = Mapping[int, Pending | None]
 """Events to store by their keys, each in place of the one before; None for those to remove."""
 
@@ -94,7 +102,7 @@ class Mailbox:
         self._size_changed = size_changed
         self._pending: dict[int, Pending] = dict(self._journal.load())
         self._next_key = max(self._pending, default=0) + 1
-        self._changes = sum(isinstance(each, MemberEvent) for each in self._pending.values())
+        self._changes = sum(isinstance(each, _MERGEABLE) for each in self._pending.values())
         self._catching_up: Deferred[str] | None = None
         """What the next delivery waits for, or has waited for."""
         self._ready: Callable[[], object] = lambda: None
@@ -108,7 +116,7 @@ class Mailbox:
 
     def put(self, pending: Pending) -> None:
         """Add an event at the end, or merge it into the last one."""
-        if isinstance(pending, MemberEvent):
+        if isinstance(pending, _MERGEABLE):
             if self._merge_into_last(pending):
                 return
             self._changes += 1
@@ -135,7 +143,7 @@ class Mailbox:
         self._catching_up = None
         key = next(iter(self._pending))
         pending = self._pending.pop(key)
-        self._changes -= isinstance(pending, MemberEvent)
+        self._changes -= isinstance(pending, _MERGEABLE)
         self._size_changed(len(self))
         return Delivery(self, key, pending)
 
@@ -164,24 +172,21 @@ class Mailbox:
 
     def _put_back(self, key: int, pending: Pending) -> None:
         self._pending = {key: pending, **self._pending}
-        self._changes += isinstance(pending, MemberEvent)
+        self._changes += isinstance(pending, _MERGEABLE)
         self._size_changed(len(self))
 
     def _write(self, key: int, pending: Pending) -> None:
         self._pending[key] = pending
         self._journal.change({key: pending})
 
-    def _merge_into_last(self, new: MemberEvent) -> bool:
-        """Merge a change into the last event if that is the same change of other members."""
+    def _merge_into_last(self, new: MemberEvent | ServiceEvent) -> bool:
+        """Merge a change into the last event if that is the same kind of change of others."""
         if not self._pending:
             return False
         key, last = next(reversed(self._pending.items()))
-        if not isinstance(last, MemberEvent) or last.kind is not new.kind:
+        if (both := _together(last, new)) is None:
             return False
-        names = {member.name for member in last.members}
-        if len(names) >= TOGETHER_MAX or any(member.name in names for member in new.members):
-            return False
-        self._write(key, last.with_more(new))
+        self._write(key, both)
         self.merged += 1
         return True
 
@@ -192,7 +197,32 @@ class Mailbox:
             self._lose_oldest()
 
     def _merge_all(self) -> None:
-        """Keep only the last change of each member, in one event for each kind of change."""
+        """Keep only the last change of each member and instance."""
+        kept: dict[int, Pending] = {**self._merged_members(), **self._merged_instances()}
+        gone = [
+            key
+            for key, pending in self._pending.items()
+            if isinstance(pending, _MERGEABLE) and key not in kept
+        ]
+        for key in gone:
+            del self._pending[key]
+        self._pending |= kept
+        self._journal.change({**dict.fromkeys(gone), **kept})
+        self._changes -= len(gone)
+        self.merged += len(gone)
+
+    def _merged_instances(self) -> dict[int, ServiceEvent]:
+        """Return one event in the place of the last, without the changes that were undone."""
+        events = {key: it for key, it in self._pending.items() if isinstance(it, ServiceEvent)}
+        changes: dict[object, ServiceChange] = {}
+        for change in (change for event in events.values() for change in event.changes):
+            earlier = changes.pop(change.instance.key, None)
+            if both := change if earlier is None else earlier.followed_by(change):
+                changes[change.instance.key] = both
+        return {max(events): ServiceEvent(tuple(changes.values()))} if changes else {}
+
+    def _merged_members(self) -> dict[int, MemberEvent]:
+        """Return one event for each kind of change, by its key."""
         last: dict[str, tuple[int, MemberEventKind, Member]] = {}
         oldest: dict[str, Member] = {}
         for key, pending in self._pending.items():
@@ -208,20 +238,9 @@ class Mailbox:
             together.setdefault(kind, []).append(member)
             # Late rather than early: a user event may depend on a change that came before it.
             places[kind] = key
-        kept = {
+        return {
             key: MemberEvent.merged(kind, together[kind], oldest) for kind, key in places.items()
         }
-        gone = [
-            key
-            for key, pending in self._pending.items()
-            if isinstance(pending, MemberEvent) and key not in kept
-        ]
-        for key in gone:
-            del self._pending[key]
-        self._pending |= kept
-        self._journal.change({**dict.fromkeys(gone), **kept})
-        self._changes = len(kept)
-        self.merged += len(gone)
 
     def _lose_oldest(self) -> None:
         """Drop the oldest user event and count it in a `Lost`, which stands where the first was."""
@@ -237,3 +256,19 @@ class Mailbox:
             del self._pending[oldest]
             self._pending[key] = Lost(lost.count + 1)
             self._journal.change({oldest: None, key: self._pending[key]})
+
+
+def _together(last: Pending, new: MemberEvent | ServiceEvent) -> Pending | None:
+    """Return one event for two that follow each other; None if they must stay apart."""
+    if isinstance(last, MemberEvent) and isinstance(new, MemberEvent) and last.kind is new.kind:
+        if _has_room({it.name for it in last.members}, (it.name for it in new.members)):
+            return last.with_more(new)
+    elif isinstance(last, ServiceEvent) and isinstance(new, ServiceEvent):
+        had, more = last.changes, new.changes
+        if _has_room({it.instance.key for it in had}, (it.instance.key for it in more)):
+            return ServiceEvent(had + more)
+    return None
+
+
+def _has_room(present: Set[object], added: Iterable[object]) -> bool:
+    return len(present) < TOGETHER_MAX and present.isdisjoint(added)

@@ -5,7 +5,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from serfd.agent.mailbox import Lost, Pending
-from serfd.events import Member, MemberEvent, Query, UserEvent
+from serfd.events import MemberEvent, Query, ServiceEvent, UserEvent
 from serfd.metrics import Metrics
 
 SLICE = 0.005
@@ -14,7 +14,7 @@ ERROR_MAX = 300
 """The most characters of an error that `serfctl plugins` shows."""
 
 _MEMBERS_NAMED = 3
-"""The most members that a log line about a call names."""
+"""The most members or instances that a log line about a call names."""
 
 
 class HookCall(NamedTuple):
@@ -32,11 +32,14 @@ class HookCall(NamedTuple):
 
 
 START, LEAVING, STOP = HookCall("start"), HookCall("leaving"), HookCall("stop")
+SERVICE_CHANGED = "service_changed"
 
 
-def hook_of(event: MemberEvent | UserEvent) -> str:
+def hook_of(event: MemberEvent | ServiceEvent | UserEvent) -> str:
     """Return the name of the hook for an event."""
-    return event.name.replace("-", "_") if isinstance(event, MemberEvent) else "user_event"
+    if isinstance(event, MemberEvent):
+        return event.name.replace("-", "_")
+    return "user_event" if isinstance(event, UserEvent) else SERVICE_CHANGED
 
 
 def call_for(event: Pending | Query) -> HookCall:
@@ -44,7 +47,10 @@ def call_for(event: Pending | Query) -> HookCall:
     match event:
         case MemberEvent():
             arguments = {"members": event.members, "before": event.before}
-            return HookCall(hook_of(event), arguments, _names(event.members))
+            return HookCall(hook_of(event), arguments, _names([it.name for it in event.members]))
+        case ServiceEvent(changes):
+            names = [f"{it.instance.service.id} on {it.instance.member.name}" for it in changes]
+            return HookCall(hook_of(event), {"changes": changes}, _names(names))
         case UserEvent():
             return HookCall(hook_of(event), {"event": event}, f"({event.name!r})")
         case Lost(count):
@@ -88,7 +94,8 @@ class HookResult(NamedTuple):
 
 def postponement(call: HookCall, error: BaseException) -> HookResult | None:
     """Return the result of a call that has raised this, unless it is an error."""
-    is_event = call.hook in ("user_event", "events_lost") or "members" in call.arguments
+    is_event = call.hook in ("user_event", "events_lost", SERVICE_CHANGED)
+    is_event |= "members" in call.arguments
     if is_event and isinstance(error, RetryLater):
         return HookResult(Outcome.FAILED, retry_in=error.seconds)
     return None
@@ -126,8 +133,8 @@ def _shortened(text: str) -> str:
     return f"{cut.rpartition(' ')[0] or cut} …"
 
 
-def _names(members: Sequence[Member]) -> str:
+def _names(names: Sequence[str]) -> str:
     """`('n1', 'n2', 'n3' and 7 more)`."""
-    names = ", ".join(repr(member.name) for member in members[:_MEMBERS_NAMED])
-    more = len(members) - _MEMBERS_NAMED
-    return f"({names} and {more} more)" if more > 0 else f"({names})"
+    first = ", ".join(map(repr, names[:_MEMBERS_NAMED]))
+    more = len(names) - _MEMBERS_NAMED
+    return f"({first} and {more} more)" if more > 0 else f"({first})"

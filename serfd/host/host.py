@@ -22,11 +22,11 @@ from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.agent.mailbox import Journal, Mailbox
 from serfd.config.durations import Seconds
 from serfd.errors import CommandError, ConfigError, SerfdError
-from serfd.events import Event, Query
+from serfd.events import Event, Query, ServiceEvent
 from serfd.host.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
 from serfd.host.guest_loop import GuestLoop
 from serfd.host.hook_caller import Runtime
-from serfd.host.hook_calls import HookCall, HookResult, Outcome, call_for
+from serfd.host.hook_calls import SERVICE_CHANGED, HookCall, HookResult, Outcome, call_for
 from serfd.host.loader import without_waiting
 from serfd.host.runner import PluginRunner, PluginState
 from serfd.host.watchdog import Watchdog
@@ -94,7 +94,9 @@ class PluginHost:
         """The number of queries that no plugin got, because there were too many."""
         self._changing = DeferredLock()
         self._unsubscribe: Callable[[], None] | None = None
-        self._stopped = False
+        self._unfollow_services: Callable[[], None] | None = None
+        """None unless a plugin has the hook `service_changed`."""
+        self._has_started = self._stopped = False
 
     def attach(self, loaded: Sequence[LoadedPlugin]) -> None:
         """Take the first plugins, before the node speaks to any other, and set their first tags.
@@ -158,11 +160,13 @@ class PluginHost:
         busy = [name for name, runner in self._runners.items() if runner.is_busy]
         if not busy and (self._asking.taken or self._hearing.total()):
             return ["a query"]
+        if not busy and self._unfollow_services and self._agent.service_changes.is_gathering:
+            return [SERVICE_CHANGED]
         return busy
 
     # Events and queries.
 
-    def _event_happened(self, event: Event) -> None:
+    def _event_happened(self, event: Event | ServiceEvent) -> None:
         if isinstance(event, Query):
             for runner in self._hearers:
                 self._call_query_heard(runner, event)
@@ -170,6 +174,16 @@ class PluginHost:
             return
         for runner in self._runners.values():
             runner.put(event)
+
+    def _follow_services(self, *, is_wanted: bool) -> None:
+        """As with members, only the daemon's start reports all that are there."""
+        if is_wanted and self._unfollow_services is None:
+            self._unfollow_services = self._agent.service_changes.follow(self._event_happened)
+            self._agent.service_changes.start(reports_existing=not self._has_started)
+        elif not is_wanted and self._unfollow_services is not None:
+            self._agent.service_changes.stop()
+            self._unfollow_services()
+            self._unfollow_services = None
 
     def _call_query_heard(self, runner: PluginRunner, query: Query) -> None:
         """Call `query_heard` in a later iteration, independently of the plugins that answer."""
@@ -293,6 +307,8 @@ class PluginHost:
             tuple(it for each in loaded for it in each.agent.service_rules)
         )
         self._agent.declare_readers({each.name: each.agent.reads for each in loaded})
+        self._follow_services(is_wanted=any(SERVICE_CHANGED in each.hooks for each in loaded))
+        self._has_started = True
         leaving = [old for name, old in before.items() if after.get(name) is not old]
         await self._close(leaving, self._hook_timeout)
         in_use = {id(runner.plugin.module) for runner in after.values()}
@@ -367,6 +383,7 @@ class PluginHost:
         if self._stopped:
             return
         self._stopped = True
+        self._follow_services(is_wanted=False)
         if self._unsubscribe is not None:
             self._unsubscribe()
             self._agent.built_in_queries.plugins_come_first = False

@@ -21,12 +21,24 @@ import msgspec
 
 from serfd.agent.mailbox import Changes, Lost, Pending
 from serfd.errors import ConfigError, UnavailableError
-from serfd.events import Member, MemberEvent, MemberEventKind, Service, Status, UserEvent
+from serfd.events import (
+    Instance,
+    Member,
+    MemberEvent,
+    MemberEventKind,
+    Service,
+    ServiceChange,
+    ServiceEvent,
+    Status,
+    UserEvent,
+)
 from serfd.storage.open_files import DatabaseFiles
 
 _VERSION = 1
 _SERVICES_VERSION = 1
 """The first field of each row in the table `services`."""
+_CHANGES_VERSION = 1
+"""The first field of a change of instances. Earlier releases skip such a row, and keep it."""
 _ADD_SERVICES = (
     "CREATE TABLE IF NOT EXISTS services (key INTEGER PRIMARY KEY, body BLOB NOT NULL)",
     # Triggers also run under 0.3.0, so an event that it stores never gets another one's services.
@@ -255,6 +267,8 @@ def encode(pending: Pending) -> bytes:
     match pending:
         case MemberEvent(kind, members, before):
             fields = [kind.value, _rows(members), _rows(before)]
+        case ServiceEvent(changes):
+            fields = ["services", _CHANGES_VERSION, [_change_row(each) for each in changes]]
         case UserEvent(ltime, name, payload, coalesce):
             fields = ["user", ltime, name, payload, coalesce]
         case Lost(count):
@@ -274,6 +288,11 @@ def decode(body: bytes) -> Pending:
         case "user":
             ltime, name, payload, coalesce = fields
             return UserEvent(ltime, name, payload, coalesce)
+        case "services":
+            version, changes = fields
+            if version != _CHANGES_VERSION:
+                raise ValueError(f"version {version}, expected {_CHANGES_VERSION}")
+            return ServiceEvent(tuple(map(_change, changes)))
         case "lost":
             (count,) = fields
             return Lost(count)
@@ -281,6 +300,24 @@ def decode(body: bytes) -> Pending:
             rows, *more = fields
             before = {member.name: member for member in _members(*more)}  # 0.1 wrote none
             return MemberEvent.merged(MemberEventKind(kind), _members(rows), before)
+
+
+def _change_row(change: ServiceChange) -> list[Any]:
+    both = [
+        it and [*_rows([it.member]), msgspec.to_builtins(it.service, enc_hook=dict)]
+        for it in (change.before, change.after)
+    ]
+    return [*both, change.healthy, change.total, change.time, change.is_initial]
+
+
+def _change(row: Sequence[Any]) -> ServiceChange:
+    *both, healthy, total, time, is_initial = row
+    before, after = (
+        it and Instance(_members(it[:1])[0], msgspec.convert(it[1], Service)) for it in both
+    )
+    return ServiceChange(
+        before=before, after=after, healthy=healthy, total=total, time=time, is_initial=is_initial
+    )
 
 
 def _rows(members: Iterable[Member]) -> list[list[Any]]:

@@ -7,20 +7,21 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
 from twisted.internet.interfaces import IProtocolFactory
 from twisted.internet.task import deferLater
 
 from serfd import __version__
 from serfd.agent.agent import Agent, PluginStats
-from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic
+from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic, ask
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
+from serfd.agent.services.check_output import CHECK_OUTPUT
 from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
-from serfd.events import Event
+from serfd.events import Event, Instance, ServiceEvent, Status
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
 from serfd.host.plugin_ports import PluginPorts
@@ -201,6 +202,17 @@ class PluginAgent(ClusterAgent):
         """
         return self._topics.answer(topic, reply)
 
+    def check_output(self, instance: Instance, *, timeout: float = 1.0) -> "Deferred[str]":
+        """Ask an instance's member for the output of its worst check, up to 200 characters.
+
+        It is empty if the instance passes or is in maintenance, and if its member cannot say.
+        """
+        member = instance.member
+        if member.status is not Status.ALIVE or instance.health not in ("warning", "critical"):
+            return succeed("")
+        asked = ask(self._agent, member.name, CHECK_OUTPUT, instance.service.id, timeout=timeout)
+        return asked.addCallback(lambda output: output if isinstance(output, str) else "")
+
     # Work that takes time.
 
     def in_thread(
@@ -376,6 +388,10 @@ class PluginAgent(ClusterAgent):
         Return a function that ends the calls.
         """
         return self._while_running(lambda: self._agent.subscribe(listener))
+
+    def follow_services(self, listener: Callable[[ServiceEvent], None]) -> Callable[[], None]:
+        """Like `follow`, for the changes of instances. The plugin must have `service_changed`."""
+        return self._while_running(lambda: self._agent.service_changes.follow(listener))
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
         """Send a ballot about a lease to members."""

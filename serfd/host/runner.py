@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall
 from serfd.agent.agent import PluginStats
 from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox
 from serfd.config.durations import Seconds
-from serfd.events import MemberEvent, UserEvent
+from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.host.building import LoadedPlugin
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
@@ -242,7 +242,7 @@ class PluginRunner:
 
     # Events, queries and timers.
 
-    def put(self, event: MemberEvent | UserEvent) -> None:
+    def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
         """Let an event wait in the mailbox; it is delivered in a later iteration of the reactor."""
         if hook_of(event) not in self.plugin.hooks:
             return

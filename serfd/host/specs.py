@@ -15,7 +15,7 @@ from typing import Any
 
 from pluggy import HookimplMarker, HookspecMarker
 
-from serfd.events import Member, Query, UserEvent
+from serfd.events import Member, Query, ServiceChange, UserEvent
 from serfd.host.plugin_agent import PluginAgent as Agent
 from serfd.http.messages import HttpAnswer, HttpRequest
 
@@ -75,6 +75,13 @@ def member_reap(members: Sequence[Member], agent: Agent, settings: Any) -> Await
 
 
 @hookspec
+def service_changed(
+    changes: Sequence[ServiceChange], agent: Agent, settings: Any
+) -> Awaitable[None] | None:
+    """Instances of services have appeared, have gone, or have another health."""
+
+
+@hookspec
 def user_event(event: UserEvent, agent: Agent, settings: Any) -> Awaitable[None] | None:
     """A user event was sent to the whole cluster."""
 
@@ -113,7 +120,7 @@ HOOKS: Mapping[str, tuple[str, ...]] = {
     for spec in (
         first_tags, start, stop, leaving,
         member_join, member_leave, member_failed, member_update, member_reap,
-        user_event, events_lost, reload, query, query_heard, http_request,
+        service_changed, user_event, events_lost, reload, query, query_heard, http_request,
     )
 }  # fmt: skip
 """The hooks, each with the names of the arguments that serfd passes."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from serfd.agent.agent import PluginStats
 from serfd.config.load import load
-from serfd.events import Event, Member, Query, Status, UserEvent
+from serfd.events import HEALTHS, Event, Health, Member, Query, Status, UserEvent
 from serfd.metrics import Metrics
 from serfd.serf.query_values import QueryParams
 from serfd.sim.cluster import Cluster
@@ -31,6 +31,8 @@ class _Default(str):
 
 
 _ON_HOST = _Default(HOST)
+_CHECK_TTL = "8760h"
+"""So that the health which a test has set lasts."""
 
 
 class SerfCluster:
@@ -296,6 +298,36 @@ class SerfCluster:
                 for other in self._nodes.peers(process)
             ),
             f"every node sees the tags of {name}",
+        )
+        self.settle()
+
+    def set_service(
+        self, name: str, instance: str, health: Health | None = "passing", /,
+        *, output: str = "", **settings: Any,
+    ) -> None:  # fmt: skip
+        """Give a node an instance with this health; with None, remove the instance.
+
+        `output` is that of its check. `settings` are the keys of `[services.ID]`, such as `name`
+        and `port`; without any, an instance that exists keeps its own.
+        """
+        if health not in (*HEALTHS, None):
+            raise ValueError(f"health is {health!r}, expected {', '.join(HEALTHS)} or None")
+        process = self._nodes.running(name)
+        registry = (self._hosts.node(name) or self._hosts[name]).daemon.agent.registry
+        if health is None:
+            self._wait.deferred(registry.deregister(instance))
+        else:
+            stored = []
+            if settings or all(each.instance != instance for each in registry.checks()):
+                check = {"ttl": _CHECK_TTL, "status": "passing" if health == "maint" else health}
+                stored.append(registry.register(instance, {**_toml(settings), "check": check}))
+            if health != "maint":
+                registry.report(instance, health, output)
+            stored.append(registry.set_maintenance(instance, enable=health == "maint"))
+            for each in stored:
+                self._wait.deferred(each)
+        self._wait.until(
+            lambda: self._nodes.all_see_services(process), f"every node sees the services of {name}"
         )
         self.settle()
 

@@ -73,6 +73,14 @@ class Nodes:
         """Whether all peers of this node see it in this status."""
         return all(self.sees(other, process, status) for other in self.peers(process))
 
+    def all_see_services(self, process: Process) -> bool:
+        """Whether all peers of this node see its instances as it does."""
+        own = process.node.member(process.name)
+        seen = (other.node.member(process.name) for other in self.peers(process))
+        return own is not None and all(
+            it is not None and it.services == own.services for it in seen
+        )
+
     @staticmethod
     def sees(one: Process, other: Process, status: Status) -> bool:
         """Whether one node sees another in this status."""

@@ -54,7 +54,7 @@ def test_the_guide_is_short_and_lists_each_hook_with_its_arguments():
 
 def test_there_is_a_hook_for_every_event():
     members = {kind.value.replace("-", "_") for kind in MemberEventKind}
-    others = {"user_event", "events_lost", "query", "query_heard"}
+    others = {"service_changed", "user_event", "events_lost", "query", "query_heard"}
     others |= {"first_tags", "start", "leaving", "stop", "reload", "http_request"}
     assert set(specs.HOOKS) == members | others
 
@@ -320,7 +320,8 @@ def test_the_example_of_all_hooks_implements_each_and_counts_its_calls(serf_clus
     cluster.fail("n3")
     answers = cluster.query("tally", source="n2")
     assert answers["n1"] == (
-        b"deploy: 1 times, failed: 1 times, update of n1: 1 times, update of n2: 1 times"
+        b"deploy: 1 times, failed: 1 times, service db: 1 times, "
+        b"update of n1: 1 times, update of n2: 1 times"
     )
     cluster.reload(unit="x")
     assert cluster.query("tally", source="n2")["n1"].startswith(b"deploy: 1 x, ")

@@ -9,6 +9,7 @@ from serfd.hooks import (
     HttpRequest,
     Member,
     Query,
+    ServiceChange,
     Struct,
     UserEvent,
     hookimpl,
@@ -59,6 +60,10 @@ class Plugin:
     @hookimpl
     def member_reap(self, members: Sequence[Member]) -> None:
         self._counts["reap"] += len(members)
+
+    @hookimpl
+    def service_changed(self, changes: Sequence[ServiceChange]) -> None:
+        self._counts.update(f"service {each.instance.service.name}" for each in changes)
 
     @hookimpl
     def user_event(self, event: UserEvent) -> None:

@@ -10,8 +10,21 @@ from typing import Any
 import pytest
 
 from tests.interop.dns_server import running
+from tests.plugins.receivers import receiver
 from tests.programs import require
-from tests.system.processes import LIMIT, LOCAL, Agents, free_port, until, until_is
+from tests.system.processes import (
+    LIMIT,
+    LOCAL,
+    SERFCTL,
+    Agents,
+    all_see,
+    free_port,
+    run,
+    until,
+    until_is,
+)
+
+__all__ = ["receiver"]
 
 pytestmark = pytest.mark.interop("prometheus-alertmanager")
 
@@ -19,14 +32,67 @@ PAGE = (Path(__file__).parents[2] / "docs/plugins/webhook.md").read_text()
 NAME = 'n3 "{<é>}'
 
 
-def test_a_failure_fires_until_the_member_returns(agents: Agents, tmp_path: Path) -> None:
-    address = f"127.0.0.1:{free_port()}"
-    (tmp_path / "alertmanager.yml").write_text("route: {receiver: none}\nreceivers: [name: none]\n")
-    alertmanager = [
-        require("prometheus-alertmanager"), f"--config.file={tmp_path}/alertmanager.yml",
-        f"--storage.path={tmp_path}/data", f"--web.listen-address={address}",
+def command(folder: Path, address: str, configuration: str) -> list[str]:
+    (folder / "alertmanager.yml").write_text(configuration)
+    return [
+        require("prometheus-alertmanager"), f"--config.file={folder}/alertmanager.yml",
+        f"--storage.path={folder}/data", f"--web.listen-address={address}",
         "--cluster.listen-address=",
     ]  # fmt: skip
+
+
+def table_of_the_page(address: str) -> dict[str, Any]:
+    found = re.search(r"^\[plugins.alerts\]\n.*?(?=^```)", PAGE, re.DOTALL | re.MULTILINE)
+    assert found is not None
+    return tomllib.loads(found[0].replace("10.0.0.5:9093", address))
+
+
+@pytest.mark.long
+def test_a_failed_check_notifies_once_and_a_deploy_never(agents, receiver, tmp_path):
+    address, names = f"127.0.0.1:{free_port()}", ["n1", "n2", "n3", "n4", "n5"]
+    hook = {"url": f"http://{receiver.address}"}
+    configuration = {
+        "route": {"receiver": "r", "group_by": ["..."], "group_wait": "0s", "group_interval": "1s"},
+        "receivers": [{"name": "r", "webhook_configs": [hook]}],
+    }
+
+    def notified():
+        alerts = [alert for each in receiver.requests for alert in each.json["alerts"]]
+        return [
+            (it["status"], it["labels"]["member"], it["annotations"]["output"]) for it in alerts
+        ]
+
+    def healthy():
+        shown = run(str(SERFCTL), "services", f"-rpc-addr={started[0].rpc_addr}", "shop").stdout
+        return shown.count("passing")
+
+    with running(tmp_path, *command(tmp_path, address, json.dumps(configuration))):
+        started = []
+        for name in names:
+            down = tmp_path / f"{name}.down"
+            check = {"command": f"test ! -e {down} || (echo 503; exit 2)", "interval": "1s"}
+            job = {
+                "command": ["sh", "-c", f"touch {down}; sleep 1.5; rm {down}"], "unsigned": True,
+                "drain": "shop", "drain_delay": "0s", "healthy_for": "0s",
+            }  # fmt: skip
+            config = table_of_the_page(address) | {"state_dir": str(tmp_path / name)}
+            config["services"] = {"shop": {"port": 80, "check": check | {"failures": 1}}}
+            config["plugins"]["runner"] = {"jobs": {"deploy": job}}
+            joins = [f"-join={each.bind}" for each in started[:1]]
+            started.append(agents.start("serfd", name, LOCAL, *joins, config=config))
+        all_see(started, **dict.fromkeys(names, "alive"))
+        until_is("healthy instances", healthy, 5)
+        deploy = run(str(SERFCTL), "run", f"-rpc-addr={started[0].rpc_addr}", "deploy")
+        assert deploy.returncode == 0, deploy
+        (tmp_path / "n2.down").touch()
+        until_is("notifications", notified, [("firing", "n2", "503")])
+        (tmp_path / "n2.down").unlink()
+        until_is("notifications", notified, [("firing", "n2", "503"), ("resolved", "n2", "503")])
+
+
+def test_a_failure_fires_until_the_member_returns(agents: Agents, tmp_path: Path) -> None:
+    address = f"127.0.0.1:{free_port()}"
+    alertmanager = command(tmp_path, address, "route: {receiver: none}\nreceivers: [name: none]\n")
 
     def firing() -> Any:
         try:
@@ -35,9 +101,7 @@ def test_a_failure_fires_until_the_member_returns(agents: Agents, tmp_path: Path
         except OSError:
             return None  # not up yet
 
-    found = re.search(r"^\[plugins.alerts\]\n.*?(?=^```)", PAGE, re.DOTALL | re.MULTILINE)
-    assert found is not None
-    config = tomllib.loads(found[0].replace("10.0.0.5:9093", address))
+    config = table_of_the_page(address)
     config["plugins"]["alerts"]["events"] = ["*"]
     config["profile"] = "local"
     with running(tmp_path, *alertmanager):

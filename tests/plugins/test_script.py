@@ -61,6 +61,9 @@ class FakeAgent(Agent):
         self.refuse: OSError | None = None
         self.responses: list[tuple[str, bytes]] = []
 
+    def take_changed(self, notify):
+        return ()
+
     def subscribe(self, listener):
         self.listener = listener
         return lambda: None

@@ -8,6 +8,7 @@ import inspect
 import json
 import socket
 
+from msgspec.structs import replace
 from twisted.internet.protocol import Factory
 from twisted.protocols.wire import Echo
 
@@ -38,6 +39,9 @@ USES = {
     ),
     "registry": lambda a: a.registry.register("api", {"port": 81}),
     "services": lambda a: [type(each) for each in a.services("api")],
+    "check_output follow_services": lambda a: (
+        a.follow_services(print)() or a.check_output(critical(a.services("api")[0]))
+    ),
     "add_reader reads": lambda a: (callable(a.add_reader(lambda change: None)), a.reads),
     "drain": lambda a: a.drain("api", force=True, delay=0),
     "undrain": lambda a: a.undrain("api"),
@@ -121,6 +125,10 @@ async def heard(subscribe, cause=lambda: None):
         return await values.get()
     finally:
         end()
+
+
+def critical(instance):
+    return replace(instance, service=replace(instance.service, health="critical"))
 
 
 def refusal(command):

@@ -1,0 +1,176 @@
+"""`ServiceChanges`: turns the changes of members into changes of instances.
+
+Two rules keep them quiet. While the node distrusts its view, nothing is reported; afterwards, only
+what differs from the last report. And the instances of a failed member wait while further members
+are about to fail, so that a rack which loses its power is one event.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from math import inf
+from typing import Any
+
+from msgspec.structs import replace
+from twisted.internet.task import deferLater
+
+from serfd.agent.view.catalog import Catalog
+from serfd.agent.view.watches import Watch, Watches
+from serfd.events import SERVICES_TAG, Instance, Member, ServiceChange, ServiceEvent, Status
+
+QUIET_TIME = 1.0
+"""Seconds without a further failure before the instances of failed members are reported."""
+GATHER_MAX = 30.0
+"""Seconds for which the instances of a failed member wait while other members are suspected."""
+
+_Instances = Mapping[tuple[str, str, str], Instance]
+"""Those of one member, by `Instance.key`."""
+
+
+class ServiceChanges:
+    """Costs nothing between `stop` and `start`."""
+
+    def __init__(
+        self, watches: Watches, reactor: Any,
+        *, wall_clock: Callable[[], float], has_suspects: Callable[[], bool],
+    ) -> None:  # fmt: skip
+        self._watches = watches
+        self._reactor = reactor
+        self._wall_clock = wall_clock
+        self._has_suspects = has_suspects
+        self._listeners: list[Callable[[ServiceEvent], object]] = []
+        self._watch: Watch | None = None
+        self._rules = watches.rules
+        self._catalog = Catalog(self._rules)
+        self._has_looked = self._reports_first_look = False
+        self._reported: dict[str, _Instances] = {}
+        """By member, the instances as the listeners know them."""
+        self._total: Counter[str] = Counter()
+        self._healthy: Counter[str] = Counter()
+        self._unfetched: set[str] = set()
+        """The members that were there before this node, and whose services have yet to arrive."""
+        self._failed: set[str] = set()
+        """The failed members whose instances wait."""
+        self._first_failure = self._last_failure = -inf
+        self._timer: Any = None
+
+    def follow(self, listener: Callable[[ServiceEvent], object]) -> Callable[[], None]:
+        """Call `listener` with each event between `start` and `stop`; the result ends the calls."""
+        self._listeners.append(listener)
+        return partial(self._listeners.remove, listener)
+
+    def start(self, *, reports_existing: bool) -> None:
+        """Begin. With `reports_existing`, the instances in the first trusted view have appeared."""
+        self._has_looked, self._reports_first_look = False, reports_existing
+        self._watch = watch = Watch(self._watches, Catalog.LISTED, trusted=True)
+
+        def look_if_due() -> None:
+            if watch.take_due():
+                self._look()
+
+        watch.start(partial(deferLater, self._reactor, 0, look_if_due))
+        self._look()
+
+    def stop(self) -> None:
+        """End, and forget all instances."""
+        self._cancel_timer()
+        if self._watch is not None:
+            self._watch.stop()
+        self._watch = None
+        for each in (self._reported, self._total, self._healthy, self._failed, self._unfetched):
+            each.clear()
+
+    @property
+    def is_gathering(self) -> bool:
+        """Whether the instances of failed members will be reported shortly."""
+        return self._timer is not None and self._timer.active()
+
+    def _look(self) -> None:
+        self._cancel_timer()
+        if self._watch is None or not self._watches.trust():
+            return
+        changed, members = self._watch.changes(), self._watch.by_name
+        is_first, self._has_looked = not self._has_looked, True
+        names = set(changed)
+        if self._rules != self._watches.rules:
+            self._rules, self._catalog = self._watches.rules, Catalog(self._watches.rules)
+            names |= members.keys()
+        met = self._unfetched | {
+            name
+            for name, (old, new) in changed.items()
+            if is_first or (old is None and new is not None and new.since is None)
+        }
+        self._unfetched = {name for name in met if _lacks_services(members.get(name))}
+        pairs = [
+            pair for name in sorted(self._due(names, members)) for pair in self._take(name, members)
+        ]
+        if pairs and (self._reports_first_look or not is_first):
+            event = ServiceEvent(tuple(self._change(*pair, met) for pair in pairs))
+            for listener in tuple(self._listeners):
+                listener(event)
+
+    def _due(self, names: Iterable[str], members: Mapping[str, Member]) -> set[str]:
+        """Return the members to report now; those that have failed wait for each other."""
+        now, due = self._reactor.seconds(), set()
+        for name in names:
+            has_failed = name in members and members[name].status is Status.FAILED
+            if has_failed and name in self._reported:
+                self._first_failure = self._first_failure if self._failed else now
+                self._last_failure = now
+                self._failed.add(name)
+            else:
+                self._failed.discard(name)
+                due.add(name)
+        if self._failed:
+            is_quiet = now >= self._last_failure + QUIET_TIME and not self._has_suspects()
+            if is_quiet or now >= self._first_failure + GATHER_MAX:
+                due, self._failed = due | self._failed, set()
+            else:
+                self._timer = self._reactor.callLater(QUIET_TIME, self._look)
+        return due
+
+    def _take(
+        self, name: str, members: Mapping[str, Member]
+    ) -> Iterator[tuple[Instance | None, Instance | None]]:
+        """Note a member's instances; yield those that have changed, before and after."""
+        before, after = self._reported.pop(name, {}), self._instances(members.get(name))
+        if after:
+            self._reported[name] = after
+        for instances, step in ((before, -1), (after, 1)):
+            for (_, service, _), instance in instances.items():
+                _add(self._total, service, step)
+                _add(self._healthy, service, step if instance.is_healthy else 0)
+        for key in sorted({*before, *after}):
+            old, new = before.get(key), after.get(key)
+            if old is None or new is None or old.health != new.health:
+                yield old, new
+
+    def _instances(self, member: Member | None) -> _Instances:
+        if member is None:
+            return {}
+        bare = replace(member, services=())  # or each change would carry all the others
+        instances = (Instance(bare, each) for each in self._catalog.services_of(member))
+        return {each.key: each for each in instances}
+
+    def _change(self, old: Instance | None, new: Instance | None, met: set[str]) -> ServiceChange:
+        instance = new or old
+        assert instance is not None
+        member, service, _ = instance.key
+        return ServiceChange(
+            before=old, after=new, time=self._wall_clock(), is_initial=member in met,
+            healthy=self._healthy[service], total=self._total[service],
+        )  # fmt: skip
+
+    def _cancel_timer(self) -> None:
+        if self.is_gathering:
+            self._timer.cancel()
+
+
+def _lacks_services(member: Member | None) -> bool:
+    return member is not None and SERVICES_TAG in member.tags and not member.services
+
+
+def _add(counter: Counter[str], name: str, step: int) -> None:
+    counter[name] += step
+    if not counter[name]:
+        del counter[name]
