@@ -25,7 +25,7 @@ def put(cluster, path, body=None):
 
 
 def weight(cluster, folder):
-    """Return the weight on which all readers agree."""
+    """Return the weight on which all readers agree. For 0, a template gets the usual one."""
     cluster.run(1)
     (srv,) = dns_queries.ask(cluster, "rpc.service.serf.internal", dns_queries.SRV).answers
     (listed,) = get(cluster, "/v1/services/rpc")["instances"]
@@ -34,10 +34,10 @@ def weight(cluster, folder):
         int(srv.split()[2]),
         listed["weight"],
         entry["Service"]["Weights"][listed["health"].title()],
-        int((folder / "weight").read_text()),
     }
     assert listed["meta"] == entry["Service"]["Meta"] == {}
     assert len(found) == 1, found
+    assert int((folder / "weight").read_text()) == (listed["weight"] or 9)
     return found.pop()
 
 
