@@ -27,7 +27,7 @@ class Backlog:
     def __init__(self, agent: PluginAgent, answered: Callable[[str, float, bool], object]) -> None:
         """`answered` gets a member, the seconds since it last lost work, and whether it is idle.
 
-        A member of a release up to 0.2.0 cannot tell, and counts as idle and faultless.
+        A member that cannot tell, such as a Serf agent, counts as idle and faultless.
         """
         self._agent = agent
         self._answered = answered

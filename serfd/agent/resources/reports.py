@@ -78,7 +78,7 @@ class ResourceList(Struct, frozen=True):
     silent: list[str]
     """The living members that did not answer."""
     older: list[str]
-    """The members that cannot be asked: Serf's agents, and serfd up to 0.3.0."""
+    """The members that cannot be asked: Serf's agents, and those whose serfd is too old."""
 
 
 Reports: TypeAlias = dict[str, Report]
