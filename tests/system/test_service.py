@@ -780,10 +780,11 @@ def test_systemd_is_notified_when_the_join_and_the_plugins_starts_are_finished(
     gate = diary.with_suffix(".gate")
     os.mkfifo(gate)
     friend = agents.start("serfd", "friend")
-    agent = agents.start(
+    agent = agents.prepare(
         "serfd", "unit", f"-join={friend.bind}", config=enabled(diary.parent, "waits"),
         env={"NOTIFY_SOCKET": systemd.address},
     )  # fmt: skip
+    agent.launch(f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}")
     until("the plugin starts", lambda: lines(diary) == ["starting with 2 members"])
     assert agent.stats()
     assert not any("READY=1" in message for message in systemd.messages())
