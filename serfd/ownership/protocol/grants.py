@@ -4,21 +4,25 @@ A member that wants the resource sends numbered *ballots* to the voters, of whic
 ballot *requests* the lease for some seconds. A voter keeps a request for that long from its
 arrival, unless a later ballot of the same member replaces it. Its *vote* names the *rivals*: the
 other members whose requests it got first and still keeps. A vote without rivals is a *grant*, so a
-voter grants one member at a time. A *term* is the setting `lease`, four seconds by default.
+voter grants one member at a time (`gossip/leases/voter.py`). A *term* is the setting `lease`, four
+seconds by default, and `Terms` are all the settings of a lease.
 
-Why no two members run the resource (Exclusion), if the quorum is a majority of the voters:
+Why no two members run the resource (Exclusion), if all have the same voters and settings, and the
+quorum is a majority of those voters:
 
-1. A holds only for one term from the moment at which it *sent* a ballot that a quorum has granted
-   (`Grants`). If no later ballot is granted by then, A stops the resource, and must begin anew.
-2. Each voter of that quorum got the ballot after it was sent, and keeps the request for more than
-   a term plus the time that A needs to stop (`request_duration`). A withdraws its request only
-   when it has stopped. So while A may be running, a majority keeps its request, and grants only A.
+1. A holds only for one term from the moment at which it *sent* a ballot, once each voter of a
+   quorum has granted that ballot or a later one (`Grants`). If no later ballot has a quorum by
+   then, A stops the resource, and must begin anew (`TRANSITIONS` in `state.py`).
+2. Each voter of that quorum got the ballot after it was sent. It keeps the request for more than a
+   term plus the time that A needs to stop, and to finish a start first (`request_duration`). A
+   withdraws its request only when it has stopped. So while A may be running, a majority keeps its
+   request, and grants only A.
 3. B begins only with the grants of a quorum (`may_begin`). Two majorities have a voter in common,
    and that voter names A as a rival. So B cannot begin while A may be running.
 4. A voter that crashes forgets its requests. Its grant helps nobody to *begin* until all that it
    may have forgotten has expired (`_is_reliable`), or unless all voters grant: A is then among
-   them, and knows its own request. The voter may *renew* a holder at once, because that only
-   prolongs a holding which has never lapsed.
+   them and knows its own request, or it has stopped and left the cluster. The voter may *renew* a
+   holder at once, because that only prolongs a holding which has never lapsed.
 
 Only durations are compared, never two machines' dates. The argument fails if A cannot stop in time:
 its daemon is frozen or dead, or it is cut off and its stop takes longer than `allowance`.
@@ -104,7 +108,7 @@ class Grants:
         } | {number: Sent(now, now + term)}
 
     def count(self, votes: Iterable[Vote], quorum: int) -> None:
-        """Count the last vote of each voter on the member's present request."""
+        """Count each voter's last vote since this member began to bid; `quorum` is at least 1."""
         granted = (vote.ballot.number for vote in votes if not vote.rivals)
         numbers = sorted(number for number in granted if number in self.sent)
         if len(numbers) >= quorum:
