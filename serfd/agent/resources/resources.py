@@ -10,7 +10,6 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from serfd.agent.resources.questions import Ask, Asker, ResourceQuestions
@@ -30,6 +29,7 @@ from serfd.bounded import BoundedMap
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.errors import CommandError
 from serfd.events import Member, Status
+from serfd.net.wakeup import Wakeup
 from serfd.text import nearest
 
 MOVE_TIME_MAX = 3600.0
@@ -69,6 +69,8 @@ class Resources:
         self._agent = agent
         self._listeners: dict[int, Callable[[Order], None]] = {}
         self._reports: dict[int, Report] = {}
+        self._changes = Wakeup(agent.reactor)
+        """Is woken when `_reports` or `_given_up` has changed."""
         self._is_drained = False
         self._given_up: set[int] = set()
         """The sessions that have held since this node was drained, and have no successor yet."""
@@ -110,6 +112,7 @@ class Resources:
             self._is_drained = is_drained
             running = {each for each, report in self._reports.items() if report.state != RELEASED}
             self._given_up = running if is_drained else set()
+            self._changes.wake()
             for listener in tuple(self._listeners.values()):
                 listener(Order(is_drained))
 
@@ -131,12 +134,14 @@ class Resources:
             self._listeners.pop(session, None)
             self._reports.pop(session, None)
             self._given_up.discard(session)
+            self._changes.wake()
 
         return end
 
     def report(self, session: int, report: Report) -> None:
         """Replace the report of a lease that follows the orders."""
         self._reports[session] = report
+        self._changes.wake()
         if self._is_drained and report.state != RELEASED:
             self._given_up.add(session)
         for move in self._moves if report.is_moved else ():
@@ -215,9 +220,6 @@ class Resources:
         groups = by_resource(found.reports)
         return {name: each for it in groups for name, each in it.items() if each.key == report.key}
 
-    async def _pause(self) -> None:
-        await deferLater(self._agent.reactor, POLL_INTERVAL, lambda: None)
-
     # Moving.
 
     async def _move(self, name: str, to: str, timeout: float) -> Resource:
@@ -242,7 +244,7 @@ class Resources:
                 why = _delay(await self._look(awaited, {to, *report.voters}), to)
                 why = why if awaited is report else f"its follower {awaited.name}: {why}"
                 raise CommandError(f"{failed} within {timeout:g} s: {why}")
-            await self._pause()
+            await self._changes.wait(POLL_INTERVAL)
             found = await self._questions.survey([to], ask)
             if found.silent and to in self._living():
                 continue
@@ -284,10 +286,11 @@ class Resources:
     async def _handed_over(self, timeout: float) -> list[str]:
         deadline = self._agent.reactor.seconds() + timeout
         while True:
-            causes, may_change = [], False
+            causes, may_change, asks_others = [], False, False
             for session in sorted(self._given_up):
                 if (report := self._reports.get(session)) is None:
                     continue
+                asks_others |= report.state == RELEASED
                 if report.kept_because:
                     cause = f"stays on {self._agent.name}: {report.kept_because}"
                 elif why := await self._awaited(report):
@@ -298,7 +301,8 @@ class Resources:
                 causes.append(f"{report.plugin} {report.name} {cause}")
             if not may_change or self._agent.reactor.seconds() >= deadline:
                 return sorted(causes)
-            await self._pause()
+            left = deadline - self._agent.reactor.seconds()
+            await self._changes.wait(min(left, POLL_INTERVAL) if asks_others else left)
 
     async def _awaited(self, report: Report) -> str:
         """Return what is still missing until another member runs a resource; empty if nothing."""

@@ -1,0 +1,43 @@
+"""Questions to one member, and their answers, have the bytes that 0.4.0 sends."""
+
+import pytest
+
+from plugins.runner import roll_call
+from plugins.webhook import questions as webhook
+from serfd.agent.drain.topic import DRAINS
+from serfd.agent.resources import questions as resources
+from serfd.wire.drain_messages import Count, Counted
+
+
+@pytest.mark.parametrize(
+    ("topic", "name", "question", "asked", "answer", "answered"),
+    [
+        (
+            roll_call._TOPIC, "",
+            (1, "run", "job"), b"\x93\x01\xa3run\xa3job",
+            roll_call.DeployState.WAITING, b"waiting",
+        ),
+        (
+            webhook._TOPIC, "",
+            [b"a" * 12, b"b" * 12], b"a" * 12 + b"b" * 12,
+            [webhook.Answer(webhook.State.DONE, 300, 5, b"n1")],
+            b"\x91\x94\x03\xcd\x01\x2c\x05\xc4\x02n1",
+        ),
+        (
+            resources._TOPIC, "/resources",
+            resources.Ask("p", "n\udcff", 2.0, 7),
+            b"\x96\xa1p\xa2n\xff\xcb\x40" + bytes(7) + b"\x07\x00\x00",
+            resources._Part(1, b"\x90"), b"\x92\x01\xc4\x01\x90",
+        ),
+        (
+            DRAINS, "~drain",
+            Count(7, "web"), b"\x93\x03\x07\xa3web",
+            Counted(1, 0), b"\x93\x04\x01\x00",
+        ),
+    ],
+    ids=["runner", "webhook", "resources", "drain"],
+)  # fmt: skip
+def test_a_topic_keeps_its_bytes(topic, name, question, asked, answer, answered):
+    assert topic.name == name
+    assert (topic.question.encode(question), topic.question.decode(asked)) == (asked, question)
+    assert (topic.answer.encode(answer), topic.answer.decode(answered)) == (answered, answer)
