@@ -119,6 +119,8 @@ class Agent(RunningNode):
         self._started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         self._sessions: dict[int, Callable[[Vote], None]] = {}
         self._handed_over: dict[str, object] = {}
+        self.shared_by_plugins: dict[type, Any] = {}
+        """By class. A plugin in its own process has a table of its own."""
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
         """Returns each plugin's numbers; set by the daemon, which has the plugin host."""
         self.before_leave: Callable[[], Deferred[None]] = lambda: succeed(None)

@@ -436,6 +436,14 @@ class PluginAgent(ClusterAgent):
         """Name some work that goes on outside of hooks; empty if there is none."""
         return next(filter(None, (work() for work in self._unfinished)), "")
 
+    def shared(self, kind: type[T]) -> T:
+        """Return the one instance of a class that this node's plugins in this process share."""
+        instances = self._agent.shared_by_plugins
+        if kind not in instances:
+            instances[kind] = kind()
+        instance: T = instances[kind]
+        return instance
+
     def at_stop(self, function: Callable[[], None]) -> Callable[[], None]:
         """Call a function when the running plugin's timers end, or the result is called."""
         return self._while_running(lambda: function)

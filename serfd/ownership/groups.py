@@ -2,9 +2,7 @@
 
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
-from weakref import WeakValueDictionary
 
-from serfd.host.plugin_agent import PluginAgent
 from serfd.text import nearest
 
 
@@ -24,8 +22,7 @@ class NoLeaderError(Exception):
 class Groups(Generic[R]):
     """Finds resources by name, and lets them take their steps one at a time."""
 
-    def __init__(self, daemon: object) -> None:
-        self._daemon = daemon  # so that its `id` is not used again
+    def __init__(self) -> None:
         self.resources: list[R] = []
         """Those whose plugins run."""
         self.stopping: list[R] = []
@@ -67,16 +64,6 @@ class Groups(Generic[R]):
         near = nearest(wanted, [each.name for each in self.resources if each is not follower])
         hint = f"; did you mean {near!r}?" if near else ", or its plugin has its own process"
         raise NoLeaderError(f"this node has no resource {wanted!r}{hint}")
-
-
-_BY_DAEMON: WeakValueDictionary[int, Groups[_Named]] = WeakValueDictionary()
-"""In tests, one process runs many daemons."""
-
-
-def groups_of(agent: PluginAgent) -> Groups[_Named]:
-    """Return the one instance that all plugins in the daemon's process share."""
-    daemon = agent.resources
-    return _BY_DAEMON.setdefault(id(daemon), Groups(daemon))
 
 
 def _spellings(resource: _Named) -> list[str]:

@@ -8,7 +8,6 @@ has the leader's voters, and its only candidate is the member on which what it f
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import cast
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -16,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
-from serfd.ownership.groups import Groups, NoLeaderError, groups_of
+from serfd.ownership.groups import Groups, NoLeaderError
 from serfd.ownership.holder import RETRY_MAX, Holder, OwnedSettings, run_command
 from serfd.ownership.protocol.values import STEPS, View
 from serfd.ownership.scores import Scores
@@ -109,7 +108,7 @@ class OwnedResource:
         self._reported: bool | None = None
         self._is_fit: bool | None = None
         self._has_told_fitness = False
-        self._groups = cast("Groups[OwnedResource]", groups_of(agent))
+        self._groups: Groups[OwnedResource] = agent.shared(Groups)
         self._followed: OwnedResource | None = None
         self._followers: list[OwnedResource] = []
         self._problem = ProblemSlot(agent.report_problem)

@@ -43,6 +43,7 @@ class RemoteAgent:
         vars(self).update(local)
         self._bridge = bridge
         self.metrics = _ToldMetrics(bridge)
+        self.shared_by_plugins: dict[type, Any] = {}
         self.replica = Replica(partial(bridge.call, bridge.other, "fetch_members"))
         self.members, self.member = self.replica.members, self.replica.member
 

@@ -30,6 +30,7 @@ USES = {
     "hand_over take_over": lambda a: (
         a.hand_over([a.me.name, b"x"]) or (a.take_over(), a.take_over())
     ),
+    "shared": lambda a: a.shared(list) is a.shared(list),
     "is_survivor": lambda a: a.is_survivor,
     "on_trust_change": lambda a: heard(a.on_trust_change),
     "fail_after": lambda a: a.fail_after,
