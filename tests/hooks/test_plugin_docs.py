@@ -179,6 +179,26 @@ def test_the_example_of_owners_runs_the_timer_on_one_member(serf_cluster, tmp_pa
     assert sorted(last) == ["start backup.timer", "stop backup.timer"]
 
 
+@pytest.mark.slow
+def test_the_example_of_a_lease_stops_before_the_next_start(serf_cluster, tmp_path, monkeypatch):
+    text = section("Resources that belong to one member").partition("### A lease")[2]
+    log = tmp_path / "systemctl.log"
+    (tmp_path / "systemctl").write_text(f'#!/bin/sh\necho "$1" >> {log}\n')
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    (tmp_path / "jobs.py").write_text(found(r"^```python\n(.*?)^```$", text, re.DOTALL | re.M))
+    cluster = serf_cluster(3)
+    for name in cluster.names:
+        cluster.update_tags(name, role="worker")
+    plugins = cluster.load(tmp_path / "jobs.py", on=cluster.names)
+    cluster.run(30)
+    (holder,) = {each._lease.holder for each in plugins}
+    log.write_text("")
+    cluster.leave(holder)
+    cluster.run(1)
+    assert log.read_text().split() == ["stop", "start"]
+
+
 def test_all_arguments_of_owners_are_documented():
     named = re.findall(r"`(\w+)`", section("Resources that belong to one member"))
     defaults = OwnedSettings()
