@@ -23,6 +23,7 @@ from serfd.hooks import (
     HttpAnswer,
     HttpServer,
     Meta,
+    Needs,
     Status,
     Struct,
     hookimpl,
@@ -77,6 +78,12 @@ class Plugin:
             agent,
             pages({"/metrics": self.metrics, "/health": self.health, "/ready": self.ready}),
         )
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Listen."""
+        needs.listen(settings.listen, "serves at `listen`")
 
     @hookimpl
     def start(self) -> None:

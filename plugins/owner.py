@@ -18,6 +18,7 @@ from serfd.hooks import (
     HolderError,
     HttpAnswer,
     HttpRequest,
+    Needs,
     OwnedResource,
     OwnedThings,
     Query,
@@ -76,6 +77,16 @@ class Plugin:
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
         self._things = OwnedThings(partial(Thing, agent), settings.things)
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Start and stop the units, and run the programs."""
+        for name, thing in settings.things.items():
+            for verb in ("start", "stop") if thing.unit else ():
+                needs.run(("systemctl", verb, thing.unit), f"{verb}s the unit of {name}")
+            for command in (thing.gained, thing.lost, thing.rank):
+                needs.run(command, f"runs a program of {name}")
 
     @hookimpl
     async def leaving(self) -> None:

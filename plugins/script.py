@@ -23,6 +23,7 @@ from serfd.hooks import (
     CommandError,
     Member,
     Meta,
+    Needs,
     Query,
     QueuedRun,
     RunLimits,
@@ -211,6 +212,13 @@ class Plugin:
             ScriptDirectories(settings.handlers_dir) if settings.handlers_dir else None
         )
         self._events.limits, self._queries.limits = settings.for_events, settings.for_queries
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Run the handlers. What a script's file calls is not known."""
+        for spec in settings.handlers:
+            needs.run(parse_handler(spec).script, "runs a handler")
 
     @hookimpl
     def member_join(self, members: Sequence[Member]) -> None:

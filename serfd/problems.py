@@ -5,6 +5,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
+from serfd.denials import REMEDY
 from serfd.text import cut, escape_line, is_printable
 
 Severity: TypeAlias = Literal["error", "warning"]
@@ -90,4 +91,5 @@ def printable(text: str) -> str:
 
 def unwritable(cause: str) -> NodeProblem:
     """Return the problem of a file that cannot be written."""
-    return NodeProblem("file", cause, "check the free space, and the directory's owner and mode")
+    remedy = f"check the free space, and the directory's owner and mode; {REMEDY}"
+    return NodeProblem("file", cause, remedy)

@@ -9,7 +9,7 @@ follows Docker or Podman: a running container with the label `serfd.service=web`
 
 from collections.abc import Callable, Mapping, Sequence
 
-from serfd.hooks import Agent, NodeProblem, Seconds, Struct, hookimpl
+from serfd.hooks import Agent, Needs, NodeProblem, Seconds, Struct, hookimpl
 
 from .engine import Engine
 from .follower import Follower
@@ -65,6 +65,12 @@ class Plugin:
         """The registry's reasons for leaving instances out, by their ids."""
         self._address = ""
         """The node's IP address, to which checks connect. It may change."""
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Open the engine's socket."""
+        needs.container_engine(settings.socket, "follows the engine at `socket`")
 
     @hookimpl
     def start(self) -> None:
@@ -145,6 +151,6 @@ def _problems(faults: Mapping[str, str], outage: str, socket: str) -> Sequence[N
         problems.append(NodeProblem("container", cause, "serfd's log names them"))
     if outage:
         cause = f"the container engine at {socket} does not answer: {outage}"
-        remedy = "start the engine, and let serfd's user open its socket"
+        remedy = "start the engine, and let serfd's user open its socket: `serfctl permissions`"
         problems.append(NodeProblem("engine", cause, remedy))
     return problems

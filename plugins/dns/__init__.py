@@ -19,6 +19,7 @@ from serfd.hooks import (
     Agent,
     MaintenanceChange,
     Meta,
+    Needs,
     Seconds,
     Selection,
     ServiceRule,
@@ -161,6 +162,12 @@ class Plugin:
         if ttl := self._settings.ttl:
             change.explain(f"clients may cache its answers for {ttl:g} s")
             await self._agent.sleep(ttl)
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Listen, perhaps at port 53."""
+        needs.listen(settings.listen, "answers at `listen`")
 
     @hookimpl
     def start(self) -> None:

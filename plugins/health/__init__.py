@@ -18,6 +18,7 @@ from serfd.hooks import (
     HttpAnswer,
     HttpRequest,
     Meta,
+    Needs,
     NodeChecks,
     Query,
     Seconds,
@@ -93,6 +94,13 @@ class Plugin:
     @property
     def _checks(self) -> NodeChecks:
         return self._agent.registry.node_checks(self._agent.plugin)
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Run the checks' programs."""
+        for name, check in settings.checks.items():
+            needs.run(check.command, f"runs the check {name}")
 
     @hookimpl
     def first_tags(self) -> Mapping[str, str]:

@@ -22,6 +22,7 @@ from serfd.hooks import (
     HttpLimits,
     HttpServer,
     Member,
+    Needs,
     Query,
     ServiceChange,
     ServiceRule,
@@ -155,6 +156,13 @@ class Plugin:
         self._directory = Directory(agent, listings, epoch)
         self._log = EventLog(epoch)
         self._streams = Streams(agent)
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Listen at each address."""
+        for address in settings.listen:
+            needs.listen(address, "serves at `listen`", group=settings.socket_group)
 
     @hookimpl
     def start(self) -> None:

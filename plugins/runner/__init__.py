@@ -36,6 +36,7 @@ from serfd.hooks import (
     HttpRequest,
     Member,
     Meta,
+    Needs,
     ProcessResult,
     Query,
     Selection,
@@ -44,6 +45,7 @@ from serfd.hooks import (
     Struct,
     UserEvent,
     hookimpl,
+    permission_hint,
     problem,
 )
 
@@ -113,6 +115,13 @@ class Plugin:
         """Only if a job has `drain`."""
         self._gate: Gate
         self._history: History
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Run the jobs."""
+        for name, job in settings.jobs.items():
+            needs.run(job.words, f"runs the job {name!r}", arguments=job.arguments)
 
     @hookimpl
     def start(self) -> None:
@@ -467,6 +476,8 @@ class Plugin:
                 id=identity, job=name, exit=None, seconds=0.0, stdout="", stderr=str(error)
             )
         stderr = _text(result.stderr)
+        if result.status and permission_hint(result.stderr):
+            stderr += f"serfd: {result.status_text}\n"
         if result.timed_out:
             stderr += f"serfd: ended after {job.timeout:g} s\n"
         return Record(

@@ -194,6 +194,11 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             expected = f"expected five fields like '30 3 * * 1-5', @reboot, {', '.join(_NICKNAMES)}"
             raise ValueError(f"cron is {self.cron!r}, {expected}") from None
 
+    @property
+    def words(self) -> tuple[str, ...]:
+        """The program and its arguments, with `{NAME}` not yet replaced."""
+        return self.command or ("systemctl", "start", "--", self.unit)
+
     def argv(self, values: Mapping[str, str]) -> list[str]:
         """Return the program and its arguments. Raises Refused if a value is not allowed."""
         if wrong := sorted(values.keys() ^ self.arguments.keys()):
@@ -203,5 +208,6 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             allowed = matcher(pattern, whole=True)(values[name]) and "\0" not in values[name]
             if not allowed or (self.unit and not _IN_UNIT.fullmatch(values[name])):
                 raise Refused(f"the value of the argument {name!r} is not allowed")
-        words = self.command or ("systemctl", "start", "--", self.unit)
-        return [_PLACE.sub(lambda place: values.get(place[1], place[0]), word) for word in words]
+        return [
+            _PLACE.sub(lambda place: values.get(place[1], place[0]), word) for word in self.words
+        ]

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 from ipaddress import ip_interface
 
-from serfd.hooks import Agent, OwnedThings, Struct, hookimpl
+from serfd.hooks import Agent, Needs, OwnedThings, Struct, hookimpl
 
 from .address import AddressSettings, VirtualAddress
 
@@ -49,6 +49,17 @@ class Plugin:
 
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._addresses = OwnedThings(partial(VirtualAddress, agent), settings.addresses)
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Change the interfaces' addresses, announce them, and run the programs."""
+        needs.capability("CAP_NET_ADMIN", "adds and removes addresses")
+        needs.capability("CAP_NET_RAW", "announces addresses to the neighbours")
+        needs.address_family("AF_PACKET", "announces addresses to the neighbours")
+        for name, address in settings.addresses.items():
+            for command in (address.gained, address.lost, address.rank, address.close_connections):
+                needs.run(command, f"runs a program of {name}")
 
     @hookimpl
     def member_join(self) -> None:

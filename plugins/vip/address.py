@@ -41,9 +41,11 @@ LIFETIME_MAX: Final = 3600
 """Seconds that `lifetime` may be."""
 
 _HINTS: Final = {
-    errno.EPERM: "serfd lacks the capabilities CAP_NET_ADMIN and CAP_NET_RAW",
+    errno.EPERM: "serfd lacks the capabilities CAP_NET_ADMIN and CAP_NET_RAW; "
+    "`serfctl permissions -install` grants them",
     errno.EACCES: "IPv6 is disabled there, or the interface is down",
-    errno.EAFNOSUPPORT: "the unit of serfd lacks RestrictAddressFamilies=AF_PACKET",
+    errno.EAFNOSUPPORT: "the unit of serfd lacks RestrictAddressFamilies=AF_PACKET; "
+    "`serfctl permissions -install` adds it",
 }
 
 

@@ -335,6 +335,20 @@ COMMANDS = {
             error_prefix="Error: ",
         ),
         Command(
+            "permissions",
+            "permissions.permissions",
+            "Shows or grants what the configuration needs under systemd",
+            about="That is writable paths, capabilities, groups and a polkit rule, each with its\n"
+            "reason. Repeat -install whenever the configuration has changed.",
+            example="serfctl permissions -install",
+            options=(
+                Option(
+                    "install", help="grant it, and take back what is no longer needed", flag=True
+                ),
+                Option("dir", "DIR", "the configuration directory", default="/etc/serfd"),
+            ),
+        ),
+        Command(
             "plugin",
             "tools.plugin",
             "Creates a plugin and its tests",

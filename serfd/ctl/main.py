@@ -69,7 +69,9 @@ def _leading_options(argv: list[str]) -> tuple[list[str], list[str]]:
 
     Only options of some command are known here; the rest starts with the first other word.
     """
-    known = {option.name: option for command in COMMANDS.values() for option in command.options}
+    options = [option for command in COMMANDS.values() for option in command.options]
+    # `-install` is a flag of `permissions`, and takes a key for `keys`. Here it takes a value.
+    known = {option.name: option for option in sorted(options, key=lambda each: not each.flag)}
     at = 0
     while at < len(argv) and argv[at][:1] == "-":
         name, equals, _ = argv[at].removeprefix("-").removeprefix("-").partition("=")

@@ -22,6 +22,7 @@ from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.services import ServiceSettings
 from serfd.config.settings import TlsFiles
+from serfd.denials import permission_hint
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError, DrainIncomplete, LastInstance
 from serfd.events import (
@@ -47,6 +48,7 @@ from serfd.limits import Backoff, Bucket
 from serfd.metrics import METRICS, Metrics
 from serfd.net.netlink import netlink_request
 from serfd.net.wakeup import Wakeup
+from serfd.permissions.needs import Needs
 from serfd.problems import HistoryEntry, NodeProblem, ProblemSlot
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
@@ -140,6 +142,8 @@ __all__ = [
     "read_text",
     "is_litter",
     "install_command",
+    "Needs",
+    "permission_hint",
     "netlink_request",
     "GeneratedFile",
     "FileSettings",

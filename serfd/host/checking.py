@@ -20,6 +20,9 @@ from serfd.text import nearest
 Definition: TypeAlias = type | ModuleType
 """What defines a plugin: its class, or a module with its hooks."""
 
+NEEDED_PERMISSIONS = "needed_permissions"
+"""The hook that is called without an instance of the plugin."""
+
 HOST_KEYS = ("plugin", "durable", "hook_timeout")
 """The keys of a plugin's table that are serfd's own."""
 PROCESS_KEYS = ("own_process", "memory_limit")
@@ -174,6 +177,13 @@ def _check_arguments(
 ) -> None:
     parameters = list(inspect.signature(getattr(static, "__func__", static)).parameters.values())
     is_method = isinstance(definition, type) and not isinstance(static, staticmethod)
+    if hook == NEEDED_PERMISSIONS:
+        if is_method and not isinstance(static, classmethod):
+            raise ConfigError(
+                f"{place}: {attribute} is called without an instance: add @staticmethod"
+            )
+        if inspect.iscoroutinefunction(getattr(static, "__func__", static)):
+            raise ConfigError(f"{place}: {attribute} cannot be a coroutine")
     if is_method:
         if not parameters or parameters[0].name in HOOKS[hook]:
             raise ConfigError(f"{place}: {attribute} lacks its first argument, self")
@@ -182,7 +192,7 @@ def _check_arguments(
         _check_argument(parameter, hook, place, is_method=is_method)
         if (
             parameter.name == "settings"
-            and hook != "reload"
+            and hook not in ("reload", NEEDED_PERMISSIONS)  # which `FilePlugin` passes on
             and getattr(definition, "Settings", None) is None
         ):
             raise ConfigError(

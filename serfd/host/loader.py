@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -68,6 +68,14 @@ async def load_again(
 ) -> list[LoadedPlugin]:
     """Like `load`, but the daemon keeps running while plugins start their own processes."""
     return await _Loader(config, agent, None, None, watchdog, blocking=False).load(held)
+
+
+def prepare_all(config: Config) -> Iterator[Prepared]:
+    """Import and check each enabled plugin in this process, and build none. Raises ConfigError."""
+    places = Places(config.plugin_dirs, Path(bundled_plugins()))
+    for name, whole in _tables(config).items():
+        table, keys = split_table(name, whole)
+        yield prepare(places.find(name, keys.plugin), table, keys)
 
 
 def without_waiting(steps: Coroutine[Any, Any, T]) -> T:

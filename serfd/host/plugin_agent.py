@@ -20,6 +20,7 @@ from serfd.agent.services.check_output import CHECK_OUTPUT
 from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
+from serfd.denials import permission_hint
 from serfd.errors import ConfigError
 from serfd.events import Event, Instance, ServiceEvent, Status
 from serfd.gossip.leases.votes import Ballot, Vote
@@ -331,7 +332,8 @@ class PluginAgent(ClusterAgent):
         try:
             own.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
-            raise ConfigError(f"state_dir: cannot make {own}: {error.strerror}") from None
+            why = f"{error.strerror}{permission_hint(error)}"
+            raise ConfigError(f"state_dir: cannot make {own}: {why}") from None
         return own
 
     def listen(

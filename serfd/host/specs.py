@@ -3,8 +3,8 @@
 An implementation takes any subset of a hook's arguments. It is a plain function, a coroutine
 (`async def`, awaiting Deferreds and asyncio objects) or returns a Deferred.
 
-Every hook can take `agent`, the node as the plugin sees it, and `settings`, an instance of the
-plugin's own class `Settings`.
+Every hook can take `settings`, an instance of the plugin's own class `Settings`, and all but
+`needed_permissions` can take `agent`, the node as the plugin sees it.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from pluggy import HookimplMarker, HookspecMarker
 from serfd.events import Member, Query, ServiceChange, UserEvent
 from serfd.host.plugin_agent import PluginAgent as Agent
 from serfd.http.messages import HttpAnswer, HttpRequest
+from serfd.permissions.needs import Needs
 
 PROJECT = "serfd"
 """pluggy's name for what these markers mark."""
@@ -115,12 +116,22 @@ def http_request(
     """Return the answer to a request for /v1/NAME/..., where NAME is this plugin, or None."""
 
 
+@hookspec
+def needed_permissions(needs: Needs, settings: Any) -> None:
+    """Tell `needs` what the plugin needs under systemd with these settings.
+
+    `serfctl permissions` calls it without building the plugin, so in a class it is a static method.
+    Not a coroutine.
+    """
+
+
 HOOKS: Mapping[str, tuple[str, ...]] = {
     spec.__name__: tuple(inspect.signature(spec).parameters)
     for spec in (
         first_tags, start, stop, leaving,
         member_join, member_leave, member_failed, member_update, member_reap,
         service_changed, user_event, events_lost, reload, query, query_heard, http_request,
+        needed_permissions,
     )
 }  # fmt: skip
 """The hooks, each with the names of the arguments that serfd passes."""

@@ -8,6 +8,7 @@ import stat
 from contextlib import suppress
 
 from serfd.address import RPC_PORT, split_service, unix_path
+from serfd.denials import permission_hint
 from serfd.errors import ConfigError, UnavailableError
 from serfd.subprocesses.own_files import keep_from_forks
 
@@ -135,6 +136,7 @@ def bind_unix(
             errno.ENOENT: f"; create the directory {folder} first",
             errno.EACCES: f"; serfd needs permission to create files in {folder}",
         }.get(error.errno or 0, "")
+        hint += permission_hint(error)
         raise _cannot_listen(path, key, os.strerror(error.errno or 0) + hint) from None
     finally:
         os.umask(umask)
@@ -146,7 +148,7 @@ def bind_unix(
         os.unlink(path)
         raise ConfigError(
             f"{group_key} {group!r}: {os.strerror(error.errno or 0)}; the user that runs "
-            "serfd must be in that group"
+            f"serfd must be in that group{permission_hint(error)}"
         ) from None
     bound.listen(BACKLOG)
     return bound
@@ -225,7 +227,7 @@ def _bind(key: str, host: str, port: int, kind: socket.SocketKind) -> socket.soc
         hint = "; another agent may be running" if error.errno == errno.EADDRINUSE else ""
         raise UnavailableError(
             f"cannot listen on {Address(host, port)} ({what}, {key}): "
-            f"{os.strerror(error.errno or 0)}{hint}"
+            f"{os.strerror(error.errno or 0)}{hint}{permission_hint(error)}"
         ) from None
     return bound
 

@@ -21,6 +21,7 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 from serfd.config.durations import Seconds
+from serfd.denials import permission_hint
 from serfd.subprocesses.pid_file import check_ended, remember
 from serfd.subprocesses.shebang import diagnosis, with_interpreter
 from serfd.text import escape_line
@@ -59,9 +60,13 @@ class ProcessResult(Struct, frozen=True):
 
     @property
     def status_text(self) -> str:
-        """The status for a log line: `exit status 3` or `signal: killed`."""
+        """The status for a log line: `exit status 3` or `signal: killed`.
+
+        If systemd has refused the program a unit, the remedy follows.
+        """
         if self.status >= 0:
-            return f"exit status {self.status}"
+            hint = permission_hint(self.stderr) if self.status else ""
+            return f"exit status {self.status}{hint}"
         return f"signal: {(signal.strsignal(-self.status) or str(-self.status)).lower()}"
 
 

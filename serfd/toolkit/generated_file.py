@@ -22,10 +22,12 @@ from twisted.python.failure import Failure
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
+from serfd.denials import permission_hint
 from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.specs import hookimpl
 from serfd.limits import Backoff
+from serfd.permissions.needs import Needs
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage import atomic_file
 from serfd.subprocesses.command import Command, argv_of
@@ -504,7 +506,7 @@ class GeneratedFile:
         if failure.check(CancelledError):
             failure.raiseException()
         is_known = failure.check(RenderError, OSError)
-        why = failure.getErrorMessage()
+        why = failure.getErrorMessage() + permission_hint(failure.value)
         self._agent.logger.error(
             "leaving %s unchanged, next attempt within %g s: %s",
             self._settings.target, RETRY, why, extra={} if is_known else {"details": failure},
@@ -519,7 +521,8 @@ class GeneratedFile:
             cause += f"; it printed: {error.output}"
         self._has_failed = True
         self._reader.run_failed(cause)
-        self._problem.set(NodeProblem("file", cause, "correct that; serfd keeps trying"))
+        remedy = f"correct that; serfd keeps trying{permission_hint(error)}"
+        self._problem.set(NodeProblem("file", cause, remedy))
 
     # The programs.
 
@@ -572,6 +575,19 @@ class FilePlugin:
     def renderer(self, settings: Any) -> Render:
         """Return the function that renders the file with these settings."""
         raise NotImplementedError("a FilePlugin must define `renderer`")
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Any) -> None:
+        if not isinstance(settings, FileSettings):
+            return
+        file = _common(settings)
+        needs.file(file.target, "writes `target`", in_place=file.in_place)
+        if file.check:
+            folder = os.path.dirname(os.path.realpath(file.target))
+            needs.directory(folder, "checks a new file beside `target`")
+        needs.run(file.check, "runs `check`")
+        needs.run(file.reload, "runs `reload`")
 
     @hookimpl
     def start(self) -> None:

@@ -304,7 +304,13 @@ def test_an_option_is_a_flag_in_every_command_or_in_none():
     flags: dict[str, bool] = {}
     for command in COMMANDS.values():
         for option in command.options:
-            assert flags.setdefault(option.name, option.flag) is option.flag
+            if (command.name, option.name) != ("permissions", "install"):
+                assert flags.setdefault(option.name, option.flag) is option.flag
+
+
+def test_the_key_to_install_may_come_before_its_command(run):
+    with RecordedAgent(HELLO + reply(2, "", {})) as agent:
+        assert run("-install", "KEY", "keys", "-rpc-addr", agent.address)[0] == 0
 
 
 @pytest.mark.parametrize("argv", [["help"], ["--help"], []])
@@ -348,7 +354,16 @@ def test_the_help_of_a_command_lists_all_its_options(run, name, argv):
 
 
 def test_the_help_of_commands_that_need_an_agent_describes_the_environment():
-    asks_nobody = {"completion", "help", "init", "keygen", "plugin", "token", "version"}
+    asks_nobody = {
+        "completion",
+        "help",
+        "init",
+        "keygen",
+        "permissions",
+        "plugin",
+        "token",
+        "version",
+    }
     for name, command in COMMANDS.items():
         message = "SERF_RPC_ADDR" in command.help() and "SERF_RPC_AUTH" in command.help()
         assert message is (name not in asks_nobody)

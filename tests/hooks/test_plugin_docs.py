@@ -49,6 +49,7 @@ def test_the_guide_is_short_and_lists_each_hook_with_its_arguments():
     assert len(GUIDE.split()) <= 1500
     rows = re.findall(r"^\| `(\w+)` \|(.*?)\|", section("Hooks"), re.MULTILINE)
     shown = {hook: {"agent", "settings", *re.findall(r"\w+", cell)} for hook, cell in rows}
+    shown["needed_permissions"].remove("agent")
     assert shown == {hook: set(arguments) for hook, arguments in specs.HOOKS.items()}
 
 
@@ -56,6 +57,7 @@ def test_there_is_a_hook_for_every_event():
     members = {kind.value.replace("-", "_") for kind in MemberEventKind}
     others = {"service_changed", "user_event", "events_lost", "query", "query_heard"}
     others |= {"first_tags", "start", "leaving", "stop", "reload", "http_request"}
+    others |= {"needed_permissions"}
     assert set(specs.HOOKS) == members | others
 
 

@@ -8,6 +8,7 @@ from serfd.hooks import (
     HttpAnswer,
     HttpRequest,
     Member,
+    Needs,
     Query,
     ServiceChange,
     Struct,
@@ -23,6 +24,11 @@ class Plugin:
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent, self._settings = agent, settings
         self._counts: Counter[str] = Counter()
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs) -> None:
+        needs.file("tally/last.txt", "keeps the last counts")
 
     @hookimpl
     def first_tags(self) -> Mapping[str, str]:

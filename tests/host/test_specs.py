@@ -16,8 +16,9 @@ def test_the_hooks_are_the_functions_that_are_marked_as_specs() -> None:
 
 
 @pytest.mark.parametrize("hook", specs.HOOKS)
-def test_every_hook_gets_the_agent_and_the_settings(hook: str) -> None:
-    assert {"agent", "settings"} <= set(specs.HOOKS[hook])
+def test_every_hook_gets_the_settings_and_those_of_a_running_node_the_agent(hook: str) -> None:
+    assert "settings" in specs.HOOKS[hook]
+    assert ("agent" in specs.HOOKS[hook]) == (hook != "needed_permissions")
 
 
 @pytest.mark.parametrize("hook", specs.HOOKS)

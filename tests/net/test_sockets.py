@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from serfd.denials import REMEDY
 from serfd.errors import ConfigError
 from serfd.net.sockets import (
     bind_gossip,
@@ -342,7 +343,7 @@ def test_a_directory_without_write_permission_is_reported(folder):
     with as_nobody():
         assert bind_error(folder / "rpc.sock") == (
             "cannot listen on unix:PATH (rpc_addr): Permission denied; "
-            "serfd needs permission to create files in FOLDER"
+            f"serfd needs permission to create files in FOLDER; {REMEDY}"
         )
 
 
@@ -375,6 +376,7 @@ def test_a_group_of_others_is_reported_and_the_socket_is_removed(folder):
     assert error == (
         f"rpc_socket_group {foreign!r}: Operation not permitted; the user that runs serfd must "
         "be in that group"
+        f"; {REMEDY}"
     )
     assert list(folder.iterdir()) == []
 

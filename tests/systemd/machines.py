@@ -72,15 +72,11 @@ class Machine:
         assert written.returncode == 0, written.stdout
 
     def configure(self, settings: str, *, unit: str = "") -> None:
-        """Write serfd's settings, and additions to its unit as `systemctl edit serfd` does."""
+        """Write the settings, grant what they need, and add `unit` as `systemctl edit` does."""
         self.write("/etc/serfd/serfd.toml", f'bind = "{self.address}"\n{settings}')
         self.write("/etc/systemd/system/serfd.service.d/override.conf", unit)
         self.run("systemctl daemon-reload")
-
-    def allow(self, polkit_rule: str) -> None:
-        """Write the rule that says which units serfd's user may start and stop."""
-        self.write("/etc/polkit-1/rules.d/50-serfd.rules", polkit_rule)
-        self.run("systemctl stop polkit")  # it starts by itself when it is needed
+        self._run("serfctl permissions -install")  # some settings are invalid on purpose
 
     def log(self) -> str:
         """Return what serfd has logged since its last start, and systemd about it."""

@@ -36,17 +36,13 @@ def site(one: Machine, two: Machine, three: Machine) -> Iterator[None]:
         machine.write("/srv/http_load.py", Path(http_load.__file__).read_text())
     one.run(
         "cp /opt/serfd/lib/python3*/site-packages/serfd/packaged/templates/*.j2 /etc/serfd;"
-        "chown -R serfd /etc/haproxy; systemctl start haproxy"
+        "systemctl start haproxy"
     )
-    one.allow(documented(page, "js", "haproxy"))
-    one.configure(
-        documented(page, "toml", "[plugins.template]"), unit=documented(page, "ini", "/etc/haproxy")
-    )
+    one.configure(documented(page, "toml", "[plugins.template]"))
     one.run("systemctl start serfd")
     job = documented("deploys.md", "toml", "drain =").replace('"5s"', '"0s"')
     for machine in (two, three):
         add_units(machine, UNITS)
-        machine.allow(documented("plugins/runner.md", "js", "deploy@"))
         machine.configure(f'{WEB}{job}drain_delay = "500ms"')
         machine.run("systemctl enable --now web; systemctl start serfd")
         machine.run(documented("deploys.md", "sh", "serfd-drain"))

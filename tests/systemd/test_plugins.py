@@ -42,7 +42,6 @@ def test_a_unit_runs_on_its_owner_and_moves_when_serfd_stops_there(
     settings = documented("plugins/owner.md", "toml", "backup.timer") + 'settle = "1s"\n'
     for machine, join in ((one, ""), (two, 'start_join = ["10.9.0.1"]\n')):
         add_units(machine, BACKUP)
-        machine.allow(documented("plugins/owner.md", "js", "backup.timer"))
         machine.configure(f'{join}tags = {{ role = "db" }}\n{settings}')
         machine.run("systemctl start serfd")
     one.until("serfctl query _owner | grep backup=held; ! serfctl query _owner | grep ing")
@@ -57,7 +56,6 @@ def test_a_unit_runs_on_its_owner_and_moves_when_serfd_stops_there(
 
 def test_a_unit_is_released_before_a_reboot_and_taken_afterwards(one: Machine) -> None:
     add_units(one, BACKUP)
-    one.allow(documented("plugins/owner.md", "js", "backup.timer"))
     one.configure('[plugins.owner.things.backup]\nunit = "backup.timer"\nsettle = "0s"')
     one.run("systemctl start serfd")
     one.until("systemctl is-active backup.timer")
@@ -73,7 +71,6 @@ def test_a_job_starts_a_unit(one: Machine) -> None:
         "/etc/systemd/system/deploy@.service",
         "[Service]\nType=oneshot\nExecStart=sh -c 'test %i != 6.6.6 && echo %i > /srv/deployed'\n",
     )
-    one.allow(documented("plugins/runner.md", "js", "deploy@"))
     secret = documented("plugins/runner.md", "toml", "secret =").partition("[plugins.runner.jobs")[
         0
     ]
@@ -103,13 +100,9 @@ def test_haproxy_follows_the_members(one: Machine, two: Machine) -> None:
     page = "plugins/template.md"
     one.run(
         "cp /opt/serfd/lib/python3*/site-packages/serfd/packaged/templates/*.j2 /etc/serfd;"
-        "chown -R serfd /etc/haproxy; systemctl start haproxy"
+        "systemctl start haproxy"
     )
-    one.allow(documented(page, "js", "haproxy"))
-    one.configure(
-        documented(page, "toml", "[plugins.template]"),
-        unit=documented(page, "ini", "/etc/haproxy"),
-    )
+    one.configure(documented(page, "toml", "[plugins.template]"))
     one.run("systemctl start serfd")
     two.configure('start_join = ["10.9.0.1"]\ntags = { role = "web", port = "80" }')
     two.run("systemctl start serfd")
@@ -119,36 +112,36 @@ def test_haproxy_follows_the_members(one: Machine, two: Machine) -> None:
 
 
 def test_the_hosts_file_lists_the_members(one: Machine) -> None:
-    page = (SOURCE / "docs" / "plugins" / "hosts.md").read_text(encoding="utf-8")
-    [command] = re.findall(r"`(chgrp [^`]*)`", page)
-    one.run(f"echo 127.0.0.1 localhost > /etc/hosts; {command}")
-    one.configure("[plugins.hosts]", unit=documented("plugins/hosts.md", "ini", "/etc/hosts"))
+    one.run("echo 127.0.0.1 localhost > /etc/hosts")
+    one.configure("[plugins.hosts]")
     one.run("systemctl start serfd")
     one.until("grep '^10.9.0.1 one$' /etc/hosts")
 
 
 @pytest.mark.interop(*PROGRAMS, "podman", "curl")
-def test_the_socket_of_a_container_engine_opens_only_as_its_page_says(one: Machine) -> None:
+def test_the_socket_of_a_container_engine_opens_only_with_its_permission(one: Machine) -> None:
     def comparisons_begin() -> None:
         one.run("systemctl restart podman.socket serfd")
         one.until("systemctl is-active podman.service")
         one.until("curl -s 127.0.0.1:7380/v1/metrics | grep plugins.containers.comparisons")
 
-    page, override = "plugins/containers.md", "/etc/systemd/system/podman.socket.d/override.conf"
     settings = '[plugins.containers]\nsocket = "/run/podman/podman.sock"\n[plugins.http]'
     one.write("/etc/containers/storage.conf", STORAGE)
-    one.configure(settings)
+    one.configure("")
+    one.write("/etc/serfd/serfd.toml", settings)
     one.run("systemctl start podman.socket serfd")
     one.until("serfctl status | grep 'engine .* Permission denied'")
+    assert "serfctl permissions" in one.run("serfctl status || true")
 
-    one.write(override, documented(page, "ini", "SocketGroup"))
     one.configure(settings)
     comparisons_begin()
 
-    # Docker's socket belongs to root and the group docker.
-    one.run("systemctl stop serfd podman.service; groupadd --force docker")
-    one.write(override, documented(page, "ini", "SocketGroup").replace("=serfd", "=docker"))
-    one.configure(settings, unit=documented(page, "ini", "SupplementaryGroups"))
+    # A socket like Docker's, which belongs to root and the group docker.
+    one.run("systemctl stop serfd podman.service podman.socket; groupadd --force docker")
+    as_docker = "[Socket]\nListenStream=\nListenStream=/run/engine.sock\nSocketGroup=docker\n"
+    one.write("/etc/systemd/system/podman.socket.d/override.conf", as_docker)
+    one.run("systemctl daemon-reload; systemctl start podman.socket")
+    one.configure(settings.replace("podman/podman", "engine"))
     comparisons_begin()
     one.run("systemctl stop serfd podman.socket podman.service")
 
@@ -156,10 +149,7 @@ def test_the_socket_of_a_container_engine_opens_only_as_its_page_says(one: Machi
 def test_an_address_belongs_to_the_machine_while_serfd_runs(one: Machine) -> None:
     page = "plugins/vip.md"
     settings = documented(page, "toml", "[plugins.vip")
-    one.configure(
-        f'tags = {{ role = "lb" }}\n{settings}settle = "0s"',
-        unit=documented(page, "ini", "CAP_NET_ADMIN"),
-    )
+    one.configure(f'tags = {{ role = "lb" }}\n{settings}settle = "0s"')
     one.run("systemctl start serfd")
     one.until("ip address show dev eth0 | grep 10.0.0.100/")
     one.run("systemctl stop serfd")
@@ -167,20 +157,14 @@ def test_an_address_belongs_to_the_machine_while_serfd_runs(one: Machine) -> Non
 
 
 def test_the_name_server_can_have_port_53(one: Machine) -> None:
-    page = "plugins/dns.md"
-    one.configure(
-        '[plugins.dns]\nlisten = "127.0.0.1:53"', unit=documented(page, "ini", "BIND_SERVICE")
-    )
+    one.configure('[plugins.dns]\nlisten = "127.0.0.1:53"')
     one.run("systemctl start serfd")
     assert one.run("dig +short @127.0.0.1 one.node.serf.internal") == "10.9.0.1\n"
 
 
 def test_members_of_a_group_may_use_the_socket(one: Machine) -> None:
     one.run("groupadd operators; useradd alice; usermod -aG operators alice")
-    one.configure(
-        documented("rpc.md", "toml", "rpc_socket_group"),
-        unit="[Service]\nSupplementaryGroups=operators\n",
-    )
+    one.configure(documented("rpc.md", "toml", "rpc_socket_group"))
     one.run("systemctl start serfd")
     members = (
         "SERF_RPC_ADDR=unix:/run/serfd/rpc.sock setpriv --reuid {} --init-groups serfctl members"

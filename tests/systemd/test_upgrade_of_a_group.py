@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from tests.systemd.machines import PROGRAMS, Machine
-from tests.systemd.test_plugins import add_units, documented
+from tests.systemd.test_plugins import add_units
 
 pytestmark = pytest.mark.interop(*PROGRAMS, "busybox")
 
@@ -67,14 +67,10 @@ def test_a_group_is_handed_over_whenever_its_holder_is_restarted_or_upgraded(
     one: Machine, two: Machine, three: Machine
 ) -> None:
     machines = [one, two, three]
-    rule = documented("plugins/owner.md", "js", "backup.timer").replace(
-        "backup.timer", "web.service"
-    )
     for machine in machines:
         add_units(machine, UNITS)
         machine.write("/srv/load.py", LOAD)
-        machine.allow(rule)
-        machine.configure(SETTINGS, unit=documented("plugins/vip.md", "ini", "CAP_NET_ADMIN"))
+        machine.configure(SETTINGS)
         machine.run("systemctl start serfd")
 
     def served_by(name: str) -> None:

@@ -1,0 +1,55 @@
+"""`permissions`: shows and grants what a configuration needs under systemd."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+
+from serfd.config.load import load
+from serfd.ctl.commands.init import CONFIG_DIR
+from serfd.ctl.invocation import Failure
+from serfd.errors import ConfigError
+from serfd.host.declared_needs import declared_needs
+from serfd.options import Parsed
+from serfd.permissions import texts
+from serfd.permissions.install import install
+from serfd.permissions.machine import Machine
+from serfd.permissions.plan import Plan, make_plan
+from serfd.text import escape_line
+
+_BOOTED_BY_SYSTEMD = "/run/systemd/system"
+
+
+def permissions(given: Parsed) -> str:
+    """Return what the configuration needs, or with `-install` what was changed to grant it."""
+    folder, machine = os.path.abspath(given.text("dir") or CONFIG_DIR), Machine()
+    if given.flag("install") and os.geteuid():
+        raise Failure("Only root can use -install; nothing was changed")
+    try:
+        plan = make_plan(declared_needs(load([folder])), machine, folder)
+        if given.flag("install"):
+            return _install(plan, machine)
+    except ConfigError as error:
+        raise Failure(f"{error}; nothing was changed") from None
+    if report := texts.report(plan, machine.user):
+        options = ["-dir", folder] if given.text("dir") else []
+        command = shlex.join(["serfctl", "permissions", *options, "-install"])
+        return f"{report}{texts.warnings(plan)}To grant this, as root:\n    {command}\n"
+    return texts.warnings(plan) or "This configuration needs no further permissions.\n"
+
+
+def _install(plan: Plan, machine: Machine) -> str:
+    try:
+        changes = install(plan, machine)
+    except OSError as error:
+        raise Failure(f"Cannot change {error.filename}: {error.strerror}") from None
+    # Even without changes, because an earlier call may have been interrupted before this.
+    is_running = os.path.isdir(_BOOTED_BY_SYSTEMD)
+    if is_running and subprocess.run(["systemctl", "daemon-reload"], check=False).returncode:
+        raise Failure("The files are written, but `systemctl daemon-reload` has failed")
+    if not changes:
+        return f"{texts.warnings(plan)}Nothing had to be changed.\n"
+    done = "".join(f"{escape_line(path)}: {what}\n" for path, what in changes.items())
+    units = "podman.socket serfd" if texts.PODMAN_DROP_IN in changes else "serfd"
+    return f"{done}\n{texts.warnings(plan)}To put it into effect:\n    systemctl restart {units}\n"

@@ -1,0 +1,36 @@
+"""Asks the plugins of a configuration what they need, without building them."""
+
+import inspect
+from functools import partial
+
+from serfd.config.settings import Config
+from serfd.errors import ConfigError
+from serfd.host.building import Prepared
+from serfd.host.checking import NEEDED_PERMISSIONS, hook_options
+from serfd.host.finding import run_plugin_code
+from serfd.host.loader import prepare_all
+from serfd.permissions.needs import Needs, Reasons
+from serfd.permissions.own_needs import declare_own_needs
+
+
+def declared_needs(config: Config) -> Reasons:
+    """Return what the daemon and its plugins need. Imports the plugins. Raises ConfigError."""
+    reasons: Reasons = {}
+    try:
+        declare_own_needs(config, Needs("serfd", reasons))
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
+    for plugin in prepare_all(config):
+        name = plugin.found.name
+        ask = partial(_ask, plugin, Needs(f"[plugins.{name}]", reasons))
+        run_plugin_code(ask, f"plugin {name!r}: {NEEDED_PERMISSIONS} failed", None)
+    return reasons
+
+
+def _ask(plugin: Prepared, needs: Needs) -> None:
+    known = {"needs": needs, "settings": plugin.settings}
+    for attribute in dir(plugin.definition):
+        options = hook_options(inspect.getattr_static(plugin.definition, attribute))
+        if options is not None and (options["specname"] or attribute) == NEEDED_PERMISSIONS:
+            hook = getattr(plugin.definition, attribute)
+            hook(**{name: known[name] for name in inspect.signature(hook).parameters})

@@ -1,0 +1,150 @@
+"""Decides how this machine grants each permission, and which of them amount to root."""
+
+import grp
+import os
+import stat
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from serfd.permissions.machine import Machine
+from serfd.permissions.needs import Reasons
+from serfd.permissions.values import (
+    STATE_DIR,
+    AddressFamily,
+    Capability,
+    Engine,
+    Group,
+    Obstacle,
+    Path,
+    Pattern,
+    Permission,
+    UnitVerb,
+)
+
+PODMAN = Engine("/run/podman/podman.sock")
+DOCKER = Engine("/run/docker.sock")
+
+_OWN = (STATE_DIR, "/run/serfd")
+_HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc", "/sys")
+"""The unit hides these directories, or gives serfd its own."""
+_SHARED = (
+    "/", "/etc", "/etc/default", "/etc/serfd", "/opt", "/srv", "/usr", "/usr/local",
+    "/usr/local/etc", "/var", "/var/cache", "/var/lib", "/var/log", "/var/spool", "/mnt",
+)  # fmt: skip
+"""Directories with the files of many programs, or with serfd's settings. It gets none of them."""
+_RUN_BY_ROOT = (
+    "/etc/haproxy", "/etc/nginx", "/etc/keepalived", "/etc/apache2", "/etc/dnsmasq.d",
+    "/etc/systemd", "/etc/cron.d", "/etc/crontab", "/etc/sudoers.d", "/etc/polkit-1", "/etc/passwd",
+    "/etc/shadow", "/usr/bin", "/usr/sbin", "/usr/lib", "/usr/local/bin", "/usr/local/sbin",
+)  # fmt: skip
+_ROOT_GROUPS = ("root", "docker", "lxd", "incus-admin", "libvirt", "disk", "shadow")
+_ROOT_CAPABILITIES = (
+    "CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_DAC_READ_SEARCH", "CAP_FOWNER", "CAP_MKNOD",
+    "CAP_SETFCAP", "CAP_SETGID", "CAP_SETUID", "CAP_SYS_ADMIN", "CAP_SYS_MODULE", "CAP_SYS_PTRACE",
+    "CAP_SYS_RAWIO",
+)  # fmt: skip
+
+
+@dataclass
+class Plan:
+    """The permissions as this machine grants them, with real paths and the main names of units."""
+
+    granted: Reasons = field(default_factory=dict)
+    owned: list[Path] = field(default_factory=list)
+    """The files and directories that must belong to serfd's user, each after its directory."""
+    as_root: list[str] = field(default_factory=list)
+    """A sentence for each permission that amounts to root."""
+
+
+def make_plan(needed: Reasons, machine: Machine, config_dir: str) -> Plan:
+    """Return how to grant what the configuration in `config_dir` needs. Raises ConfigError."""
+    plan, shared = Plan(), (*_SHARED, machine.resolved(config_dir))
+    for need, reasons in needed.items():
+        granted: list[Permission] = [need]
+        if isinstance(need, Path):
+            granted, owned = _for_path(need, machine, shared)
+            plan.owned += [path for path in owned if path not in plan.owned]
+        elif isinstance(need, Engine):
+            granted = _for_engine(need, machine)
+        elif isinstance(need, UnitVerb) and isinstance(need.name[0], str) and len(need.name) == 1:
+            granted = [UnitVerb(need.verb, (machine.main_name(need.name[0]),))]
+        elif need == Group(machine.user):
+            granted = []
+        for each in granted:
+            plan.granted[each] = list(dict.fromkeys([*plan.granted.get(each, ()), *reasons]))
+    plan.as_root = list(filter(None, map(_why_root, plan.granted)))
+    return plan
+
+
+def _for_path(
+    need: Path, machine: Machine, shared: tuple[str, ...]
+) -> tuple[list[Permission], list[Path]]:
+    """Return what the unit must allow, and what serfd's user must own."""
+    if _is_within(os.path.normpath(need.path), _OWN):
+        return [], []
+    path = machine.resolved(need.path)
+    if _is_within(path, _OWN):
+        return [], []
+    own = [Path(path, is_directory=need.is_directory)]
+    if not (need.is_directory or need.in_place or os.path.dirname(path) in shared):
+        own.insert(0, Path(os.path.dirname(path), is_directory=True))
+    if _is_within(path, _HIDDEN):
+        return [Obstacle(f"the unit hides {path}: choose another place")], []
+    if _is_within(path, ("/run",)):
+        return [Obstacle(f"{path} is gone after a reboot: choose a place in /run/serfd")], []
+    if path in shared:
+        return [Obstacle(f"{path} has other files too: choose a directory of its own")], []
+    if not (own[0].is_directory or machine.status(path)):
+        return [Obstacle(f"{path} does not exist: create it, and repeat this command")], []
+    account = machine.account()
+    takeable = (0, account.pw_uid) if account else (0,)
+    foreign = [
+        each for each in own if (at := machine.status(each.path)) and at.st_uid not in takeable
+    ]
+    obstacles = [
+        Obstacle(f"{each.path} stays with its owner: see that {machine.user} may write to it")
+        for each in foreign
+    ]
+    return [own[0], *obstacles], [each for each in own if each not in foreign]
+
+
+def _for_engine(need: Engine, machine: Machine) -> list[Permission]:
+    engine = Engine(machine.resolved(need.socket.replace("/var/run/", "/run/", 1)))
+    if engine == PODMAN:
+        return [engine]
+    if _is_within(engine.socket, _HIDDEN):
+        return [Obstacle(f"the unit hides {engine.socket}: choose another place")]
+    status = machine.status(engine.socket)
+    if status and status.st_gid and status.st_mode & stat.S_IWGRP:
+        with suppress(KeyError):
+            return [engine, Group(grp.getgrgid(status.st_gid).gr_name)]
+    if engine == DOCKER:
+        return [engine, Group("docker")]
+    return [Obstacle(f"start the engine, and let a group other than root open {engine.socket}")]
+
+
+def _why_root(permission: Permission) -> str:
+    """Return why a permission amounts to root; nothing if it does not."""
+    match permission:
+        case Engine(socket):
+            return f"whoever may open {socket} can start a privileged container"
+        case Path(path) if _is_within(path, _RUN_BY_ROOT):
+            return f"whoever may write {path} can make root run a program"
+        case Path(path) if _is_within(path, ("/etc",)) and path != "/etc/hosts":
+            return f"{path} does, if a program that runs as root takes commands from it"
+        case Group(name) if name in _ROOT_GROUPS:
+            return f"the members of the group {name} can become root"
+        case Capability(name) if name in _ROOT_CAPABILITIES:
+            return f"a process with {name} can become root"
+        case UnitVerb(verb, name) if _varies_before_instance(name):
+            return f"a pattern before the `@` lets serfd {verb} any unit that matches"
+        case Path() | Group() | Capability() | UnitVerb() | AddressFamily() | Obstacle():
+            return ""
+
+
+def _varies_before_instance(name: tuple[str | Pattern, ...]) -> bool:
+    return isinstance(name[0], Pattern) or (len(name) > 1 and "@" not in name[0])
+
+
+def _is_within(path: str, folders: tuple[str, ...]) -> bool:
+    return any(path == folder or path.startswith(f"{folder}/") for folder in folders)

@@ -1,0 +1,56 @@
+import pytest
+
+from serfd.permissions.commands import needed_to_run
+from serfd.permissions.values import Obstacle, Pattern, UnitVerb
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ((), []),
+        (("haproxy", "-c", "-f", "{}"), []),
+        (("/bin/systemctl", "reload", "haproxy"), ["reload haproxy.service"]),
+        (("systemctl", "kill", "-s", "USR2", "--kill-who=main", "a"), ["kill a.service"]),
+        (("systemctl", "start", "--", "a.timer", "b.c"), ["start a.timer", "start b.c.service"]),
+        (("sh", "-ec", "systemctl condrestart a"), ["try-restart a.service"]),
+        ("touch x; systemctl reload a&&sleep 1", ["reload a.service"]),
+        ("systemctl stop 'a' >/dev/null 2>&1\nrm b", ["stop a.service"]),
+        ("if true; then A=1 timeout 5 systemctl stop a; fi", ["stop a.service"]),
+        ("echo systemctl stop a", []),
+        ("systemctl is-active a || systemctl --user start a", []),
+        ("systemctl stop 'a", []),
+    ],
+)
+def test_a_command_needs_the_verbs_and_units_that_it_names(command, expected):
+    assert [f"{each.verb} {each.name[0]}" for each in needed_to_run(command, {})] == expected
+
+
+@pytest.mark.parametrize(
+    ("command", "advice"),
+    [
+        ("systemctl stop $UNIT", "'$UNIT' is not the name of one unit"),
+        ("systemctl stop 'web*'", "'web*' is not the name of one unit"),
+        ("systemctl enable a", "cannot limit `systemctl enable`"),
+        ("sudo systemctl stop a", "sudo does not work"),
+    ],
+)
+def test_what_no_rule_can_allow_is_named(command, advice):
+    [found] = needed_to_run(command, {})
+    assert isinstance(found, Obstacle)
+    assert advice in found.advice
+
+
+def test_an_argument_stands_for_its_pattern():
+    pattern = r"v\d{1,3}(\.timer)?"
+    assert list(needed_to_run(("systemctl", "start", "app@{v}"), {"v": pattern})) == [
+        UnitVerb("start", ("app@", Pattern(pattern), ".service")),
+        UnitVerb("start", ("app@", Pattern(pattern))),
+    ]
+
+
+@pytest.mark.parametrize(
+    "pattern", ["(?i)a", "[[:alpha:]]", r"\pL", r"a\z", "[^]a]", "ä", r"\Q.\E"]
+)
+def test_a_pattern_that_javascript_reads_differently_is_refused(pattern):
+    with pytest.raises(ValueError, match="polkit would read the pattern"):
+        Pattern(pattern)
