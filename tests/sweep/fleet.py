@@ -22,6 +22,7 @@ from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import EPOCH
 from tests.sweep.audits import Span
 from tests.sweep.clock_rates import NodeAtRate
+from tests.sweep.deploys import Deploys
 from tests.sweep.mishaps import DISK, PROGRAM, Mishaps
 from tests.sweep.outputs import OUTPUTS, File
 from tests.sweep.ownership import TIMEOUT
@@ -157,6 +158,7 @@ class Fleet(Cluster):
         self.bids = []
         """The times at which machines asked for a lease in order to start its resource."""
         self.mishaps = Mishaps(self)
+        self.deploys = Deploys(self)
         self.without_state = set()
         """The processes whose predecessor could not store what it knew as a voter."""
         self.once_runs = []

@@ -4,6 +4,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from math import inf
 
+from twisted.internet.defer import CancelledError
+
+from serfd.errors import CommandError
 from serfd.sim.faults import Kind
 from serfd.sim.truth import Spell
 
@@ -120,12 +123,24 @@ class Mishaps:
             self._end_maintenance(machine)
             self._end(mishap)
 
+        def failed(failure):
+            if not failure.check(CommandError, CancelledError):
+                self._fleet.after(0, failure.raiseException)
+            self._fleet.record.note(key, "cannot finish the command:", failure.getErrorMessage())
+
         if machine.takes_orders and not self.current(MAINTENANCE, key):
             mishap = self._note(MAINTENANCE, key, seconds, about)
-            beginning = machine.daemon.agent.registry.set_maintenance("", enable=True)
-            beginning.addErrback(lambda _: self._end_when_forgotten(machine, mishap))
+            agent = machine.daemon.agent
             if about == DRAINED:
-                machine.daemon.agent.registry.give_up_resources()
+                beginning = agent.drains.drain(
+                    "", reason="", keep=0, force=True, until_restart=False, timeout=30.0, delay=0.0,
+                    progress=None,
+                )  # fmt: skip
+            else:
+                beginning = agent.registry.set_maintenance("", enable=True)
+            beginning.addErrback(failed)
+            if self.current(DISK, key):
+                self._end_when_forgotten(machine, mishap)
             self._fleet.after(seconds, finish)
 
     # On a full disk a change of maintenance holds, but the command fails, and says that a restart

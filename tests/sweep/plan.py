@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from serfd.package_files import bundled_plugins
 from serfd.sim.faults import Fault, Kind, draw_faults
+from tests.sweep import deploys
 from tests.sweep.outputs import OUTPUTS
 
 SIZES = {(3, 3): 400, (4, 5): 480, (6, 9): 100, (10, 20): 16, (21, 50): 4}
@@ -88,6 +89,14 @@ class Plan:
     """Whether a second resource follows the first. Its programs are `up` and `down`."""
     scores: dict[str, int] = field(default_factory=dict)
     """What each machine's `rank` program prints, if the resource has one."""
+    deployed: list[str] = field(default_factory=list)
+    """The machines with a container of the service that `deploys` works on."""
+    balancers: list[str] = field(default_factory=list)
+    """The machines that keep a file of that service."""
+    healthy_min: int = 1
+    at_once: int = 1
+    renames: bool = False
+    """Whether a deploy's new container has another id."""
     steps: list[Fault | Action] = field(default_factory=list)
 
     @classmethod
@@ -137,6 +146,7 @@ class Plan:
             plan.settle, plan.takes["gained"] = "1s", 7.0
         plan._add_mishaps(Random(f"{seed} mishaps"))
         plan._add_operators(Random(f"{seed} operators"))
+        plan._add_deploys(Random(f"{seed} deploys"))
         if plan.join != [NAME] and plan._has_start_without_a_way_in():
             plan.join = names
         return plan
@@ -198,6 +208,23 @@ class Plan:
                 self.steps.append(Action(at, "move", (rng.choice(self.names), key)))
             else:
                 self.steps.append(Action(at, "drain", (rng.uniform(1, self.seconds - at), key)))
+
+    def _add_deploys(self, rng):
+        if self.half or rng.random() >= 0.4:
+            return
+        self.deployed = sorted(rng.sample(self.names, min(len(self.names), rng.randint(2, 4))))
+        self.balancers = sorted(rng.sample(self.names, 2))
+        self.healthy_min = rng.choice((1, len(self.deployed) - 1))
+        self.at_once, self.renames = rng.choice((1, 1, 2)), rng.random() < 0.5
+        self.takes["deploy"] = rng.choice((1.0, 3.0))
+        for at in range(0, self.seconds - 10, 18):
+            effect = rng.choice((deploys.GOOD, deploys.CRASHES, deploys.FAILS))
+            arguments = rng.choice(self.names), effect, rng.choice(self.deployed)
+            self.steps.append(Action(at + rng.uniform(0, 8), "deploy", arguments))
+        for method, longest in ("drain_service", 30), ("restart_container", 5):
+            for _ in range(rng.randint(0, 2)):
+                arguments = rng.uniform(1, longest), rng.choice(self.deployed)
+                self.steps.append(Action(rng.uniform(0, self.seconds - 5), method, arguments))
 
     def _draw_mishap(self, rng):
         at = rng.uniform(0, self.seconds * 0.7)
@@ -269,6 +296,10 @@ class Plan:
         plugins = OUTPUTS[self.outputs[name]].tables(folder)
         if name in self.acting:
             plugins |= self._acting(edits)
+        jobs, balancer = deploys.tables(self, name, folder)
+        plugins |= balancer
+        if jobs:
+            plugins.setdefault("runner", {"jobs": {}})["jobs"] |= jobs
         if name == self.witness:
             del plugins["owner"]
         if name == self.checked:

@@ -19,7 +19,7 @@ from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_machine import EPOCH
-from tests.sweep import operators
+from tests.sweep import deploy_audits, operators
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
 from tests.sweep.mishaps import DISK, MAINTENANCE
@@ -67,7 +67,8 @@ class Run:
             if isinstance(step, Fault):
                 fleet.after(step.at, self._inflict, step)
             else:
-                actor = fleet.mishaps if hasattr(fleet.mishaps, step.method) else fleet
+                actors = fleet.mishaps, fleet.deploys, fleet
+                actor = next(one for one in actors if hasattr(one, step.method))
                 fleet.after(step.at, getattr(actor, step.method), *step.arguments)
         self._watch(plan.seconds)
         deadline, calm = fleet.now + SETTLING_MAX, 0
@@ -124,6 +125,8 @@ class Run:
             out = [one for one in fleet.mishaps.all if one.excludes(plan)]
             yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum, partial, out)
         yield from operators.complaints(fleet, self._truth())
+        forced = [one for one in fleet.mishaps.all if one.kind == MAINTENANCE]
+        yield from deploy_audits.complaints(fleet.deploys.log, audit, plan.healthy_min, forced)
         yield from self._backends()
         yield from audit.overlaps(one for one in fleet.programs if one.what in ("once", "long"))
         for at, record in fleet.log:

@@ -39,6 +39,8 @@ class SweptMachine(VirtualMachine):
         return 0.0
 
     def run_program(self, argv, pid_file="", timeout=None, **_):
+        if argv[0] == "deploy":
+            return self.cluster.deploys.run_job(self.process.key, argv[1], pid_file, timeout)
         return self.cluster.machines[self.process.key].run(argv[0], pid_file, timeout)
 
     def running_for(self, pid_file):

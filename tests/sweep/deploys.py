@@ -1,0 +1,202 @@
+"""The service `app`, whose instances come and go like containers, and those who work on it."""
+
+import json
+from dataclasses import dataclass, field
+from itertools import count
+from math import inf
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from serfd.errors import CommandError
+from serfd.hooks import ProvidedInstance
+from tests.sweep.audits import Span
+
+SERVICE = "app"
+TICK = 0.25
+"""Seconds in which a daemon learns of a container, and between two samples."""
+DRAIN_TIMEOUT = 8.0
+GOOD, CRASHES, FAILS = "good", "crashes", "fails its test"
+"""What a version does on one machine."""
+
+
+def tables(plan, name, folder):
+    """Return the tables of a machine's jobs and of its plugins that concern the service."""
+    jobs, plugins = {}, {}
+    if name in plan.deployed:
+        jobs["deploy"] = {
+            "command": ["deploy", "{version}"], "arguments": {"version": "[0-9]+"},
+            "unsigned": True, "drain": SERVICE, "healthy_min": plan.healthy_min,
+            "at_once": plan.at_once, "healthy_for": "1s", "healthy_timeout": "4s",
+            "drain_delay": "0.5s", "drain_timeout": f"{DRAIN_TIMEOUT}s", "timeout": "10s",
+        }  # fmt: skip
+    if name in plan.balancers:
+        plugins["balancer"] = {
+            "plugin": "template", "template": str(Path(__file__).with_name("app.j2")),
+            "target": str(folder / SERVICE), "service": SERVICE, "allow_empty": True,
+        }  # fmt: skip
+    return jobs, plugins
+
+
+class Container(NamedTuple):
+    """What serves on a machine."""
+
+    id: str
+    is_refused: bool = False
+    """Whether the job that has started it will fail."""
+
+
+class Sample(NamedTuple):
+    """What the outside world sees at one moment."""
+
+    at: float
+    healths: dict
+    """For each machine whose daemon runs, the health of its instance; None without one."""
+    lists: dict
+    """For each balancer that has a file, the machines in it."""
+    refused: frozenset
+    """The machines whose container is refused."""
+
+
+@dataclass
+class Log:
+    """What the audit reads."""
+
+    samples: list = field(default_factory=list)
+    jobs: list = field(default_factory=list)
+    holds: list = field(default_factory=list)
+    """From when an operator's withdrawal was stored, until the operator began to end it."""
+    overrides: list = field(default_factory=list)
+    """The times for which an operator was ending all withdrawals on a machine."""
+    outages: list = field(default_factory=list)
+    """The times for which a container was away, but not for a job."""
+
+
+class Deploys:
+    """`deploy`, `drain_service` and `restart_container` are actions of a plan."""
+
+    def __init__(self, fleet):
+        self._fleet = fleet
+        self.log = Log()
+        self._numbers = count(1)
+        self._containers = {key: self._new_container() for key in fleet.plan.deployed}
+        self._versions = []
+        """For each deploy, what its version does where it is not good."""
+        self._operated = set()
+        if fleet.plan.deployed:
+            fleet.after(0, self._tick)
+
+    def deploy(self, key, effect, *victims):
+        fleet = self._fleet
+        if fleet.machines[key].takes_orders:
+            fleet.record.note(key, "deploys a version that", f"{effect} {' '.join(victims)}")
+            request = {"job": "deploy", "args": {"version": str(len(self._versions))}}
+            self._versions.append(dict.fromkeys(victims, effect))
+            fleet.user_event(key, "run", json.dumps(request).encode())
+
+    def drain_service(self, seconds, key):
+        """An operator drains the service on a machine, and returns it later."""
+        fleet = self._fleet
+
+        def drained(_):
+            fleet.record.note(key, "has drained the service")
+            if key in self._operated:
+                hold.since = fleet.now
+                self.log.holds.append(hold)
+
+        def finish():
+            if not fleet.machines[key].takes_orders:
+                fleet.after(1.0, finish)
+                return
+            fleet.record.note(key, "returns the service")
+            self._operated.remove(key)
+            hold.until = fleet.now
+            self.log.overrides.append(Span(key, "return", fleet.now, fleet.now))
+            self._command(key, "undrain", healthy_for=None, delay=0.0)
+
+        if fleet.machines[key].takes_orders and key not in self._operated:
+            fleet.record.note(key, "drains the service")
+            self._operated.add(key)
+            hold = Span(key, "hold", fleet.now)
+            self._command(
+                key, "drain", drained, reason="by hand", keep=fleet.plan.healthy_min, force=False,
+                until_restart=False, delay=0.5,
+            )  # fmt: skip
+            fleet.after(seconds, finish)
+
+    def restart_container(self, seconds, key):
+        def come_back():
+            outage.until = self._fleet.now
+            if self._containers[key] is None and not self._is_deploying(key, since=outage.since):
+                self._containers[key] = container
+
+        if (container := self._containers[key]) and not self._is_deploying(key, self._fleet.now):
+            self._fleet.record.note(key, "restarts its container")
+            self.log.outages.append(outage := Span(key, "restart", self._fleet.now))
+            self._containers[key] = None
+            self._fleet.after(seconds, come_back)
+
+    def run_job(self, key, version, pid_file, timeout):
+        """Remove the container, start another half-way through, and test it."""
+        fleet, effect = self._fleet, self._versions[int(version)].get(key, GOOD)
+        if fleet.machines[key].running_for(pid_file) is not None:
+            return fleet.machines[key].run("deploy", pid_file, timeout)  # which refuses
+
+        def start_container():
+            if job.until == inf and effect != CRASHES:
+                self._containers[key] = self._new_container(is_refused=effect == FAILS)
+
+        ended = fleet.machines[key].run("deploy", pid_file, timeout)
+        self.log.jobs.append(job := fleet.programs[-1])
+        fleet.record.note(key, "runs", f"`deploy`: {effect}")
+        self._sample()
+        self._containers[key] = None
+        fleet.after(fleet.plan.takes["deploy"] / 2, start_container)
+        return ended.addCallback(lambda it: replace(it, status=1) if effect == FAILS else it)
+
+    # Steps.
+
+    def _new_container(self, *, is_refused=False):
+        number = next(self._numbers)
+        return Container(f"c{number}" if self._fleet.plan.renames else "c", is_refused)
+
+    def _is_deploying(self, key, since):
+        return any(one.who == key and one.until > since for one in self.log.jobs)
+
+    def _command(self, key, method, succeeded=lambda _: None, **options):
+        fleet = self._fleet
+
+        def failed(failure):
+            fleet.record.note(key, f"cannot {method}:", failure.getErrorMessage())
+
+        try:
+            wait = getattr(fleet.machines[key].daemon.agent.drains, method)
+            waiting = wait(SERVICE, timeout=DRAIN_TIMEOUT, progress=None, **options)
+        except (LookupError, CommandError) as error:
+            fleet.record.note(key, f"cannot {method}:", str(error))
+        else:
+            waiting.addCallbacks(succeeded, failed)
+
+    def _tick(self):
+        for key, container in self._containers.items():
+            if (machine := self._fleet.machines[key]).takes_orders:
+                instance = ProvidedInstance({"name": SERVICE, "port": 81}, keeps_maintenance=True)
+                # Instances stay only while the plugin that provides them is configured.
+                machine.daemon.agent.registry.provide(
+                    "runner", {container.id: instance} if container else {}
+                )
+        self._sample()
+        self._fleet.after(TICK, self._tick)
+
+    def _sample(self):
+        fleet, healths, lists = self._fleet, {}, {}
+        for key in self._containers:
+            if (daemon := fleet.machines[key].daemon) is not None:
+                own = [one for one in daemon.agent.member(key).services if one.name == SERVICE]
+                healths[key] = own[0].health if own else None
+        for key in fleet.plan.balancers:
+            if (file := fleet.machines[key].folder / SERVICE).exists():
+                lists[key] = frozenset(file.read_text().split())
+        refused = frozenset(key for key, one in self._containers.items() if one and one.is_refused)
+        self.log.samples.append(Sample(fleet.now, healths, lists, refused))
