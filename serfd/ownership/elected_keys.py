@@ -62,11 +62,11 @@ class ElectedKeys:
         """The keys."""
         return self._keys.keys()
 
-    def unfit_tags(self) -> dict[str, str]:
-        """Return the tags of a drained node, as far as there is room; first for its own keys."""
+    def unfit_tags(self, *, is_booting: bool = False) -> dict[str, str]:
+        """Return the tags of a drained or booting node, as far as there is room; own keys first."""
         agent, tags = self._agent, dict[str, str]()
         names = sorted(self._keys, key=lambda name: self._keys[name].owner != agent.name)
-        for tag in (UNFIT + name for name in names if self._is_drained):
+        for tag in (UNFIT + name for name in names if self._is_drained or is_booting):
             if tag in agent.tags or agent.tags_room({**tags, tag: DRAINED}) >= TAGS_SPARED:
                 tags[tag] = DRAINED
         return tags

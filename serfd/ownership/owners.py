@@ -14,7 +14,7 @@ from twisted.internet.defer import DeferredLock
 from serfd.errors import CommandError, NotStored
 from serfd.events import Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
-from serfd.ownership.candidates import DRAINED, STICKY, UNFIT, Candidates, key_text
+from serfd.ownership.candidates import DRAINED, HEALTH, STICKY, UNFIT, Candidates, key_text
 from serfd.ownership.elected_keys import ElectedKeys
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_problems import settings_digest
@@ -122,6 +122,11 @@ class Owners:
             agent, self._members_changed, tags=tags, settle=settle, quorum=size, members=members,
             prefer=prefer, is_sticky=sticky, witnesses=witnesses,
         )  # fmt: skip
+        self._is_booting = agent.registry.is_booting
+        """After a shutdown, this node is unfit for all keys until all its checks have passed."""
+        self._subscriptions = [agent.registry.follow_withdrawals(self._withdrawals_changed)]
+        if HEALTH in tags:
+            self._subscriptions.append(agent.registry.need_health_tag())
         self._end = agent.at_stop(self._stop)
 
     def owner(self, key: str | bytes, *, besides: Collection[str] = ()) -> Member | None:
@@ -242,6 +247,7 @@ class Owners:
     def close(self) -> None:
         """Call no function any more, for a plugin that goes on without these owners."""
         self._end()
+        self._unsubscribe()
         self._candidates.close()
         self._cancel()
         self._functions = []
@@ -328,8 +334,14 @@ class Owners:
                 continue
             is_fit, last_owner = self._is_fit.get(key, True), self._last_owner.get(key, "")
             view = self._candidates.view(
-                key, is_fit=is_fit, last_owner=last_owner, chosen=lease.chosen
+                key,
+                is_fit=is_fit and not self._is_booting,
+                last_owner=last_owner,
+                chosen=lease.chosen,
             )
+            if self._is_booting:  # it comes last among the unfit too, so it replaces no holder
+                order = sorted(view.order, key=lambda name: name == self._agent.name)
+                view = view._replace(order=tuple(order))
             view = view._replace(has_joined=has_joined, may_begin=may_begin)
             if not self._settings["follows"]:
                 lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
@@ -356,10 +368,20 @@ class Owners:
 
     def _stop(self) -> None:
         self._is_stopped = True
+        self._unsubscribe()
         self._update_leases()
         self._elected.update({})
         if self._declared_leases:  # the hook `stop` may still call `release`
             self._agent.reactor.callLater(self._agent.hook_timeout, self._end_declared_leases)
+
+    def _unsubscribe(self) -> None:
+        while self._subscriptions:
+            self._subscriptions.pop()()
+
+    def _withdrawals_changed(self) -> None:
+        if self._is_booting != (is_booting := self._agent.registry.is_booting):
+            self._is_booting = is_booting
+            self._plan(0)
 
     def _end_declared_leases(self) -> None:
         for lease in self._declared_leases:
@@ -460,8 +482,9 @@ class Owners:
     def _drain_tags(self) -> dict[str, bool]:
         """Return the tags that show a drain or should do so, each with whether it is due."""
         tags = self._agent.tags
-        due = {UNFIT + key: lease.needs_unfit_tag for key, lease in self._leases.items()}
-        fitting = self._elected.unfit_tags()
+        is_booting = self._is_booting and not self._settings["follows"]
+        due = {UNFIT + key: is_booting or it.needs_unfit_tag for key, it in self._leases.items()}
+        fitting = self._elected.unfit_tags(is_booting=is_booting)
         due |= {UNFIT + key: UNFIT + key in fitting for key in self._elected.names}
         return {tag: is_due for tag, is_due in due.items() if is_due or tags.get(tag) == DRAINED}
 

@@ -1,7 +1,7 @@
 """`Maintenance`: begins and ends withdrawals, logs them, and keeps the node's tag in step."""
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -89,6 +89,12 @@ class Maintenance:
         """End its author's withdrawal for that scope, if there is one, and no other."""
         if self.withdrawals.remove(withdrawal):
             self._ended(withdrawal.scope)
+
+    def hand_down(self, shutdown: Withdrawal, instances: Iterable[str]) -> None:
+        """End the node's withdrawal for a shutdown, except for these instances."""
+        for instance in instances:
+            self.begin(replace(shutdown, instance=instance, is_from_node=True))
+        self.end(shutdown)
 
     def end_all(self, scope: Scope) -> None:
         """Let the checks decide again, whoever has withdrawn the scope."""

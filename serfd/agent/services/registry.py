@@ -93,6 +93,7 @@ class Registry:
         self._published: Sequence[Service] = []
         self._published_withdrawals: Sequence[Withdrawal] = []
         self._listeners: list[Callable[[], object]] = []
+        self._health_tag_users: list[object] = []
         self._statuses: dict[str, Health] = {}
         """That of each check, as it was published."""
         self._removals: dict[tuple[str, float], Callable[[], None]] = {}
@@ -305,18 +306,10 @@ class Registry:
 
     def check_fault(self, instance: str) -> str:
         """Return why these checks do not pass; empty if they do."""
-        if instance == NODE:
-            for plugin, checks in self._node_checks.items():
-                if checks.is_awaited:
-                    return f"plugin {plugin} has not started its checks"
-        elif instance not in self._all.instances:
+        if instance != NODE and instance not in self._all.instances:
             return "its plugin has not provided it yet"
-        for rounds, check in self._checks_of(instance):
-            if fault := rounds.fault(check):
-                return fault
-            if rounds is self._rounds and self._status(check) is Health.CRITICAL:
-                return f"check {check!r} has no result yet"
-        return ""
+        ids = [NODE, *self._instances_in_service()] if instance == NODE else [instance]
+        return next(filter(None, map(self._own_fault, ids)), "")
 
     def give_up_resources(self) -> None:
         """Hold no resource until the node's maintenance ends, also after a restart."""
@@ -326,6 +319,19 @@ class Registry:
     def follow_drained(self, listener: Callable[[bool], None]) -> None:
         """Tell `listener` when the node must give up its resources, and when it may have them."""
         self._maintenance.drained_changed = lambda: listener(self._maintenance.is_drained)
+
+    # For those who own resources.
+
+    @property
+    def is_booting(self) -> bool:
+        """Whether the node has started after a shutdown, and not all its checks have passed yet."""
+        return self._maintenance.withdrawals.is_booting()
+
+    def need_health_tag(self) -> Callable[[], None]:
+        """Note that a resource is not taken with health=maint, until the result is called."""
+        self._health_tag_users.append(user := object())
+        self._review_ending()
+        return lambda: self._health_tag_users.remove(user)
 
     # For the daemon, and for plugins written for 0.3.0.
 
@@ -419,15 +425,34 @@ class Registry:
         plugins = self._provisions.owners(self._maintenance.withdrawals.by_instance())
         return services_file.as_json(self._registered, self._maintenance.stored(), plugins)
 
+    def _instances_in_service(self) -> list[str]:
+        """Return the ids of all instances but those that stay away."""
+        return [each for each in self._all.instances if not self.authors(each)]
+
     def _checks_of(self, instance: str) -> Iterator[tuple["Rounds", str]]:
-        """Yield an instance's checks; for the node, all but those of instances that stay away."""
+        """Yield an instance's checks; for the node, also those of the instances in service."""
+        for each in [NODE, *self._instances_in_service()] if instance == NODE else [instance]:
+            yield from self._own_checks(each)
+
+    def _own_checks(self, instance: str) -> Iterator[tuple["Rounds", str]]:
         for check, each in self._all.checks.items():
-            if each.instance == instance or (instance == NODE and not self.authors(each.instance)):
+            if each.instance == instance:
                 assert self._rounds is not None
                 yield self._rounds, check
         for checks in self._node_checks.values() if instance == NODE else ():
             if (rounds := checks.rounds) is not None:
                 yield from ((rounds, check) for check in rounds.verdicts)
+
+    def _own_fault(self, instance: str) -> str:
+        for plugin, checks in self._node_checks.items() if instance == NODE else ():
+            if checks.is_awaited:
+                return f"plugin {plugin} has not started its checks"
+        for rounds, check in self._own_checks(instance):
+            if fault := rounds.fault(check):
+                return fault
+            if rounds is self._rounds and self._status(check) is Health.CRITICAL:
+                return f"check {check!r} has no result yet"
+        return ""
 
     def _check_room(self, wanted: Definitions) -> None:
         statuses = dict.fromkeys(wanted.checks, Health.CRITICAL)
@@ -511,9 +536,30 @@ class Registry:
             return
         for withdrawal in self._maintenance.ending():
             instances = self.instances_in(withdrawal.scope)
-            if instances and not any(map(self.check_fault, instances)):
+            if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
+                self._review_shutdown(withdrawal)
+            elif instances and not any(map(self.check_fault, instances)):
                 self._maintenance.end(withdrawal)
                 self._file.save_soon()
+
+    def _review_shutdown(self, shutdown: Withdrawal) -> None:
+        """Once the node's own checks pass, let each instance return by its checks.
+
+        The check of a database may pass only where it is held, so the node must be able to take
+        resources before that. It keeps health=maint while it serves nothing, for readers that
+        select by tags, unless that tag would keep it from a resource.
+        """
+        maintenance = self._maintenance
+        if self._own_fault(NODE):
+            return
+        instances = self._instances_in_service()
+        failing = [each for each in instances if self._own_fault(each)]
+        if not failing or failing != instances or self._health_tag_users:
+            maintenance.hand_down(shutdown, failing)
+            self._file.save_soon()
+        elif maintenance.is_drained and not self.authors(NODE):
+            maintenance.set_drained(is_drained=False)
+            self._file.save_soon()
 
     def _changed_by_hand(self) -> None:
         self._announcement.request()

@@ -63,6 +63,8 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The instances of `service` that an operator has returned one by one."""
     outlasts_instance: bool = False
     """Whether it stays while `instance` is gone; serfd sets this from `keeps_maintenance`."""
+    is_from_node: bool = False
+    """Whether it is what is left of the node's withdrawal for a shutdown."""
 
     @property
     def scope(self) -> Scope:
@@ -135,20 +137,25 @@ class WithdrawalSet:
         return next(iter(existing + withdrawn), None)
 
     def within(self, scope: Scope) -> list[Withdrawal]:
-        """Return those of a scope and, for a service, those of its single instances."""
+        """Return those of a scope, and those of single instances that are part of it."""
         return [
             each
             for each in self
             if each.scope == scope
+            or (each.is_from_node and scope == WHOLE_NODE)
             or (each.instance and scope.includes(each.instance, self._service_of(each.instance)))
         ]
+
+    def is_booting(self) -> bool:
+        """Whether the node has started after a shutdown, and not all its checks have passed yet."""
+        return any(it.author == "shutdown" and it.is_ending for it in self.within(WHOLE_NODE))
 
     def add(self, withdrawal: Withdrawal) -> None:
         """Add one, or replace its author's for that scope. Raises CommandError."""
         key = withdrawal.scope, withdrawal.author
         if key not in self._all and len(self._all) >= WITHDRAWALS_MAX:
             raise CommandError(f"this node has {WITHDRAWALS_MAX} withdrawals already: the limit")
-        outlasts = withdrawal.instance in self._returning
+        outlasts = withdrawal.instance in self._returning and not withdrawal.is_from_node
         if withdrawal.instance and withdrawal.instance not in self._present:
             outlasts = any(each.outlasts_instance for each in (withdrawal, *self.of(key[0])))
         self._all[key] = replace(withdrawal, outlasts_instance=outlasts)
