@@ -13,6 +13,7 @@ import pwd
 import re
 import resource
 from collections.abc import Mapping, Sequence
+from functools import partial
 from itertools import chain, islice
 from typing import Literal, TypeAlias
 
@@ -24,7 +25,7 @@ from serfd.hooks import (
     Member,
     Needs,
     Query,
-    ServiceChange,
+    ServiceEvent,
     ServiceRule,
     Struct,
     TlsFiles,
@@ -154,7 +155,7 @@ class Plugin:
         epoch = os.urandom(4).hex()
         listings = Listings(agent, fails_if_isolated=settings.when_isolated == "fail")
         self._directory = Directory(agent, listings, epoch)
-        self._log = EventLog(epoch)
+        self._log = EventLog(epoch, partial(agent.follow_services, self._services_changed))
         self._streams = Streams(agent)
 
     @staticmethod
@@ -221,13 +222,6 @@ class Plugin:
         self._changed("member-reap", members)
 
     @hookimpl
-    def service_changed(self, changes: Sequence[ServiceChange]) -> None:
-        """Report changes of instances to the clients that ask for them."""
-        for start in range(0, len(changes) if self._log.keeps_services else 0, DIFFERENCES_MAX):
-            some = changes[start : start + DIFFERENCES_MAX]
-            self._log.publish(SERVICE_CHANGED, {"changes": [each.as_json() for each in some]})
-
-    @hookimpl
     def user_event(self, event: UserEvent) -> None:
         """Report user events to clients."""
         fields = {"name": event.name, "ltime": event.ltime, **payload_json(event.payload)}
@@ -238,6 +232,11 @@ class Plugin:
         """Report queries to clients."""
         fields = {"name": query.name, "source": query.source, **payload_json(query.payload)}
         self._log.publish("query", fields, name=query.name)
+
+    def _services_changed(self, event: ServiceEvent) -> None:
+        for start in range(0, len(event.changes), DIFFERENCES_MAX):
+            some = event.changes[start : start + DIFFERENCES_MAX]
+            self._log.publish(SERVICE_CHANGED, {"changes": [each.as_json() for each in some]})
 
     def _changed(self, kind: str, members: Sequence[Member], **more: object) -> None:
         self._log.publish(kind, {"members": [member_json(member) for member in members], **more})

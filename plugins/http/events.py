@@ -160,14 +160,17 @@ class Streams:
 class EventLog:
     """The recent events, and the clients that follow them."""
 
-    def __init__(self, epoch: str) -> None:
-        """`epoch` is different in each run of the plugin."""
+    def __init__(self, epoch: str, follow_services: Callable[[], object]) -> None:
+        """`epoch` is different in each run of the plugin.
+
+        `follow_services` is called when a client first asks for the changes of instances. Until
+        then nothing looks for them, which would cost memory for each instance in the cluster.
+        """
         self._epoch = epoch
         self._records: deque[Record] = deque()
         self._size = 0
         self._last = 0
-        self.keeps_services = False
-        """Whether a client has asked for changes of instances; until then, they take no room."""
+        self._follow_services: Callable[[], object] | None = follow_services
         self._followers: dict[HttpStream, tuple[Types, Format]] = {}
 
     @property
@@ -212,7 +215,9 @@ class EventLog:
                 events that it missed are no longer stored.
             snapshot: the list of members, which such a client gets after the past events.
         """
-        self.keeps_services |= SERVICE_CHANGED in wanted.wanted
+        if SERVICE_CHANGED in wanted.wanted and self._follow_services is not None:
+            self._follow_services()
+            self._follow_services = None
         missed = self._missed(since) if since else None
         past = self._records if missed is None else missed
         first = [

@@ -156,6 +156,8 @@ class Plugin:
         if settings.once:
             tags = settings.once_tags
             self._once = Once(self._agent, self._poster, tags, self._is_wanted, ledger)
+            if SERVICE_CHANGED in settings.events:
+                self._once.follow_services()
 
     @hookimpl
     async def stop(self) -> None:

@@ -77,7 +77,10 @@ class Once:
         self._cancel_timer: Callable[[], None] = lambda: None
         self._resume(kept)
         agent.follow(self._arrived)
-        agent.follow_services(self._arrived)
+
+    def follow_services(self) -> None:
+        """Share the changes of instances with the other reporters too."""
+        self._agent.follow_services(self._arrived)
 
     def close(self) -> object:
         """Stop, and return the ledger for the plugin that replaces this one."""

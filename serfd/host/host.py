@@ -178,10 +178,10 @@ class PluginHost:
     def _follow_services(self, *, is_wanted: bool) -> None:
         """As with members, only the daemon's start reports all that are there."""
         if is_wanted and self._unfollow_services is None:
-            self._unfollow_services = self._agent.service_changes.follow(self._event_happened)
-            self._agent.service_changes.start(reports_existing=not self._has_started)
+            self._unfollow_services = self._agent.service_changes.follow(
+                self._event_happened, reports_existing=not self._has_started
+            )
         elif not is_wanted and self._unfollow_services is not None:
-            self._agent.service_changes.stop()
             self._unfollow_services()
             self._unfollow_services = None
 

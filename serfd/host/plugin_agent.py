@@ -392,7 +392,7 @@ class PluginAgent(ClusterAgent):
         return self._while_running(lambda: self._agent.subscribe(listener))
 
     def follow_services(self, listener: Callable[[ServiceEvent], None]) -> Callable[[], None]:
-        """Like `follow`, for the changes of instances. The plugin must have `service_changed`."""
+        """Like `follow`, for the changes of instances. The plugin needs no hook for them."""
         return self._while_running(lambda: self._agent.service_changes.follow(listener))
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:

@@ -4,6 +4,7 @@ import pytest
 
 from plugins.webhook.service_alerts import GRACE, LIFETIME
 from serfd.hooks import ConfigError
+from tests.plugins.agents import agent_in
 from tests.plugins.http_clients import follow
 from tests.plugins.test_webhook_alerts import Firing
 from tests.plugins.test_webhook_formats import sections
@@ -52,13 +53,26 @@ def test_only_a_script_that_names_the_event_gets_it(cluster, tmp_path):
     assert set(others.read_text().split()) == {"member-update"}
 
 
-def test_only_a_stream_that_names_the_event_gets_it(cluster):
-    cluster.load("http")
+@pytest.mark.parametrize("own_process", [False, True])
+def test_only_a_stream_that_names_the_event_gets_it(cluster, own_process):
+    cluster.load("http", own_process=own_process)
     named, others = follow(cluster, "/v1/events?types=service-changed"), follow(cluster)
     cluster.set_service("n2", "shop", "critical")
     ((_, kind, data),) = named.records()
     assert (kind, data["changes"]) == ("service-changed", [CRITICAL])
     assert [kind for _, kind, _ in others.records()] == ["member-update"]
+
+
+def test_nobody_looks_for_changes_of_instances_until_a_client_asks(cluster, table):
+    changes = agent_in(cluster)._agent.service_changes
+    cluster.load("http")
+    cluster.load("webhook", url=table["url"], once=True)
+    follow(cluster)
+    assert changes._watch is None
+    follow(cluster, "/v1/events?types=service-changed")
+    assert changes._watch is not None
+    cluster.unload("http")
+    assert changes._watch is None
 
 
 def test_only_a_webhook_that_names_the_event_posts_it(cluster, receiver, table):

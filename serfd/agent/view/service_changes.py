@@ -28,7 +28,7 @@ _Instances = Mapping[tuple[str, str, str], Instance]
 
 
 class ServiceChanges:
-    """Costs nothing between `stop` and `start`."""
+    """Costs nothing while nobody follows it."""
 
     def __init__(
         self, watches: Watches, reactor: Any,
@@ -54,13 +54,31 @@ class ServiceChanges:
         self._first_failure = self._last_failure = -inf
         self._timer: Any = None
 
-    def follow(self, listener: Callable[[ServiceEvent], object]) -> Callable[[], None]:
-        """Call `listener` with each event between `start` and `stop`; the result ends the calls."""
-        self._listeners.append(listener)
-        return partial(self._listeners.remove, listener)
+    def follow(
+        self, listener: Callable[[ServiceEvent], object], *, reports_existing: bool = False
+    ) -> Callable[[], None]:
+        """Call `listener` with each event, until the result is called.
 
-    def start(self, *, reports_existing: bool) -> None:
-        """Begin. With `reports_existing`, the instances in the first trusted view have appeared."""
+        `reports_existing`, for the first listener: the instances in the first trusted view count
+        as having appeared.
+        """
+
+        def end() -> None:
+            self._listeners.remove(listener)
+            if not self._listeners:
+                self._stop()
+
+        self._listeners.append(listener)
+        if self._watch is None:
+            self._start(reports_existing=reports_existing)
+        return end
+
+    @property
+    def is_gathering(self) -> bool:
+        """Whether the instances of failed members will be reported shortly."""
+        return self._timer is not None and self._timer.active()
+
+    def _start(self, *, reports_existing: bool) -> None:
         self._has_looked, self._reports_first_look = False, reports_existing
         self._watch = watch = Watch(self._watches, Catalog.LISTED, trusted=True)
 
@@ -71,19 +89,13 @@ class ServiceChanges:
         watch.start(partial(deferLater, self._reactor, 0, look_if_due))
         self._look()
 
-    def stop(self) -> None:
-        """End, and forget all instances."""
+    def _stop(self) -> None:
         self._cancel_timer()
         if self._watch is not None:
             self._watch.stop()
         self._watch = None
         for each in (self._reported, self._total, self._healthy, self._failed, self._unfetched):
             each.clear()
-
-    @property
-    def is_gathering(self) -> bool:
-        """Whether the instances of failed members will be reported shortly."""
-        return self._timer is not None and self._timer.active()
 
     def _look(self) -> None:
         self._cancel_timer()
