@@ -27,7 +27,7 @@ FEW_EXAMPLES = --hypothesis-profile fast
 TEST_STAGES = test-fast+static test-daemons
 CI_STAGES = $(TEST_STAGES) test-slow test-regressions lowest$(and $(NEWEST),+newest) test-programs
 ALL_STAGES = $(CI_STAGES) test-series sim+sweep lowest-rest$(and $(NEWEST),+newest-rest) wheel \
-	test-release test-system test-systemd
+	test-release-compute test-release-wait test-system test-systemd
 
 # What `make ci` takes from the long tests. `make test-all` runs the others.
 REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
@@ -61,7 +61,8 @@ check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
 	sweep lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
-	test-all test-release test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest static formatted lint types
+	test-all test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest \
+	test-release test-release-compute test-release-wait static formatted lint types
 
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
@@ -108,8 +109,14 @@ test-series: .venv/dev  ## the further seeds of simulated clusters
 test-system: .venv/dev  ## the long system tests, and those beside other programs, that `make ci` leaves out
 	$(BIN)/pytest $(WAIT) -m "interop or long" $(PROGRAMS:%=--ignore %) --ignore tests/systemd
 
-test-release: .venv/dev  ## the RELEASE's tests of public behaviour against today's code; ALL=1 adds the long ones
-	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(REPORT) -n 2 --dist loadfile $(if $(ALL),--all) $(ARGS)
+test-release: .venv/dev  ## the RELEASE's tests of public behaviour against today's code
+	@scripts/stages test-release-compute test-release-wait
+
+test-release-compute: .venv/dev
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(COMPUTE) -m "$(NO_PROGRAMS)"
+
+test-release-wait: .venv/dev
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(WAIT) -m "not ($(NO_PROGRAMS))"
 
 test-systemd: .venv/dev  ## the tests of the service under a real systemd, in containers; needs root
 	SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd  # one process, which installs serfd once

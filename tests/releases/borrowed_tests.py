@@ -29,10 +29,6 @@ SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.b
 _import = builtins.__import__
 
 
-def pytest_addoption(parser):
-    parser.addoption("--all", action="store_true", help="also run the tests that take long")
-
-
 def pytest_configure():
     check_product()
     builtins.__import__ = lenient_import
@@ -82,17 +78,10 @@ def pytest_ignore_collect(collection_path):
 def pytest_collection_modifyitems(config, items):
     """An entry that matches no test becomes a test that fails: workers can report nothing else."""
     entries = [entry for entry in left_out() if "::" in entry]
-    marks = [] if config.getoption("all") else listed()["takes_long"]
     stale = []
     if config.args_source is not config.ArgsSource.ARGS:
         stale = [each for each in entries if not any(is_meant(each, it.nodeid) for it in items)]
-        stale += [mark for mark in marks if not any(it.get_closest_marker(mark) for it in items)]
-    dropped = {
-        item
-        for item in items
-        if any(is_meant(entry, item.nodeid) for entry in entries)
-        or any(map(item.get_closest_marker, marks))
-    }
+    dropped = {item for item in items if any(is_meant(entry, item.nodeid) for entry in entries)}
     config.hook.pytest_deselected(items=list(dropped))
     items[:] = [item for item in items if item not in dropped]
     if stale:

@@ -41,7 +41,6 @@ def test_listed_not():
     pass
 """
 LEFT_OUT = """
-takes_long = {}
 wrong_result = { "tests/test_old.py::test_listed" = "why", "tests/test_old.py::test_typo" = "why" }
 [uses_internals]
 "tests/test_internals.py" = "why"
