@@ -27,7 +27,7 @@ FEW_EXAMPLES = --hypothesis-profile fast
 TEST_STAGES = test-fast+static test-daemons
 CI_STAGES = $(TEST_STAGES) test-slow test-regressions lowest$(and $(NEWEST),+newest) test-programs
 ALL_STAGES = $(CI_STAGES) test-series sim+sweep lowest-rest$(and $(NEWEST),+newest-rest) wheel \
-	test-release-compute test-release-wait test-system test-systemd
+	test-release-compute test-release-wait test-system test-systemd test-site
 
 # What `make ci` takes from the long tests. `make test-all` runs the others.
 REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
@@ -254,6 +254,9 @@ release:  ## build all files of a release in dist: source, wheel, Debian package
 test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookworm; needs root
 	lintian --display-info --fail-on error,warning dist/*.deb
 	scripts/test-deb $(or $(SUITE),$(if $(filter debian,$(LIBRARIES)),trixie))
+
+test-site: deb .venv/dev  ## follow docs/whole-site.md on three booted machines, with the package and Docker; needs root
+	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd/test_whole_site.py
 
 test-container: wheel  ## build the container image and run it; needs root and Podman
 	scripts/test-container

@@ -1,6 +1,6 @@
 """A web server and its clients, to count the requests that planned work loses.
 
-    python3 http_load.py serve PORT [SECONDS_TO_START]
+    python3 http_load.py serve PORT [SECONDS_TO_START [STATUS]]
     python3 http_load.py send HOST PORT RATE
 
 It needs only the standard library. The clients keep their connections alive, every second request
@@ -29,16 +29,21 @@ async def read_message(reader):
     return first, headers
 
 
-async def serve(port, start_time=0.0):
-    """Like many applications, it starts slowly, and drops its requests when it is told to end."""
+async def serve(port, start_time=0.0, status=200):
+    """Like many applications, it starts slowly, and drops its requests when it is told to end.
+
+    `status` is that of all responses but those for /health.
+    """
 
     async def answer(reader, writer):
         try:
             while True:
                 first, headers = await read_message(reader)
-                if "/health" not in first:
+                is_check = "/health" in first
+                if not is_check:
                     await asyncio.sleep(REQUEST_TIME)
-                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+                code = 200 if is_check else status
+                writer.write(b"HTTP/1.1 %d OK\r\nContent-Length: 2\r\n\r\nok" % code)
                 if headers.get("connection") == "close":
                     break
         except (asyncio.IncompleteReadError, ConnectionError):

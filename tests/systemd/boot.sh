@@ -1,13 +1,14 @@
-# Boot three machines: boot.sh DIRECTORY SOURCE INSTALL GROUP
+# Boot three machines: boot.sh DIRECTORY SOURCE INSTALL GROUP ROOT [OPTION...]
 #
-# Each is a container with systemd as process 1. It sees this machine's files, and keeps its changes to
+# Each is a container with systemd as process 1. It sees the files below ROOT, and keeps its changes to
 # them in memory. Before they start, the shell script INSTALL runs once for all, in the directory SOURCE
 # and with this machine's network. Their own network connects only the three: `one` has the address
 # 10.9.0.1, `two` has 10.9.0.2, `three` has 10.9.0.3. Each has a control group GROUP-MACHINE.
+# The options are for systemd-nspawn.
 #
 # machines.py runs this script in its own mount and process namespaces, so that nothing else is left behind.
 set -e
-directory=$1 source=$2 install=$3 group=$4
+directory=$1 source=$2 install=$3 group=$4 root=$5 options=("${@:6}")
 
 overlay() {  # overlay ROOT LAYERS: mount at ROOT what the layers contain; changes go to ROOT.changes
     mkdir "$1" "$1.changes" "$1.work"
@@ -29,13 +30,13 @@ boot() {  # boot MACHINE ADDRESS
     ip -n "$1" link set lo up
     ip -n "$1" address add "$2/24" dev eth0
     ip -n "$1" link set eth0 up
-    overlay "$1" installed.changes:/
+    overlay "$1" "installed.changes:$root"
     echo "$1" >"$1/etc/hostname"
     local status=133  # systemd-nspawn ends with this status when the machine reboots
     while ((status == 133)); do
         status=0
         container "$1" --machine="$1" --network-namespace-path="/run/netns/$1" \
-            --capability=CAP_NET_ADMIN --boot || status=$?
+            --capability=CAP_NET_ADMIN "${options[@]}" --boot || status=$?
     done
 }
 
@@ -43,13 +44,15 @@ mount -t tmpfs tmpfs /run   # where systemd-nspawn and ip(8) keep files
 mount -t tmpfs tmpfs "$directory"
 cd "$directory"
 
-overlay installed /
+overlay installed "$root"
 # Without the services that are enabled on this machine, and with an empty log that outlives a reboot.
-rm -rf installed/etc/systemd/system installed/var/log/journal
-mkdir installed/etc/systemd/system installed/var/log/journal
+[[ $root != / ]] || rm -rf installed/etc/systemd/system
+rm -rf installed/var/log/journal
+mkdir -p installed/etc/systemd/system installed/var/log/journal
 # pip may need these variables to find packages.
 settings=$(env | sed -n 's/^\(PIP_[A-Z_]*\|[a-z]*_proxy\)=.*/--setenv=\1/p')
-container installed --bind-ro="$source" --chdir="$source" $settings --as-pid2 sh -exc "$install"
+container installed --bind-ro="$source" --bind-ro=/etc/hosts --chdir="$source" $settings \
+    --as-pid2 sh -exc "$install"
 umount installed
 
 ip netns add switch

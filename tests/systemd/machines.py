@@ -19,15 +19,17 @@ OWN_NAMESPACES = (
     "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 )  # fmt: skip
 SHELL = (
-    "env", "-i", "LANG=C.UTF-8", "PATH=/usr/sbin:/usr/bin:/sbin:/bin",
-    "timeout", f"{LIMIT:g}", "sh", "-ec",
+    "env", "-i", "LANG=C.UTF-8", "HOME=/root", "PATH=/usr/sbin:/usr/bin:/sbin:/bin",
 )  # fmt: skip
 GROUP = f"serfd-test-{os.getpid()}"
 """How the names of the machines' control groups start."""
 PROCESSES = "cgroup.procs"
 """The file that lists the processes of a control group."""
-CONTROL_GROUPS = ("/sys/fs/cgroup", "/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified")
+CONTROL_GROUPS = ("/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd")
 """Where the root of a hierarchy may be: with version 2 the first, else the others."""
+FOR_AN_ENGINE = ("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_NSPAWN_API_VFS_WRITABLE=network")
+"""Docker needs control groups that it may change, and switches on IP forwarding."""
+ENGINE_CALLS = "--system-call-filter=bpf @keyring"
 BOOT_LIMIT = 900.0
 """Seconds for an installation with pip, and a boot."""
 LOG_LINES_SHOWN = 60
@@ -46,9 +48,9 @@ class Machine:
         group = f"{GROUP}-{name}"
         self._groups = [Path(top, group) for top in CONTROL_GROUPS if Path(top, PROCESSES).exists()]
 
-    def run(self, script: str) -> str:
+    def run(self, script: str, *, limit: float = LIMIT) -> str:
         """Run a shell script and return what it printed. If it fails, the test fails."""
-        ended = self._run(script)
+        ended = self._run(script, limit=limit)
         if ended.returncode:
             log = self._run(f"journalctl --no-pager --lines {LOG_LINES_SHOWN}").stdout
             raise AssertionError(
@@ -56,9 +58,9 @@ class Machine:
             )
         return ended.stdout
 
-    def fails(self, script: str) -> str:
+    def fails(self, script: str, *, limit: float = LIMIT) -> str:
         """Run a shell script that must fail, and return what it printed."""
-        ended = self._run(script)
+        ended = self._run(script, limit=limit)
         assert ended.returncode, f"exit status 0 on {self.name}: {script}\n{ended.stdout}"
         return ended.stdout
 
@@ -109,19 +111,21 @@ class Machine:
             return False
         return True
 
-    def _run(self, script: str, text: str = "") -> "subprocess.CompletedProcess[str]":
+    def _run(
+        self, script: str, text: str = "", *, limit: float = LIMIT
+    ) -> "subprocess.CompletedProcess[str]":
         """Run a shell script with this input; while the machine is not running, it fails."""
         enter = ("nsenter", "--target", self._process_1() or "none", "--all")
         return subprocess.run(
-            [*enter, *SHELL, script],
+            [*enter, *SHELL, "timeout", f"{limit:g}", "sh", "-ec", script],
             input=text, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
         )  # fmt: skip
 
     def _process_1(self) -> str:
         """Return the process ID that systemd has outside of it; empty if it does not run."""
-        found = self._groups[0].glob(f"**/init.scope/{PROCESSES}")
+        found = (path for top in self._groups for path in top.glob(f"**/init.scope/{PROCESSES}"))
         try:
-            return "".join(path.read_text().partition("\n")[0] for path in found)
+            return next(filter(None, (path.read_text().partition("\n")[0] for path in found)), "")
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.ENODEV):
                 raise
@@ -129,14 +133,18 @@ class Machine:
 
 
 @contextmanager
-def booted(directory: Path, install: str) -> Iterator[list[Machine]]:
-    """Boot three machines, after running the script `install` for all. Raises CannotBoot."""
+def booted(
+    directory: Path, install: str, *, root: Path = Path("/"), with_engine: bool = False
+) -> Iterator[list[Machine]]:
+    """Boot three machines from `root`, after running `install` for all. Raises CannotBoot."""
+    variables, options = (FOR_AN_ENGINE, [ENGINE_CALLS]) if with_engine else ((), [])
     console = directory / "console.log"
     view = directory / "machines"
     view.mkdir()
     with console.open("wb") as output:
         boot = subprocess.Popen(
-            [*OWN_NAMESPACES, "bash", BOOT, view, SOURCE, install, GROUP],
+            [*OWN_NAMESPACES, "env", *variables,
+             "bash", BOOT, view, SOURCE, install, GROUP, root, *options],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output,
         )  # fmt: skip
     machines = [Machine(name, f"10.9.0.{n}") for n, name in enumerate(("one", "two", "three"), 1)]

@@ -140,7 +140,8 @@ def test_the_socket_of_a_container_engine_opens_only_with_its_permission(one: Ma
     one.run("systemctl stop serfd podman.service podman.socket; groupadd --force docker")
     as_docker = "[Socket]\nListenStream=\nListenStream=/run/engine.sock\nSocketGroup=docker\n"
     one.write("/etc/systemd/system/podman.socket.d/override.conf", as_docker)
-    one.run("systemctl daemon-reload; systemctl start podman.socket")
+    one.configure("")
+    one.run("systemctl start podman.socket")
     one.configure(settings.replace("podman/podman", "engine"))
     comparisons_begin()
     one.run("systemctl stop serfd podman.socket podman.service")

@@ -1,0 +1,121 @@
+"""The site of docs/whole-site.md, set up by that page's commands on three fresh Debian machines."""
+
+import re
+import subprocess
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.system import http_load
+from tests.systemd.machines import SOURCE, Machine, booted
+
+PAGE = (SOURCE / "docs/whole-site.md").read_text(encoding="utf-8").replace("10.0.0.", "10.9.0.")
+INSTALL, DESCRIBE, ON_BALANCERS, ON_THE_THIRD, START, DEPLOY, LOOK = re.findall(
+    r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE
+)
+EDITS = r"s/10\.0\.0\./10.9.0./; s/host3/three/; s/nginx:/shop:/; s,http: /,http: /health,"
+"""What the reader changes in the lines that are marked."""
+ADDRESS = "10.9.0.100"
+DEPLOY_LIMIT = 300.0
+
+LOAD = "/usr/bin/python3 /srv/http_load.py"
+VERSIONS = {
+    "1.28": f"{LOAD} serve 80",
+    "good": f"{LOAD} serve 80 1",
+    "crashes": "/usr/bin/python3 -c 'import missing_library'",
+    "fails-its-test": f"{LOAD} serve 80 0 500",
+}
+"""The command of each version of the image `shop`."""
+_PACK_IMAGE = r"""
+libraries=$(ldd /usr/bin/python3 /usr/lib/python3*/lib-dynload/*.so |
+    grep -o '/lib[^ :]*\.so[^ :]* ')
+tar -chf /srv/image.tar /usr/bin/python3 /usr/lib/python3.* /bin/sh /srv/http_load.py \
+    $(echo "$libraries" | sort -u)
+"""
+
+
+class Site:
+    """The three hosts. The first two are the balancers."""
+
+    def __init__(self, hosts: list[Machine]) -> None:
+        self.hosts = hosts
+
+    def follow_page(self) -> None:
+        """Do what the page says after the installation."""
+        one, two, three = self.hosts
+        one.run(f"{DESCRIBE}sed -i '/EDIT/ {{ {EDITS} }}' *")
+        shop = one.run("tar -cC ~ shop | base64")
+        for host in (two, three):
+            host.write("/srv/shop", shop)
+            host.run("base64 -d /srv/shop | tar -xC ~")
+        one.run(ON_BALANCERS)
+        two.run(ON_BALANCERS)
+        three.run(ON_THE_THIRD)
+        for host in self.hosts:
+            _import_images(host)
+            host.run(START)
+        for host in self.hosts:
+            host.until("[ $(serfctl members -status alive | wc -l) = 3 ]")
+        three.run(DEPLOY, limit=DEPLOY_LIMIT)
+        three.run(LOOK)
+
+    def deploy(self, version: str, *, works: bool = True) -> str:
+        """Deploy a version, and return the output."""
+        run = self.hosts[2].run if works else self.hosts[2].fails
+        return run(DEPLOY.replace("1.28", version), limit=DEPLOY_LIMIT)
+
+    def versions(self) -> list[str]:
+        """Return the version that each host runs."""
+        images = [host.run("docker ps --all --format '{{.Image}}'") for host in self.hosts]
+        return [image.strip().removeprefix("shop:") for image in images]
+
+    def settle(self) -> None:
+        """Wait until both balancers list all three containers."""
+        for host in self.hosts[:2]:
+            host.until("[ $(grep -c :8080 /etc/haproxy/haproxy.cfg) = 3 ]")
+
+    @contextmanager
+    def under_load(self, client: Machine, rate: int) -> Iterator[Counter[str]]:
+        """Send requests to the site's address; afterwards the result counts their outcomes."""
+        outcomes: Counter[str] = Counter()
+        output = "--property StandardOutput=truncate:/srv/requests"
+        client.run("rm -f /srv/requests")
+        client.run(f"systemd-run --collect --unit load {output} {LOAD} send {ADDRESS} 80 {rate}")
+        client.until("[ -s /srv/requests ]")
+        yield outcomes
+        sent = int(client.run("wc -l < /srv/requests"))
+        client.until(f"[ $(wc -l < /srv/requests) -gt {sent + 2 * rate} ]")
+        requests = http_load.requests_in(client.run("systemctl stop load; cat /srv/requests"))
+        outcomes.update(each[2] for each in requests)
+
+
+@contextmanager
+def whole_site(directory: Path, package: Path) -> Iterator[Site]:
+    """Boot the machines and follow the page. `package` is serfd's, within the source tree."""
+    install = f"export DEBIAN_FRONTEND=noninteractive; cd {package.parent}\n{INSTALL}"
+    with booted(directory, install, root=_fresh_debian(), with_engine=True) as hosts:
+        site = Site(hosts)
+        site.follow_page()
+        yield site
+
+
+def _fresh_debian() -> Path:
+    """Return the root of a minimal Debian 12, which scripts/test-deb uses too."""
+    root = SOURCE / "build/roots/bookworm"
+    if not root.exists():
+        part, packages = root.with_suffix(".part"), "--include=systemd,systemd-sysv,dbus,python3"
+        part.parent.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["debootstrap", "--variant=minbase", packages, root.name, part], check=True)
+        part.rename(root)
+    return root
+
+
+def _import_images(host: Machine) -> None:
+    """Put all versions on a host, which reaches no registry."""
+    host.write("/srv/http_load.py", Path(http_load.__file__).read_text())
+    host.run(_PACK_IMAGE)
+    for version, command in VERSIONS.items():
+        # Process 1 ignores SIGTERM unless it handles it.
+        change = f"CMD trap exit TERM; {command} & wait"
+        host.run(f'docker import --change "{change}" /srv/image.tar shop:{version}')
