@@ -2,7 +2,9 @@
 
 import asyncio
 import base64
+import gc
 import os
+import warnings
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -26,6 +28,15 @@ pytestmark = [
     pytest.mark.filterwarnings("error::ResourceWarning"),  # raised by what is not closed
     pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning"),
 ]
+
+
+@pytest.fixture(autouse=True)
+def _own_garbage():
+    """Blame a test for what it leaves open, and not for what an earlier test has left."""
+    with warnings.catch_warnings(action="ignore"):
+        gc.collect()
+    yield
+    gc.collect()
 
 
 def start(name: str, **settings: Any) -> Cluster:

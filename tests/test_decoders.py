@@ -31,7 +31,7 @@ from serfd.config.load import load
 from serfd.discovery import messages as mdns
 from serfd.errors import ConfigError, WireError
 from serfd.events import MemberEvent, MemberEventKind, UserEvent
-from serfd.host import journal
+from serfd.host import journal_file
 from serfd.logs.ring import LogRing
 from serfd.rpc.server import RpcFactory
 from serfd.serf import coordinates
@@ -259,7 +259,7 @@ def _snapshot(data: bytes) -> None:
 
 def _mailbox(data: bytes) -> None:
     with suppress(ValueError, TypeError, KeyError, msgpack.exceptions.UnpackException):
-        journal.decode(data)
+        journal_file.decode(data)
 
 
 def _job(data: bytes) -> None:
@@ -343,8 +343,8 @@ DECODERS = {
     "mailbox": Decoder(
         _mailbox,
         [
-            journal.encode(UserEvent(1, "deploy", b"v1", coalesce=True)),
-            journal.encode(MemberEvent(MemberEventKind.JOIN, (member("n1", role="web"),))),
+            journal_file.encode(UserEvent(1, "deploy", b"v1", coalesce=True)),
+            journal_file.encode(MemberEvent(MemberEventKind.JOIN, (member("n1", role="web"),))),
         ],
     ),
 }

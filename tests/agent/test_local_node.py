@@ -15,15 +15,20 @@ def test_a_deleted_snapshot_comes_back_while_nothing_happens(hand_turned, tmp_pa
     config = Config(node_name="n1", bind="127.0.0.1:0", snapshot_path=str(path))
     node = LocalNode(config, hand_turned, Metrics(), stop=print)
     node.start()
+
+    def wait_for(condition):  # a thread writes the file
+        for _ in range(round(LIMIT / 0.01)):
+            if not condition():
+                hand_turned.iterate(0.01)
+
     for _ in range(round(1 / FLUSH_WITHIN)):
         hand_turned.now += FLUSH_WITHIN
         hand_turned.turn()
+    wait_for(lambda: "alive: n1" in path.read_text())
     before = path.read_text()
     assert "alive: n1" in before
     path.unlink()
     hand_turned.now += LOOK_INTERVAL
-    for _ in range(round(LIMIT / 0.01)):
-        if not path.exists():
-            hand_turned.iterate(0.01)
+    wait_for(path.exists)
     assert path.read_text().startswith(before)
     node.stop()
