@@ -1,6 +1,7 @@
 """What all tests share: Hypothesis without deadlines, and other people's programs."""
 
 import gc
+import logging
 import signal
 
 import pytest
@@ -30,6 +31,15 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     if marker := item.get_closest_marker("interop"):
         for program in marker.args or ("serf",):
             require(program)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _no_cluster_left_open():
+    """An open SerfCluster keeps the plugins' log at DEBUG, which fails tests of other files."""
+    handlers = logging.getLogger("serfd.plugins").handlers
+    before = list(handlers)
+    yield
+    assert [h for h in handlers if h not in before] == [], "a test has not closed its SerfCluster"
 
 
 @pytest.fixture(scope="session")

@@ -8,7 +8,7 @@ import json
 import socket
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache
 from pathlib import Path
 from random import Random
@@ -186,9 +186,21 @@ def _http_request(data: bytes) -> None:
     client.cluster.run(100)
 
 
+_CLUSTERS = ExitStack()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _closed_clusters() -> Iterator[None]:
+    """Close the clusters that all inputs share: an open one keeps the plugins' log at DEBUG."""
+    with _CLUSTERS:
+        yield
+    for shared in (_idle_node, _cluster, _responder):
+        shared.cache_clear()
+
+
 @cache
 def _idle_node() -> SerfCluster:
-    cluster = SerfCluster(1)
+    cluster = _CLUSTERS.enter_context(SerfCluster(1))
     agent_in(cluster)
     return cluster
 
@@ -196,7 +208,7 @@ def _idle_node() -> SerfCluster:
 @cache
 def _cluster() -> SerfCluster:
     """Return a cluster for all inputs; starting it takes longer than a hundred of them."""
-    cluster = SerfCluster(2, folder=FOLDER)
+    cluster = _CLUSTERS.enter_context(SerfCluster(2, folder=FOLDER))
     cluster.load("http", tokens=http_clients.TOKENS)
     return cluster
 
@@ -211,7 +223,7 @@ def _http_api(data: bytes) -> None:
 
 @cache
 def _responder() -> Responder:
-    cluster = SerfCluster(1)
+    cluster = _CLUSTERS.enter_context(SerfCluster(1))
     cluster.join("web1", tags={"role": "web", "port": "80"})
     chosen = Dns.Settings(services={"web": ServiceSettings(tags={"role": "web"})})
     return Responder(

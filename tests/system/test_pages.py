@@ -19,6 +19,7 @@ ELSEWHERE = {
     "how-we-test.md": "`make sweep`",
     "install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
     "migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
+    "permissions.md": "systemd/test_permissions.py",
     "plugins/containers.md": "system/test_containers.py",
     "redis.md": "interop/test_redis.py",
     "resources.md": "system/test_owner_command.py, with other names",
@@ -26,6 +27,7 @@ ELSEWHERE = {
     "serfctl.md": "nothing: generated from the help, whose examples need a cluster of their own",
     "serfd.md": "nothing: likewise",
     "systemd.md": "systemd/test_planned_work.py",
+    "whole-site.md": "systemd/test_whole_site.py",
 }
 """Pages whose commands are not run here, and what runs them."""
 TOKEN = "the token of the pages"
