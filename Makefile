@@ -168,7 +168,7 @@ sweep: .venv/dev  ## the bundled plugins in SEEDS=100 (or 1-5000) simulated clus
 lease-search: .venv/dev  ## every placement of two faults on three voters of a lease
 	$(BIN)/python -m tests.lease_search
 
-experiments: .venv/dev  ## repeat the experiments of the papers on gossip, for docs/experiments.md
+experiments: .venv/dev  ## repeat the experiments of the papers on gossip, for docs/internals/experiments.md
 	$(BIN)/python -m scripts.experiments
 
 mutants: .venv/dev  ## break the protocol's rules one by one, or only MUTANT=name: does the simulator notice?
@@ -255,7 +255,7 @@ test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookw
 	lintian --display-info --fail-on error,warning dist/*.deb
 	scripts/test-deb $(or $(SUITE),$(if $(filter debian,$(LIBRARIES)),trixie))
 
-test-site: deb .venv/dev  ## follow docs/whole-site.md on three booted machines, with the package and Docker; needs root
+test-site: deb .venv/dev  ## follow docs/guides/whole-site.md on three booted machines, with the package and Docker; needs root
 	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd/test_whole_site.py
 
 test-container: wheel  ## build the container image and run it; needs root and Podman

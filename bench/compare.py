@@ -4,7 +4,7 @@ Each benchmark starts its own agents on loopback, the two kinds in turn, and pri
 for serf, the value for serfd, the ratio, and whether the goal is met. Run it on a quiet machine.
 SERFD_BIN=/another/bin measures the serfd that is installed there, for example an older version.
 `--quick` makes fewer and shorter runs; `--list` lists the benchmarks; `--page` also writes the
-results to docs/benchmarks.md, with a plot.
+results to docs/internals/benchmarks.md, with a plot.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Writes the results of a run to docs/benchmarks.md, with a plot of the ratios."""
+"""Writes the results of a run to docs/internals/benchmarks.md, with a plot of the ratios."""
 
 import math
 import os
@@ -13,7 +13,7 @@ from cluster import Row
 import serfd
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = ROOT / "docs" / "benchmarks.md"
+PAGE = ROOT / "docs/internals/benchmarks.md"
 PLOT = PAGE.with_suffix(".svg")
 TABLE_HEAD = "| what | serf | serfd | ratio |\n|---|---:|---:|---:|"
 START, END = "<!-- measured: start -->\n", "<!-- measured: end -->\n"

@@ -1,4 +1,4 @@
-"""Requests that the site of docs/whole-site.md loses: `python bench/whole_site.py PACKAGE`.
+"""Requests that the site of docs/guides/whole-site.md loses: `python bench/whole_site.py PACKAGE`.
 
 It needs root, and serfd's Debian package from `make deb`. A client sends 200 requests a second to
 the site's address, half of them POSTs, over connections that it keeps alive, and repeats none. The

@@ -5,7 +5,8 @@
 - Rapid (Suresh et al., 2018): what does the cluster do about members that hear nobody, on and off?
 - Serf's convergence model: how fast do an event, a join and a death spread, and at what cost?
 
-The results go to docs/experiments.md, with plots. `--quick` makes smaller ones, to try the program.
+The results go to docs/internals/experiments.md, with plots. `--quick` makes smaller ones, to try
+the program.
 """
 
 import argparse
@@ -30,7 +31,7 @@ from serfd.config.settings import Config
 from serfd.events import Event, MemberEvent, MemberEventKind, UserEvent
 from serfd.sim.cluster import Cluster
 
-PAGE = Path(__file__).parents[1] / "docs" / "experiments.md"
+PAGE = Path(__file__).parents[1] / "docs/internals/experiments.md"
 START, END = "<!-- measured: start -->\n", "<!-- measured: end -->\n"
 FAILED = MemberEventKind.FAILED.value
 

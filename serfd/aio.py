@@ -1,4 +1,4 @@
-"""`serfd.aio`: an application with asyncio becomes a member of the cluster (docs/embedding.md)."""
+"""`serfd.aio`: an application with asyncio joins the cluster (docs/guides/embedding.md)."""
 
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""`serfd.tx`: an application with Twisted becomes a member of the cluster (docs/embedding.md)."""
+"""`serfd.tx`: an application with Twisted joins the cluster (docs/guides/embedding.md)."""
 
 from collections.abc import Mapping
 from types import TracebackType

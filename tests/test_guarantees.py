@@ -1,4 +1,4 @@
-"""Promises of docs/guarantees.md that no test of a single module covers."""
+"""Promises of docs/concepts/guarantees.md that no test of a single module covers."""
 
 import math
 from pathlib import Path
@@ -22,7 +22,7 @@ from tests.sim.conftest import silent_nodes
 
 __all__ = ["silent_nodes"]
 
-PAGE = Path(__file__).parents[1] / "docs/guarantees.md"
+PAGE = Path(__file__).parents[1] / "docs/concepts/guarantees.md"
 
 
 def heard(cluster: Cluster, key: str) -> list[str]:

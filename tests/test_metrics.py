@@ -473,7 +473,7 @@ def test_every_metric_has_the_kind_that_the_table_says():
 
 
 def test_the_documentation_contains_the_table():
-    page = (ROOT / "docs/metrics.md").read_text()
+    page = (ROOT / "docs/reference/metrics.md").read_text()
     row = r"^\| `([^`]+)` \| `\S+` \| (\w+)(?:, (\w+))? \| (.*) \|$"
     rows = re.findall(row, page, re.MULTILINE)
     assert rows == [

@@ -24,9 +24,9 @@ def commands(page, heading):
 
 def test_each_rpc_command_is_described_as_serfs_or_as_serfds():
     serfs = commands("spec/rpc.md", "4 Commands")
-    own = commands("rpc.md", "Commands that Serf lacks")
+    own = commands("reference/rpc.md", "Commands that Serf lacks")
     assert own == set(COMMANDS) - serfs
-    assert commands("serf-compared.md", "RPC") < serfs < set(COMMANDS)
+    assert commands("reference/serf-compared.md", "RPC") < serfs < set(COMMANDS)
 
 
 def test_every_defect_names_a_test_that_exists():

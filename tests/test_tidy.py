@@ -220,7 +220,7 @@ def test_the_map_names_only_files_classes_and_methods_that_exist() -> None:
 
 
 def test_every_guarantee_names_a_test_that_exists() -> None:
-    page = (ROOT / "docs/guarantees.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/concepts/guarantees.md").read_text(encoding="utf-8")
     table = tomllib.loads((ROOT / "tests/guarantees.toml").read_text(encoding="utf-8"))
     # Each row of a table with two columns is a promise.
     promises = "".join(re.findall(r"^\|---\|---\|\n((?:\|.*\n)+)", page, re.MULTILINE))

@@ -57,11 +57,11 @@ html_css_files = ["style.css"]
 html_show_copyright = False
 
 man_pages = [
-    ("docs/serfd", "serfd", "a cluster agent that speaks Serf's protocol", [], 8),
-    ("docs/serfctl", "serfctl", "control a cluster agent", [], 1),
+    ("docs/reference/serfd", "serfd", "a cluster agent that speaks Serf's protocol", [], 8),
+    ("docs/reference/serfctl", "serfctl", "control a cluster agent", [], 1),
     ("conf/serfd", "serfd.toml", "configuration of serfd", [], 5),
-    ("docs/plugins", "serfd-plugins", "write plugins for serfd", [], 7),
-    ("docs/rpc", "serfd-rpc", "control serfd over RPC", [], 7),
+    ("docs/guides/plugins", "serfd-plugins", "write plugins for serfd", [], 7),
+    ("docs/reference/rpc", "serfd-rpc", "control serfd over RPC", [], 7),
 ]
 
 
@@ -72,8 +72,10 @@ def page(app, name, text):
         text[0] = REFERENCE[name](text[0])
     elif path.suffix != ".md":
         text[0] = "---\norphan: true\n---\n" + reference_pages.source(path, text[0])
+    elif text[0].startswith("# Moved\n"):
+        text[0] = "---\norphan: true\n---\n" + text[0]
     else:
-        # Files are pages here: [docs/rpc.md](docs/rpc.md) becomes a link to "rpc".
+        # Files are pages here: [docs/upgrading.md](...) becomes a link to "upgrading".
         text[0] = re.sub(r"\[(?:docs/)?([\w/-]+)\.md\]\(", r"[\1](", text[0])
     if name == HOME:
         text[0] += menu(text[0])

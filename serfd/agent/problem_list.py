@@ -1,4 +1,4 @@
-"""The one list of this node's current problems (docs/troubleshooting.md)."""
+"""The one list of this node's current problems (docs/operate/troubleshooting.md)."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING

@@ -46,7 +46,7 @@ class OtherKeys:
             self._last = self._context.time.now, name
             self._context.log.warn_limited(
                 "other keys",
-                "%s at %s and this node have no key in common: see docs/encryption.md",
+                "%s at %s and this node have no key in common: see docs/operate/encryption.md",
                 name,
                 at.host,
             )

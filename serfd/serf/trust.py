@@ -1,4 +1,4 @@
-"""The one rule for when this node's list of members can be trusted (docs/joining.md)."""
+"""The one rule for when this node's list of members can be trusted (docs/concepts/joining.md)."""
 
 from serfd.events import Trust
 from serfd.gossip.memberlist import Memberlist

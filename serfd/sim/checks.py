@@ -301,7 +301,7 @@ def endings(running: Sequence[Process], ended: Iterable[Process]) -> str | None:
 
     Holds once all agree, unless a member was forced to leave. There are exceptions: all nodes that
     heard of a leave may have ended, too; and a member that left, came back and crashed may be
-    shown as left (docs/guarantees).
+    shown as left (docs/concepts/guarantees).
     """
     for gone in ended:
         due = Status.LEFT if gone.end is End.LEFT else Status.FAILED

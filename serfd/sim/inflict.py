@@ -111,7 +111,7 @@ def _start_twin(cluster: Cluster, fault: Fault) -> None:
 
 
 def _replace_key(cluster: Cluster, place: str) -> None:
-    """Install, use and remove as docs/encryption says: repeat each step until it has reached all.
+    """Install, use and remove as docs/operate/encryption says: repeat each step until all have it.
 
     Nodes that start meanwhile get the keys of the current step.
     """

@@ -1,4 +1,4 @@
-"""Test a plugin in a whole simulated cluster, in milliseconds (docs/testing-plugins.md).
+"""Test a plugin in a whole simulated cluster, in milliseconds (docs/guides/testing-plugins.md).
 
 The names are imported at their first use: wherever serfd is installed, pytest imports this package
 at every start for the sake of `serfd.testing.pytest_plugin`.

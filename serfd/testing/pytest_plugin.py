@@ -1,4 +1,4 @@
-"""The pytest plugin with the fixture `serf_cluster` (docs/testing-plugins.md).
+"""The pytest plugin with the fixture `serf_cluster` (docs/guides/testing-plugins.md).
 
 Wherever serfd is installed, pytest imports this module at every start, so only the fixture imports
 the rest of serfd.

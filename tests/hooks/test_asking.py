@@ -184,7 +184,7 @@ def test_a_topic_talks_with_a_plugin_that_sends_plain_questions(adders):
 
 
 def test_the_example_in_the_manual_asks_a_member(serf_cluster, tmp_path):
-    page = (Path(__file__).parents[2] / "docs/plugin-toolkit.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/plugin-toolkit.md").read_text()
     code = re.search(r"## Asking one member.*?```python\n(.*?)```", page, re.DOTALL)[1]
     (tmp_path / "room.py").write_text(code)
     cluster = serf_cluster(3)

@@ -27,8 +27,8 @@ from serfd.subprocesses.process import KILL_AFTER, ProcessResult
 from tests.plugins.values import bundled
 
 ROOT = Path(__file__).parents[2]
-GUIDE = (ROOT / "docs/plugins.md").read_text()
-DOCS = GUIDE + (ROOT / "docs/plugin-toolkit.md").read_text()
+GUIDE = (ROOT / "docs/guides/plugins.md").read_text()
+DOCS = GUIDE + (ROOT / "docs/reference/plugin-toolkit.md").read_text()
 EXAMPLE, SECOND_EXAMPLE, THIRD_EXAMPLE, ALL_HOOKS = (
     ROOT / "tests/host" / name for name in ("notebook.py", "deploy.py", "servers.py", "tally.py")
 )
@@ -210,7 +210,7 @@ def test_all_arguments_of_owners_are_documented():
 
 
 def test_all_settings_of_generated_files_are_documented():
-    named = set(re.findall(r"`(\w+)`", (ROOT / "docs/generated-files.md").read_text()))
+    named = set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/generated-files.md").read_text()))
     assert {field.name for field in msgspec.structs.fields(FileSettings)} <= named
 
 
@@ -321,7 +321,9 @@ def test_a_coalescing_event_is_not_queued_until_its_period_is_over(serf_cluster)
 
 
 def test_the_defaults_in_the_docs_are_correct():
-    shown = re.findall(r"`(\w+)` \((\d+) s", GUIDE + (ROOT / "docs/plugin-runtime.md").read_text())
+    shown = re.findall(
+        r"`(\w+)` \((\d+) s", GUIDE + (ROOT / "docs/reference/plugin-runtime.md").read_text()
+    )
     assert len(shown) >= 3
     assert all(getattr(Config(), key) == int(seconds) for key, seconds in shown)
 

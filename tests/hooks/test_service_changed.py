@@ -197,7 +197,7 @@ def test_the_kit_refuses_an_unknown_health(serf_cluster):
 
 
 def test_the_example_in_the_manual_logs_the_output_of_the_check(serf_cluster, tmp_path):
-    page = (Path(__file__).parents[2] / "docs/plugin-toolkit.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/plugin-toolkit.md").read_text()
     code = re.search(r"## Reading services.*?```python\n(.*?)```", page, re.DOTALL)[1]
     (tmp_path / "critical.py").write_text(code)
     cluster = serf_cluster(2)

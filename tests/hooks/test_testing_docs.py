@@ -1,4 +1,4 @@
-"""docs/testing-plugins.md agrees with the code: its examples are run as they are."""
+"""docs/guides/testing-plugins.md agrees with the code: its examples are run as they are."""
 
 import re
 import subprocess
@@ -10,7 +10,7 @@ import pytest
 from serfd.testing import SerfCluster
 
 ROOT = Path(__file__).parents[2]
-DOCS = (ROOT / "docs/testing-plugins.md").read_text()
+DOCS = (ROOT / "docs/guides/testing-plugins.md").read_text()
 EXAMPLES = re.findall(r"^```python\n(.*?)^```$", DOCS, re.DOTALL | re.MULTILINE)
 
 

@@ -1,4 +1,4 @@
-"""Ansible uses serfd's members as its inventory, with the script of docs/ansible.md."""
+"""Ansible uses serfd's members as its inventory, with the script of docs/guides/ansible.md."""
 
 import json
 import os
@@ -12,7 +12,7 @@ from tests.system.processes import LOCAL, SERFCTL, all_see, run
 
 pytestmark = pytest.mark.interop("ansible")
 
-PAGE = (Path(__file__).parents[2] / "docs/ansible.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/guides/ansible.md").read_text()
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""A live cluster moves from Serf to serfd as docs/migrating-from-serf.md describes, and back."""
+"""A live cluster moves from Serf to serfd and back, as in docs/operate/migrating-from-serf.md."""
 
 import base64
 import json
@@ -27,7 +27,9 @@ from tests.system.processes import (
 
 pytestmark = pytest.mark.interop
 
-PAGE = (Path(__file__).parents[2] / "docs" / "migrating-from-serf.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/operate/migrating-from-serf.md").read_text(
+    encoding="utf-8"
+)
 DIRECTORY = "/etc/serf"
 KEYS = [base64.b64encode(bytes([byte]) * 16).decode() for byte in (1, 2)]
 HANDLER = """\

@@ -45,7 +45,7 @@ ONLY_SERF = {
     ("HOST.runtime.malloc_count", "g"),
     ("HOST.runtime.free_count", "g"),
 }
-"""Listed in docs/metrics.md."""
+"""Listed in docs/reference/metrics.md."""
 
 
 class Statsd:

@@ -1,4 +1,4 @@
-"""docs/redis.md: its files and its command, with Debian's Redis on three hosts."""
+"""docs/guides/redis.md: its files and its command, with Debian's Redis on three hosts."""
 
 import os
 import socket
@@ -19,7 +19,7 @@ from tests.system.processes import SERFD, AgentProcess, until
 pytestmark = pytest.mark.interop("redis-server", "redis-cli", "nft")
 
 ADDRESS, PASSWORD = "10.9.0.100", "change-this-password"
-FILES = {block.language: block.text for block in blocks("redis.md")}
+FILES = {block.language: block.text for block in blocks("guides/redis.md")}
 NO_REPLICATION = """
 table inet lag { chain in { type filter hook input priority 0; ip saddr %s drop; }; }
 """

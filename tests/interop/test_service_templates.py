@@ -21,7 +21,7 @@ from tests.system.processes import LIMIT, run, until
 
 pytestmark = pytest.mark.interop("haproxy", "nginx")
 
-TUTORIAL = Path(__file__).parents[2] / "docs/tutorial.md"
+TUTORIAL = Path(__file__).parents[2] / "docs/start/tutorial.md"
 ODD = ("a b", "a_b", "x" * 255, "#", "{{ 1 }}", "};", '"', "$HOME", "\\", "é", "'")
 KEY, ACCEPT = b"dGhlIHNhbXBsZSBub25jZQ==\r\n", b"s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"
 """The example of a WebSocket's handshake in RFC 6455."""

@@ -127,7 +127,7 @@ def test_the_page_has_a_valid_example_and_every_key():
     from serfd.agent.services.definitions import Definitions
     from serfd.config.load import load
 
-    page = (ROOT / "docs/services.md").read_text()
+    page = (ROOT / "docs/concepts/services.md").read_text()
     example = tomllib.loads(re.search(r"```toml\n(.*?)```", page, re.DOTALL)[1])
     assert [*Definitions.configured(load([], flags=example).services).checks] == [
         "service:web", "service:api-2:port", "service:api-2:queue",

@@ -27,7 +27,7 @@ from tests.plugins.values import bundled
 metrics = bundled("metrics")
 LIMITS = HttpLimits()
 PAGE = (Path(__file__).parents[2] / "docs/plugins/metrics.md").read_text()
-REFERENCE = (Path(__file__).parents[2] / "docs/metrics.md").read_text()
+REFERENCE = (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text()
 
 
 @pytest.fixture

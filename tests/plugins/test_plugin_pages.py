@@ -42,4 +42,4 @@ def test_the_first_example_of_a_page_loads(name):
 
 @_each
 def test_the_page_about_plugins_links_to_each_page(name):
-    assert f"](plugins/{name}.md)" in (ROOT / "docs/plugins.md").read_text()
+    assert f"](../plugins/{name}.md)" in (ROOT / "docs/guides/plugins.md").read_text()

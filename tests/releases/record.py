@@ -70,10 +70,10 @@ def record_examples():
     examples = []
     for page in (
         "README.md",
-        "docs/tutorial.md",
-        "docs/plugins.md",
-        "docs/plugin-toolkit.md",
-        "docs/testing-plugins.md",
+        "docs/start/tutorial.md",
+        "docs/guides/plugins.md",
+        "docs/reference/plugin-toolkit.md",
+        "docs/guides/testing-plugins.md",
     ):
         text = (ROOT / page).read_text() if (ROOT / page).exists() else ""
         for code in re.findall(r"^```python\n(.*?)^```", text, re.DOTALL | re.MULTILINE):

@@ -1,4 +1,4 @@
-"""The experiments of docs/experiments.md, in small clusters."""
+"""The experiments of docs/internals/experiments.md, in small clusters."""
 
 import pytest
 

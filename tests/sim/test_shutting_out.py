@@ -1,4 +1,4 @@
-"""Shutting out one machine with `keys_from_file_only`, as docs/encryption.md describes it."""
+"""Shutting out one machine with `keys_from_file_only`, as in docs/operate/encryption.md."""
 
 from base64 import b64encode
 

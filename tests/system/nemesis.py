@@ -189,7 +189,7 @@ class Nemesis:
 
     @property
     def serfd_nodes(self) -> list[Node]:
-        """The nodes for which docs/guarantees.md speaks: real Serf agents lose some events."""
+        """The nodes that docs/concepts/guarantees.md covers: real Serf agents lose events."""
         return [node for node in self.nodes.values() if node.kind == "serfd"]
 
     def run(self, seconds: float) -> None:

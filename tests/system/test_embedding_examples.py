@@ -1,4 +1,4 @@
-"""The examples in docs/embedding.md, run as written, but on loopback and beside a daemon."""
+"""The examples in docs/guides/embedding.md, run as written, but on loopback and beside a daemon."""
 
 import json
 import os
@@ -29,7 +29,9 @@ from tests.system.processes import (
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 DOCS = Path(__file__).parents[2] / "docs"
-BLOCKS = re.findall(r"^```python\n(.*?)^```$", (DOCS / "embedding.md").read_text(), re.M | re.S)
+BLOCKS = re.findall(
+    r"^```python\n(.*?)^```$", (DOCS / "guides/embedding.md").read_text(), re.M | re.S
+)
 
 
 @pytest.fixture

@@ -13,21 +13,21 @@ from tests.system.pages import DOCS, Reader, blocks
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 ELSEWHERE = {
-    "containers.md": "`make test-container`, except the command that publishes ports",
-    "debian.md": "`make test-deb`",
-    "deploys.md": "systemd/test_planned_work.py, with a job that succeeds",
-    "how-we-test.md": "`make sweep`",
-    "install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
-    "migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
-    "permissions.md": "systemd/test_permissions.py",
+    "start/containers.md": "`make test-container`, except the command that publishes ports",
+    "start/debian.md": "`make test-deb`",
+    "guides/deploys.md": "systemd/test_planned_work.py, with a job that succeeds",
+    "internals/how-we-test.md": "`make sweep`",
+    "start/install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
+    "operate/migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
+    "operate/permissions.md": "systemd/test_permissions.py",
     "plugins/containers.md": "system/test_containers.py",
-    "redis.md": "interop/test_redis.py",
-    "resources.md": "system/test_owner_command.py, with other names",
-    "rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",
-    "serfctl.md": "nothing: generated from the help, whose examples need a cluster of their own",
-    "serfd.md": "nothing: likewise",
-    "systemd.md": "systemd/test_planned_work.py",
-    "whole-site.md": "systemd/test_whole_site.py",
+    "guides/redis.md": "interop/test_redis.py",
+    "operate/resources.md": "system/test_owner_command.py, with other names",
+    "reference/rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",
+    "reference/serfctl.md": "nothing: generated from the help, whose examples need a cluster",
+    "reference/serfd.md": "nothing: likewise",
+    "start/systemd.md": "systemd/test_planned_work.py",
+    "guides/whole-site.md": "systemd/test_whole_site.py",
 }
 """Pages whose commands are not run here, and what runs them."""
 TOKEN = "the token of the pages"
@@ -65,7 +65,7 @@ def test_the_commands_of_every_page_are_run() -> None:
 @pytest.mark.interop("haproxy", "curl")
 def test_the_tutorial(reader: Reader) -> None:
     reader.follow(
-        "tutorial.md",
+        "start/tutorial.md",
         here={"/tmp/tutorial": str(reader.folder)},
         skipped={
             "apt-get install": "changes this machine",
@@ -77,24 +77,26 @@ def test_the_tutorial(reader: Reader) -> None:
 
 @pytest.mark.interop("dig", "curl")
 def test_moving_from_consul(reader: Reader) -> None:
-    config = first("migrating-from-consul.md")
+    config = first("operate/migrating-from-consul.md")
     reader.type("python3 -m http.server 8080")
     reader.start("web1", "10.0.0.7", config)
     reader.start("web2", "10.0.0.8", config.partition("[plugins.dns")[0])
-    reader.follow("migrating-from-consul.md", skipped={})
+    reader.follow("operate/migrating-from-consul.md", skipped={})
     # After the switch, the same answers come from Consul's ports.
-    _, after = (b.text for b in blocks("migrating-from-consul.md") if b.language == "toml")
+    _, after = (b.text for b in blocks("operate/migrating-from-consul.md") if b.language == "toml")
     path = reader.folder / "web1.toml"
     path.write_text(path.read_text().partition("[plugins.dns]")[0] + after)
     reader.type('kill -HUP "$(cat web1.pid)"')
-    answers = first("migrating-from-consul.md", "console")
+    answers = first("operate/migrating-from-consul.md", "console")
     reader.see(answers.replace("7353", "8600").replace("7380", "8500"))
 
 
 def test_services(reader: Reader) -> None:
     reader.type("python3 -m http.server 8080")  # its check passes when the file `health` exists
-    reader.start("web1", "10.0.0.7", first("services.md"))
-    reader.follow("services.md", skipped={}, here={"systemctl restart web": "touch health"})
+    reader.start("web1", "10.0.0.7", first("concepts/services.md"))
+    reader.follow(
+        "concepts/services.md", skipped={}, here={"systemctl restart web": "touch health"}
+    )
 
 
 def test_removing_hosts(reader: Reader) -> None:
@@ -104,7 +106,7 @@ def test_removing_hosts(reader: Reader) -> None:
     reader.see("$ serfctl members -status failed | cut -c -4\nweb3\n")
     on_web2 = "SERF_RPC_ADDR=10.0.0.8:7373 serfctl"
     reader.follow(
-        "hosts.md",
+        "operate/hosts.md",
         here={"serfctl maint": f"{on_web2} maint", "serfctl leave": f"{on_web2} leave"}
         | {"systemctl": ":"},
         skipped={"serfctl init": "test_production runs the same commands"},
@@ -116,7 +118,7 @@ def test_encryption(reader: Reader) -> None:
     reader.env["OLD"] = key = "AAECAwQFBgcICQoLDA0ODw=="
     reader.start("web1", "10.0.0.7", f'encrypt_key = "{key}"\n')
     reader.start("web2", "10.0.0.8", f'encrypt_key = "{key}"\n')
-    reader.follow("encryption.md", skipped={})
+    reader.follow("operate/encryption.md", skipped={})
     reader.type('serfctl keys -list | grep "\\[2/2\\]" && ! serfctl keys -list | grep -F "$OLD"')
 
 
@@ -193,10 +195,10 @@ def test_ansible(reader: Reader) -> None:
         "LC_ALL": "C.UTF-8",
     }
     script = reader.folder / "serf.sh"
-    script.write_text(first("ansible.md", "sh"))
+    script.write_text(first("guides/ansible.md", "sh"))
     script.chmod(0o755)
     reader.start("web1", "10.0.0.7", 'tags = { role = "web" }\n')
-    reader.follow("ansible.md", here={'"$@"': "--list"}, skipped={})
+    reader.follow("guides/ansible.md", here={'"$@"': "--list"}, skipped={})
 
 
 def test_production(reader: Reader) -> None:
@@ -208,7 +210,7 @@ def test_production(reader: Reader) -> None:
         reader.host.ip(command)
     here = {"init\n": "init -dir a\n", "cluster.key": "a/cluster.key -dir b", "/etc/serfd": "a"}
     here |= {"systemctl": ":", "serfd --": "command serfd --"}  # these do not stay
-    reader.follow("production.md", here=here, skipped={})
+    reader.follow("start/production.md", here=here, skipped={})
     reader.host.ip("addr add 10.0.0.8/24 dev v0")
     reader.env["SERF_RPC_ADDR"] = f"unix:{reader.folder}/a.sock"
     start("a", "10.0.0.7")
@@ -216,7 +218,7 @@ def test_production(reader: Reader) -> None:
     both_alive = "$ serfctl members | grep -c alive\n2\n"
     reader.see(both_alive)
     reader.env["OLD"] = (reader.folder / "a/cluster.key").read_text()
-    reader.type(first("encryption.md", "sh"))
+    reader.type(first("operate/encryption.md", "sh"))
     reader.see("$ grep -cm1 10.0.0.8 a/state/snapshot\n1\n")
     reader.type("kill -9 $(cat a.pid)")
     start("a", "10.0.0.7")

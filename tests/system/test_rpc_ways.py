@@ -16,7 +16,7 @@ from tests.system.processes import SERFCTL, SERFD, run, toml, until
 
 pytestmark = pytest.mark.daemon
 
-RPC_PAGE = (Path(__file__).parents[2] / "docs" / "rpc.md").read_text(encoding="utf-8")
+RPC_PAGE = (Path(__file__).parents[2] / "docs/reference/rpc.md").read_text(encoding="utf-8")
 
 
 def serfctl(*argv, env=None):

@@ -1,4 +1,4 @@
-"""The procedure of docs/encryption.md for shutting out a machine, with real daemons."""
+"""The procedure of docs/operate/encryption.md for shutting out a machine, with real daemons."""
 
 import json
 import signal

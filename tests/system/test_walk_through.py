@@ -133,7 +133,7 @@ def test_serfctl_help_lists_the_other_commands():
 
 def test_a_configuration_can_be_checked_used_and_reloaded(terminals):
     serfd = "serfd --config my.toml"
-    assert serfd in (DOCS / "install.md").read_text()
+    assert serfd in (DOCS / "start/install.md").read_text()
     path = terminals.folder / "my.toml"
     path.write_text('node_name = "mine"\nbind = "127.0.0.1:7946"\n')
     done = subprocess.run(

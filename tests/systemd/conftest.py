@@ -1,4 +1,4 @@
-"""Three machines on which serfd is installed as docs/install.md describes."""
+"""Three machines on which serfd is installed as docs/start/install.md describes."""
 
 import os
 import re
@@ -31,7 +31,7 @@ rm -rf /var/lib/serfd
 
 def installation() -> tuple[str, str]:
     """Return the page's commands: those that install files, and those that start the service."""
-    text = (SOURCE / "docs/install.md").read_text(encoding="utf-8")
+    text = (SOURCE / "docs/start/install.md").read_text(encoding="utf-8")
     with_pip, as_a_service, *_ = re.findall(r"^```sh\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
     files, first, rest = (with_pip + as_a_service).partition("systemctl ")
     return files, first + rest
@@ -39,7 +39,7 @@ def installation() -> tuple[str, str]:
 
 @pytest.fixture(scope="session")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
-    """Three machines, all as docs/install.md's commands have left them."""
+    """Three machines, all as docs/start/install.md's commands have left them."""
     if os.geteuid():
         unavailable("needs root: systemd-nspawn boots machines")
     try:

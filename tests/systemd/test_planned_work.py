@@ -1,4 +1,4 @@
-"""docs/deploys.md on real machines: under load, a deploy and a reboot fail no request."""
+"""docs/guides/deploys.md on real machines: under load, a deploy and a reboot fail no request."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -40,12 +40,12 @@ def site(one: Machine, two: Machine, three: Machine) -> Iterator[None]:
     )
     one.configure(documented(page, "toml", "[plugins.template]"))
     one.run("systemctl start serfd")
-    job = documented("deploys.md", "toml", "drain =").replace('"5s"', '"0s"')
+    job = documented("guides/deploys.md", "toml", "drain =").replace('"5s"', '"0s"')
     for machine in (two, three):
         add_units(machine, UNITS)
         machine.configure(f'{WEB}{job}drain_delay = "500ms"')
         machine.run("systemctl enable --now web; systemctl start serfd")
-        machine.run(documented("deploys.md", "sh", "serfd-drain"))
+        machine.run(documented("guides/deploys.md", "sh", "serfd-drain"))
     one.until(BOTH_LISTED)
     two.run("serfctl maint -disable -wait")  # HAProxy has loaded the file
     yield
@@ -62,7 +62,9 @@ def test_a_deploy_and_a_reboot_of_a_backend_fail_no_request(one: Machine, two: M
 
     secret = "SERFD_RUNNER_SECRET='correct horse battery staple'"
     assert "finished the job: 2" in one.run(f"{secret} serfctl run deploy version=1.2")
-    two.run(documented("deploys.md", "sh", "-reason").replace("-enable", "-enable -delay 500ms"))
+    two.run(
+        documented("guides/deploys.md", "sh", "-reason").replace("-enable", "-enable -delay 500ms")
+    )
     two.reboot()
     one.until(BOTH_LISTED)
     two.until("serfctl services -healthy web | grep two")

@@ -165,7 +165,7 @@ def test_the_name_server_can_have_port_53(one: Machine) -> None:
 
 def test_members_of_a_group_may_use_the_socket(one: Machine) -> None:
     one.run("groupadd operators; useradd alice; usermod -aG operators alice")
-    one.configure(documented("rpc.md", "toml", "rpc_socket_group"))
+    one.configure(documented("reference/rpc.md", "toml", "rpc_socket_group"))
     one.run("systemctl start serfd")
     members = (
         "SERF_RPC_ADDR=unix:/run/serfd/rpc.sock setpriv --reuid {} --init-groups serfctl members"

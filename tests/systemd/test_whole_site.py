@@ -1,4 +1,4 @@
-"""docs/whole-site.md, with the Debian package and Docker. `make test-site` runs it."""
+"""docs/guides/whole-site.md, with the Debian package and Docker. `make test-site` runs it."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""The site of docs/whole-site.md, set up by that page's commands on three fresh Debian machines."""
+"""The site of docs/guides/whole-site.md, set up by its commands on three fresh Debian machines."""
 
 import re
 import subprocess
@@ -10,7 +10,9 @@ from pathlib import Path
 from tests.system import http_load
 from tests.systemd.machines import SOURCE, Machine, booted
 
-PAGE = (SOURCE / "docs/whole-site.md").read_text(encoding="utf-8").replace("10.0.0.", "10.9.0.")
+PAGE = (
+    (SOURCE / "docs/guides/whole-site.md").read_text(encoding="utf-8").replace("10.0.0.", "10.9.0.")
+)
 INSTALL, DESCRIBE, ON_BALANCERS, ON_THE_THIRD, START, DEPLOY, LOOK = re.findall(
     r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE
 )
