@@ -13,6 +13,7 @@ from serfd import __version__
 from serfd.agent import asking
 from serfd.agent.drain.topic import DRAINS
 from serfd.agent.history import History
+from serfd.agent.overview.overview import Overview
 from serfd.agent.running_node import NodeDriver, RunningNode
 from serfd.agent.services.check_output import CHECK_OUTPUT, output_of
 from serfd.agent.services.registry import Registry
@@ -132,6 +133,7 @@ class Agent(RunningNode):
         """`Doctor.examine`. Set by the daemon too."""
         self.history = History(self)
         self.registry = Registry(self, self.history.add)
+        self.overview = Overview(self)
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None

@@ -10,6 +10,7 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
 from serfd.agent.answers import Answers, Wait, as_deferred
+from serfd.agent.overview.values import ClusterStatus
 from serfd.agent.services.registry import Registry
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.selection import Selection
@@ -160,6 +161,14 @@ class ClusterAgent(ClusterView):
     def registry(self) -> Registry:
         """Registers this node's instances of services, and knows their checks."""
         return self._agent.registry
+
+    def cluster_status(self) -> "Deferred[ClusterStatus]":
+        """Ask all living members for their problems and maintenance: `serfctl status -all`.
+
+        Each call costs every member a packet, so call it only while somebody is looking. Silent
+        members delay the result by about a second.
+        """
+        return self._agent.overview.read()
 
     def drain(
         self, instance: "str | Withdrawal" = "", *, reason: str = "", keep: int = 1,

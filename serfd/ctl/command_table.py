@@ -461,9 +461,15 @@ COMMANDS = {
             "status",
             "agent.status",
             "Shows the agent's state on one screen",
-            about="Lists its problems with their remedies. Exits with 1 if one is an error.",
+            about="Lists its problems with their remedies. Exits with 1 if one is an error.\n"
+            "With -all, lists those of every member, with maintenance and deploys under way;\n"
+            "then it also exits with 1 if a member is silent.",
             example="serfctl status",
-            options=(_FORMAT, *AGENT_OPTIONS),
+            options=(
+                Option("all", help="ask every member of the cluster", flag=True),
+                _FORMAT,
+                *AGENT_OPTIONS,
+            ),
             error_prefix="Error querying agent: ",
         ),
         Command(

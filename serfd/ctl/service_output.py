@@ -84,9 +84,20 @@ def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     ]
     explained = [status["node"]] if any(not each["id"] for each in maintenance["here"]) else []
     nodes = [name for name in maintenance["nodes"] if name not in explained]
-    rows = _under("Maintenance:", [_some(nodes), *here] if nodes else here)
-    services = sorted(status["services"].items(), key=lambda pair: _healthy_share(pair[1]))
-    return rows + _under("Services:", [_service_text(*each) for each in services])
+    rows = _under("Maintenance:", [some_names(nodes), *here] if nodes else here)
+    return rows + health_rows(status["services"])
+
+
+def health_rows(services: Mapping[str, Mapping[str, Any]]) -> list[tuple[str, str]]:
+    """Return a row for each service, the least healthy first."""
+    ordered = sorted(services.items(), key=lambda pair: _healthy_share(pair[1]))
+    return _under("Services:", [_service_text(*each) for each in ordered])
+
+
+def some_names(names: Sequence[str], shown: int = NAMES_SHOWN) -> str:
+    """Return the first names of a list, and how many follow."""
+    more = f" and {len(names) - shown} more" if len(names) > shown else ""
+    return ", ".join(names[:shown]) + more
 
 
 def _counts(service: Mapping[str, Any]) -> tuple[int, int]:
@@ -118,13 +129,8 @@ def _service_text(name: str, service: Mapping[str, Any]) -> str:
             for it in service[health]
         ]
         if places:
-            parts.append(f"{health}: {_some(places)}")
+            parts.append(f"{health}: {some_names(places)}")
     return "; ".join(parts)
-
-
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return ", ".join(names[:NAMES_SHOWN]) + more
 
 
 def _under(heading: str, lines: Sequence[str]) -> list[tuple[str, str]]:

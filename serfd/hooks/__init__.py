@@ -11,6 +11,12 @@ from serfd.agent.answers import Answers
 from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.agent.drain.values import DrainState, MaintenanceChange
+from serfd.agent.overview.values import (
+    ClusterDeploy,
+    ClusterMaintenance,
+    ClusterProblem,
+    ClusterStatus,
+)
 from serfd.agent.services.node_checks import CheckResult, NodeChecks
 from serfd.agent.services.provisions import ProvidedInstance
 from serfd.agent.services.registry import CheckStatus
@@ -133,6 +139,10 @@ __all__ = [
     "NOT_WELL",
     "DrainIncomplete",
     "DrainState",
+    "ClusterStatus",
+    "ClusterProblem",
+    "ClusterMaintenance",
+    "ClusterDeploy",
     "LastInstance",
     "MaintenanceChange",
     "is_printable",

@@ -277,6 +277,11 @@ def problems(session: Session) -> Body:
     }
 
 
+async def cluster_status(session: Session) -> Body:
+    """List what is wrong with all members, what is in maintenance, and the deploys under way."""
+    return {"Status": msgspec.to_builtins(await session.agent.overview.read())}
+
+
 async def reload(session: Session) -> Body:
     """Read the configuration again, as SIGHUP does; reply when that is over."""
     agent = session.agent
@@ -492,6 +497,7 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "stats": RpcCommand(stats),
     "plugins": RpcCommand(plugins),
     "problems": RpcCommand(problems),
+    "cluster-status": RpcCommand(cluster_status),
     "reload": RpcCommand(reload),
     "doctor": RpcCommand(doctor, (("Node", string),)),
     "history": RpcCommand(history, (("Node", string), ("Since", I64), ("Limit", I64))),

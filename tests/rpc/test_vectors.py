@@ -65,6 +65,7 @@ def test_every_command_of_the_vectors_is_served():
     not_in_serf |= {
         "problems",
         "reload",
+        "cluster-status",
         "doctor",
         "history",
         "resources",

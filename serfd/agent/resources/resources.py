@@ -10,9 +10,8 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
-from serfd.agent.resources.questions import Ask, Asker, ResourceQuestions
+from serfd.agent.resources.questions import Ask, ResourceQuestions
 from serfd.agent.resources.reports import (
     HELD,
     RELEASED,
@@ -25,6 +24,7 @@ from serfd.agent.resources.reports import (
     by_resource,
     conclude,
 )
+from serfd.agent.surveys import Asker, SharedSurvey
 from serfd.bounded import BoundedMap
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.errors import CommandError
@@ -55,8 +55,6 @@ class Order(NamedTuple):
 
 
 class _Agent(Asker, Protocol):
-    @property
-    def name(self) -> str: ...
     def members(self) -> Sequence[Member]: ...
     def member(self, name: str) -> Member | None: ...
     def wall_clock(self) -> float: ...
@@ -79,17 +77,12 @@ class Resources:
         self._idle: dict[str, bool] = {}
         """The members that had no resources at the last listing; true if they are older."""
         self._idle_until = -math.inf
-        self._is_surveying = False
-        self._next_readers: list[Deferred[ResourceList]] = []
-        self._questions = ResourceQuestions(agent, agent.name, self._reply)
+        self._surveys = SharedSurvey(self._survey)
+        self._questions = ResourceQuestions(agent, self._reply)
 
     def survey(self) -> "Deferred[ResourceList]":
         """Ask the living members for their resources; a silent one costs about a second."""
-        result: Deferred[ResourceList] = Deferred()
-        self._next_readers.append(result)
-        if not self._is_surveying:
-            _ = Deferred.fromCoroutine(self._serve_readers())
-        return result
+        return self._surveys.read()
 
     def move(self, name: str, to: str, *, timeout: float = MOVE_TIMEOUT) -> "Deferred[Resource]":
         """Hand a resource over to a member; return it when that member has started it.
@@ -178,21 +171,6 @@ class Resources:
         return self._reports.get(session)
 
     # Listing.
-
-    async def _serve_readers(self) -> None:
-        """However many clients ask, the members get the questions of one survey at a time."""
-        self._is_surveying = True
-        while readers := self._next_readers:
-            self._next_readers = []
-            outcome: ResourceList | Failure
-            try:
-                outcome = await self._survey()
-            except Exception:  # noqa: BLE001 - the readers get it
-                outcome = Failure()
-            for reader in readers:
-                if not reader.called:  # or it was cancelled
-                    reader.callback(outcome)
-        self._is_surveying = False
 
     async def _survey(self) -> ResourceList:
         agent, now = self._agent, self._agent.reactor.seconds()

@@ -12,7 +12,7 @@ from serfd.ctl.agent_output import (
 )
 from serfd.ctl.invocation import Failure, Misuse, connect, parse_tags, render, say, wants_json
 from serfd.ctl.output import json_text
-from serfd.ctl.service_output import instances_of
+from serfd.ctl.service_output import instances_of, services_of
 from serfd.text import escape_line
 
 TYPE_CHECKING = False
@@ -75,6 +75,8 @@ def _reload_text(outcome: Mapping[str, Any]) -> str:
 def status(given: Parsed) -> str:
     """Show the agent's state on one screen."""
     as_json = wants_json(given)
+    if given.flag("all"):
+        return _cluster_status(given, as_json=as_json)
     with connect(given) as client:
         stats, members = client.stats(), client.members()
         report = render(lambda stats: report_of(client, stats), stats)
@@ -88,6 +90,19 @@ def status(given: Parsed) -> str:
     say(render(write, (stats, members, report, instances)))
     if found["problems"]:
         raise Failure(f"serfctl status: {len(found['problems'])} problem(s)")
+    return ""
+
+
+def _cluster_status(given: Parsed, *, as_json: bool) -> str:
+    from serfd.ctl.cluster_output import cluster_faults, cluster_text
+
+    with connect(given, "the members to answer") as client:
+        reply = client.call("cluster-status")
+        instances = render(lambda stats: instances_of(client, stats), client.stats())
+    found = render(lambda body: {**body["Status"], "services": services_of(instances)}, reply)
+    say(render(json_text if as_json else cluster_text, found))
+    if faults := render(cluster_faults, found):
+        raise Failure(f"serfctl status: {', '.join(faults)}")
     return ""
 
 

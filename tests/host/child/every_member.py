@@ -67,6 +67,7 @@ USES = {
         a.answer(TOPIC, lambda member, words: {member: len(words)}) and a.ask("n1", TOPIC, ["a"])
     ),
     "resources": lambda a: a.resources.survey(),
+    "cluster_status": lambda a: a.cluster_status().addCallback(lambda it: (type(it), it.answered)),
     "install_key": lambda a: a.install_key(OTHER_KEY),
     "use_key": lambda a: a.use_key(OTHER_KEY),
     "remove_key": lambda a: a.remove_key(KEY),

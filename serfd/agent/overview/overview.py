@@ -1,0 +1,47 @@
+"""`Overview`: asks all members what is wrong with them, and answers them.
+
+docs/spec/questions.md has the messages. Nothing is sent or kept while nobody asks.
+"""
+
+from collections.abc import Sequence
+from typing import Annotated, Protocol
+
+from msgspec import Meta, Struct
+
+from serfd.agent.overview.reports import MemberReport, conclude, own_report
+from serfd.agent.overview.values import ClusterStatus
+from serfd.agent.services.registry import Registry
+from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
+from serfd.events import Member, Status
+from serfd.problems import NodeProblem
+
+
+class _Agent(Asker, Protocol):
+    registry: Registry
+
+    def members(self) -> Sequence[Member]: ...
+    def problems(self) -> Sequence[NodeProblem]: ...
+
+
+class _Ask(Struct, frozen=True, array_like=True):
+    serial: int = 0
+    offset: Annotated[int, Meta(ge=0)] = 0
+
+
+class Overview:
+    """Answers other members from the moment it is built."""
+
+    def __init__(self, agent: _Agent) -> None:
+        self._agent = agent
+        self._topic = LongTopic(agent, "/status", _Ask, MemberReport, self._reply)
+        self.read = SharedSurvey(self._survey).read
+        """Asks the living members; silent ones cost about a second, however many they are."""
+
+    def _reply(self, member: str, ask: _Ask) -> MemberReport:
+        return own_report(self._agent.problems(), self._agent.registry)
+
+    async def _survey(self) -> ClusterStatus:
+        agent, present = self._agent, (Status.ALIVE, Status.LEAVING)
+        members = list(agent.members())
+        asked = [it.name for it in members if it.status in present or it.name == agent.name]
+        return conclude(members, await self._topic.survey(asked, _Ask()))

@@ -1,0 +1,62 @@
+"""The state of the whole cluster, for clients and plugins."""
+
+from msgspec import Struct
+
+from serfd.problems import Severity
+
+
+class ClusterProblem(Struct, frozen=True):
+    """A `NodeProblem` that one or more members have."""
+
+    kind: str
+    cause: str
+    remedy: str
+    severity: Severity
+    members: list[str]
+    """Those that report it."""
+    nodes: list[str]
+    """Where to apply the remedy, if either may be at fault; empty: on each of `members`."""
+
+
+class ClusterMaintenance(Struct, frozen=True):
+    """Something that one or more members have withdrawn, for the same reason."""
+
+    name: str
+    """The id of an instance or the name of a service, as `drain` takes it; empty: the member."""
+    author: str
+    """`operator`, `deploy` or `shutdown`; empty if the member has not answered."""
+    by: str
+    """Who has asked for it from elsewhere, such as `alice on n1`; empty if that is not known."""
+    reason: str
+    is_ending: bool
+    """Whether it ends as soon as the checks pass."""
+    members: list[str]
+
+
+class ClusterDeploy(Struct, frozen=True):
+    """A rolling deploy that is under way."""
+
+    run: str
+    job: str
+    steps: dict[str, str]
+    """`draining`, `running` or `checking`, for each member whose turn it is."""
+
+
+class ClusterStatus(Struct, frozen=True):
+    """What the members say about themselves. All lists of names are sorted."""
+
+    problems: list[ClusterProblem]
+    """Errors first."""
+    maintenance: list[ClusterMaintenance]
+    """Without what `deploys` have withdrawn."""
+    deploys: list[ClusterDeploy]
+    answered: int
+    """How many members have answered, this node included."""
+    silent: list[str]
+    """Members that count as alive, but have not answered."""
+    older: list[str]
+    """Members that do not know the question: Serf, and older releases of serfd."""
+    failed: list[str]
+    """Members that have failed, and were not asked."""
+    omitted: dict[str, int]
+    """By member, how many of its problems and withdrawals were too many for its answer."""

@@ -1,0 +1,145 @@
+"""Asks one member or many a question whose answer may be longer than a packet.
+
+docs/spec/questions.md has the messages.
+"""
+
+from collections.abc import Callable, Coroutine, Iterable
+from itertools import islice
+from typing import Annotated, Any, Generic, Protocol, TypeVar
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.python.failure import Failure
+
+from serfd.agent import asking
+from serfd.agent.asking import Carrier, NoAnswer, Topic
+from serfd.bounded import BoundedMap
+from serfd.net.wakeup import Wakeup
+
+ANSWER_TIME = 1.25
+"""Seconds after which a member counts as silent."""
+PART_SIZE = 1000
+"""Bytes of an answer that travel in one packet."""
+ANSWER_SIZE_MAX = 1 << 20
+"""Bytes of one member's answer."""
+BATCH_SIZE = 64
+"""Members that a survey asks at once; their answers fit into the socket's buffer."""
+BATCH_TIME = 0.03
+"""Seconds after which the next batch is asked, although some members have not answered yet."""
+READERS_MAX = 16
+"""Members that can read a node's answers on one topic at a time, if these need several packets."""
+
+Q = TypeVar("Q", bound=Struct)
+A = TypeVar("A")
+
+
+class Asker(Carrier, Protocol):
+    """What is needed of the `Agent`."""
+
+    random: Any
+
+    @property
+    def name(self) -> str: ...
+
+
+class _Part(Struct, array_like=True):
+    total: Annotated[int, Meta(ge=0, le=ANSWER_SIZE_MAX)]
+    content: bytes
+
+
+class LongTopic(Generic[Q, A]):
+    """Splits answers into parts that fit a packet, and puts them together again."""
+
+    def __init__(
+        self, agent: Asker, name: str, question: type[Q], answer: type[A],
+        reply: Callable[[str, Q], A],
+    ) -> None:  # fmt: skip
+        """Answer each question with `reply(member, question)` from now on.
+
+        A question has the fields `serial` and `offset`, which `ask` fills in.
+        """
+        self._agent, self._answer, self._reply = agent, answer, reply
+        self._topic = Topic(name, question, _Part)
+        self._being_read: BoundedMap[tuple[str, int], bytes] = BoundedMap(READERS_MAX)
+        asking.answer(agent, self._topic, self._part_for)
+
+    async def ask(self, member: str, question: Q) -> A | NoAnswer:
+        """Return one member's answer."""
+        if member == self._agent.name:
+            return self._reply(member, question)
+        serial, content = self._agent.random.getrandbits(48), b""
+        while True:
+            sent = replace(question, serial=serial, offset=len(content))
+            part = await asking.ask(self._agent, member, self._topic, sent, timeout=ANSWER_TIME)
+            if isinstance(part, NoAnswer):
+                return part
+            content += part.content
+            if len(content) >= part.total or not part.content:
+                try:
+                    return asking.unpack(content, self._answer)
+                except ValueError:
+                    return NoAnswer.SILENT
+
+    async def survey(self, members: Iterable[str], question: Q) -> dict[str, A | NoAnswer]:
+        """Return the answer of each member. Silent ones do not hold up the others."""
+        answers: dict[str, A | NoAnswer] = {}
+        answered, remaining = Wakeup(self._agent.reactor), iter(members)
+        running: list[Deferred[None]] = []
+
+        async def ask(member: str) -> None:
+            answers[member] = await self.ask(member, question)
+            answered.wake()
+
+        batch: list[str] = []
+        while following := list(islice(remaining, BATCH_SIZE)):
+            await answered.until(lambda: all(each in answers for each in batch), BATCH_TIME)  # noqa: B023 - awaited here
+            batch = following
+            running += [Deferred.fromCoroutine(ask(member)) for member in batch]
+        try:
+            await gatherResults(running, consumeErrors=True)
+        except FirstError as error:
+            error.subFailure.raiseException()
+        return answers
+
+    def _part_for(self, member: str, question: Any) -> _Part | NoAnswer:
+        reader, offset = (member, question.serial), question.offset
+        content = self._being_read.get(reader)
+        if content is None:
+            if offset:  # the rest of another answer would not fit the parts that the reader has
+                return NoAnswer.SILENT
+            content = asking.pack(self._reply(member, question))
+            if len(content) > PART_SIZE:
+                self._being_read[reader] = content
+        return _Part(len(content), content[offset : offset + PART_SIZE])
+
+
+class SharedSurvey(Generic[A]):
+    """However many clients ask, the members get the questions of one survey at a time."""
+
+    def __init__(self, survey: Callable[[], Coroutine[Any, Any, A]]) -> None:
+        self._survey = survey
+        self._is_running = False
+        self._next_readers: list[Deferred[A]] = []
+
+    def read(self) -> Deferred[A]:
+        """Return the result of a survey that begins now, or when the current one has ended."""
+        result: Deferred[A] = Deferred()
+        self._next_readers.append(result)
+        if not self._is_running:
+            _ = Deferred.fromCoroutine(self._serve_readers())
+        return result
+
+    async def _serve_readers(self) -> None:
+        self._is_running = True
+        while readers := self._next_readers:
+            self._next_readers = []
+            outcome: A | Failure
+            try:
+                outcome = await self._survey()
+            except Exception:  # noqa: BLE001 - the readers get it
+                outcome = Failure()
+            for reader in readers:
+                if not reader.called:  # or it was cancelled
+                    reader.callback(outcome)
+        self._is_running = False
