@@ -8,7 +8,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
-from functools import partial, wraps
+from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred, succeed
@@ -117,6 +117,9 @@ class Driver:
         self._waiting: dict[Command[Any], Deferred[Any]] = {}
         self._answered: dict[Command[Any], Callable[[Any], None]] = {}
         self._effects: deque[Effect] = deque()
+        self._after_saves: deque[list[Finish[Any]]] = deque()
+        """For each save of the keyring under way, the commands that end when it does. A join can
+        change the primary key, and a restart right after it must find that key."""
         self._alarm = Alarm(reactor, self._alarm_rung)
         self._beat: Callable[[], None] = lambda: None
         self._beat_interval = 0.0
@@ -368,6 +371,8 @@ class Driver:
                 self._publish(event)
             case Notify(listener):
                 listener()
+            case Finish() if self._after_saves:
+                self._after_saves[-1].append(effect)
             case Finish(command, result):
                 self._finish(command, result)
             case Answer(command, answer):
@@ -376,7 +381,8 @@ class Driver:
                     answered(answer)
             case SaveKeyring(keys):
                 saved = self._save_keyring(keys)
-                _ = saved.addCallback(partial(self._feed, self._node.keyring_saved))
+                self._after_saves.append([])
+                _ = saved.addCallback(self._keyring_saved)
             case WriteSnapshot(lines, sync, replace):
                 self._write_snapshot(lines, sync=sync, replace=replace)
             case Stop(reason):
@@ -410,6 +416,12 @@ class Driver:
             deferred.errback(result)
         else:
             deferred.callback(result)
+
+    def _keyring_saved(self, error: str | None) -> None:
+        held = self._after_saves.popleft()
+        self._feed(self._node.keyring_saved, error)
+        for command, result in held:
+            self._finish(command, result)
 
     def _write_snapshot(self, lines: tuple[str, ...], *, sync: bool, replace: bool) -> None:
         assert self._snapshot is not None

@@ -331,6 +331,18 @@ def test_the_keyring_is_saved_and_the_outcome_reported_to_the_node(outcome: str 
     assert harness.node.saved == outcome  # type: ignore[attr-defined]
 
 
+def test_a_command_ends_only_when_the_keys_that_changed_meanwhile_are_saved():
+    # A join can change the primary key, and a restart right after it must find that key.
+    written = Deferred()
+    harness = Harness(kind=Saving, save_keyring=lambda keys: written).start()
+    harness.driver.packet_received(b"", PEER)
+    ended = []
+    harness.driver.run(harness.node.join, [], replay=False).addBoth(ended.append)
+    assert ended == []
+    written.callback(None)
+    assert len(ended) == 1
+
+
 def test_a_bug_in_saving_the_keyring_is_reported_to_the_node() -> None:
     def broken(keys: tuple[bytes, ...]) -> str | None:
         raise ZeroDivisionError
