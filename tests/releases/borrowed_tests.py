@@ -54,7 +54,7 @@ def listed():
 
 def left_out():
     """Return the folders, files and tests that never run."""
-    return [*listed()["uses_internals"], *listed()["wrong_result"]]
+    return [entry for table in listed().values() for entry in table]
 
 
 def is_meant(entry, test):
