@@ -27,7 +27,6 @@ from serfd.hooks import (
     hookimpl,
     problem,
     readable,
-    run_command,
 )
 
 THINGS_MAX = 64
@@ -160,19 +159,18 @@ class Thing:
             # A second attempt might run a backup again that has just ended.
             if not await self._is_starting():
                 raise
-        await run_command(self._agent, self._name, self.settings.gained, self.settings.timeout)
+        await self.holder.run(self.settings.gained)
 
     async def _release(self) -> None:
         # In reverse order; a command that fails must not keep the unit running.
         try:
-            await run_command(self._agent, self._name, self.settings.lost, self.settings.timeout)
+            await self.holder.run(self.settings.lost)
         finally:
             await self._systemctl("stop")
 
     async def _systemctl(self, verb: str) -> None:
         if unit := self.settings.unit:
-            argv = ("systemctl", "--no-ask-password", verb, unit)
-            await run_command(self._agent, self._name, argv, self.settings.timeout)
+            await self.holder.run(("systemctl", "--no-ask-password", verb, unit))
 
     async def _is_starting(self) -> bool:
         argv = ("systemctl", "is-active", self.settings.unit)

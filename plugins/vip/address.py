@@ -17,7 +17,6 @@ from serfd.hooks import (
     OwnedResource,
     ResourceSettings,
     Seconds,
-    run_command,
 )
 
 from . import kernel
@@ -111,10 +110,10 @@ class VirtualAddress:
         self._programs: Holder | None = None
         if settings.gained or settings.lost:
             # Not steps of the same holder: a program that hangs must not keep the address here.
-            self._programs = self._resource.holder(
+            self._programs = programs = self._resource.holder(
                 f"{name}, programs",
-                take=lambda: run_command(agent, name, settings.gained, settings.timeout),
-                release=lambda: run_command(agent, name, settings.lost, settings.timeout),
+                take=lambda: programs.run(settings.gained),
+                release=lambda: programs.run(settings.lost),
             )
         self.owners.on_change(self.announce)
         agent.later(0, self._check_carrier)

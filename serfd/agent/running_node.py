@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 from twisted.internet.defer import Deferred
 
 from serfd.agent.built_in_queries import BuiltInQueries
+from serfd.agent.kept_pid_files import KeptPidFiles
 from serfd.agent.problem_list import ProblemList
 from serfd.agent.stored_tags import StoredTags
 from serfd.config.durations import Seconds
@@ -29,7 +30,6 @@ from serfd.metrics import Metrics
 from serfd.net.threads import FILES, ThreadPools, Threads
 from serfd.problems import NodeProblem
 from serfd.serf.node_view import NodeView
-from serfd.subprocesses.pid_file import running_for
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.text import cut, escape_line
 
@@ -82,6 +82,7 @@ class RunningNode(NodeView):
         self.threads: Threads = ThreadPools(reactor)
         self.random = Random()
         """The plugins' source of randomness; a simulated node seeds it."""
+        self._pid_files = KeptPidFiles(self.in_thread, reactor)
         self._event_lines = event_lines(_log)
         self._listeners: list[Callable[[Event], None]] = []
         self.built_in_queries = BuiltInQueries(self.respond)
@@ -204,11 +205,12 @@ class RunningNode(NodeView):
             timeout=timeout,
             output_max=output_max,
             pid_file=pid_file,
+            pid_files=self._pid_files,
         )
 
     def running_for(self, pid_file: str) -> float | None:
         """Return the age in seconds of the program with this file; None if it has ended."""
-        return running_for(pid_file)
+        return self._pid_files.running_for(pid_file)
 
     def publish(self, event: Event) -> None:
         """Pass an event to all listeners, even if one of them raises. Called by the driver."""

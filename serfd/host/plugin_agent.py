@@ -330,7 +330,8 @@ class PluginAgent(ClusterAgent):
             )
         own = self._state_root / self.plugin
         try:
-            own.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if not own.is_dir():  # on a frozen disk, mkdir waits even if the directory exists
+                own.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             why = f"{error.strerror}{permission_hint(error)}"
             raise ConfigError(f"state_dir: cannot make {own}: {why}") from None

@@ -7,6 +7,7 @@ after the other, repeated until it succeeds. `HolderState` decides which step is
 import math
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from hashlib import sha256
 from typing import Any, Generic, Protocol, TypeVar
 
 from msgspec import Struct
@@ -14,13 +15,14 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.view.selection import Selection
 from serfd.config.durations import Seconds
+from serfd.errors import ConfigError
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.lease import Lease
 from serfd.ownership.owners import ALLOWANCE, TERM, Owners, check_lease, check_voters
 from serfd.ownership.protocol.holder_state import HolderState
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command, argv_of
-from serfd.subprocesses.process import last_lines
+from serfd.subprocesses.process import KILL_AFTER, last_lines
 from serfd.toolkit.common_settings import common_settings
 
 RETRY_MAX = 60.0
@@ -31,6 +33,8 @@ OUTPUT_MAX = 2048
 """Bytes of the end of a failed command's output, for each of stdout and stderr, that are logged."""
 SHOWN_MAX = 100
 """Characters of a command that the log shows."""
+LOOK_INTERVAL = 0.1
+"""Seconds between two looks at a program that an earlier daemon has left running."""
 
 
 class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -132,11 +136,15 @@ class Holder:
             changed: is called when `is_held` has changed.
             retry_max: the longest pause after a failure, in seconds.
             lease: is kept until `release` has ended, so that the next owner starts only then.
-            timeout: seconds for which the lease is kept while `release` fails.
+            timeout: seconds for which the lease is kept while `release` fails, and that a program
+                of `run` may take.
             stepped: is called when a step has begun or ended.
         """
         self._agent, self._name, self._lease = agent, name, lease
         self._state = HolderState(timeout=timeout, retry_max=retry_max)
+        self._timeout = timeout
+        self._pid_file = _pid_file(agent, name)
+        self._has_begun = False
         self._steps = {True: take, False: release}
         self._changed, self._stepped = changed, stepped
         self._repeated: Callable[[], Awaitable[object]] | None = None
@@ -176,6 +184,11 @@ class Holder:
     @property
     def is_running(self) -> bool:
         """Whether this node has the resource, or a step is in progress."""
+        return self._state.is_busy or bool(self.is_held)
+
+    @property
+    def keeps_lease(self) -> bool:
+        """Like `is_running`, but false while a release that has failed is repeated."""
         return self._state.is_running
 
     @property
@@ -201,6 +214,18 @@ class Holder:
         """While the resource is held, take a further step, and again until it succeeds."""
         self._repeated = step
         self._start()
+
+    async def run(self, command: Command) -> None:
+        """Run a command of `take` or `release`, if there is one, as `run_command` does.
+
+        If it outlasts serfd or the plugin, the next `Holder` of this name waits for it before its
+        first step. That needs `state_dir`.
+        """
+        if not command:
+            return
+        # What still runs here could not be killed. It must not keep the resource from stopping.
+        pid_file = self._pid_file if self._program_age() is None else ""
+        await command_output(self._agent, self._name, command, self._timeout, pid_file=pid_file)
 
     async def settled(self) -> None:
         """Wait until no step is in progress. If the last one has failed, it is repeated later."""
@@ -238,6 +263,9 @@ class Holder:
 
     async def _work(self) -> None:
         state = self._state
+        if not self._has_begun:
+            self._has_begun = True
+            await self._await_earlier_program()
         while self._has_work():
             goal, was_held = state.is_wanted, state.is_held
             # A step that begins now makes up for a repetition that was asked for before.
@@ -257,6 +285,26 @@ class Holder:
                     return
             else:
                 self._succeeded()
+
+    async def _await_earlier_program(self) -> None:
+        """Wait for a program of an earlier daemon, which this one ends at its timeout.
+
+        serfd on n1 is killed during a slow `gained`. If the next one ran `lost` at once, `gained`
+        would finish afterwards, and the resource would run on n1 and n2 for good.
+        """
+        if self._program_age() is None:
+            return
+        log = self._agent.logger
+        log.warning("%s: waiting for a program from before the start", self._name)
+        self._use_lease()
+        while (age := self._program_age()) is not None:
+            if age > self._timeout + KILL_AFTER + 1:
+                log.error("%s: that program has not ended after %.0f s", self._name, age)
+                return
+            await self._agent.sleep(LOOK_INTERVAL)
+
+    def _program_age(self) -> float | None:
+        return self._agent.running_for(self._pid_file) if self._pid_file else None
 
     def _succeeded(self) -> None:
         state, was_held, was_taken = self._state, self._state.is_held, self._state.was_taken
@@ -296,7 +344,7 @@ class Holder:
         if self._lease is not None:
             is_starting = self._state.is_starting
             self._lease.use(
-                self, is_running=self.is_running, is_starting=is_starting, stuck_for=self.stuck_for
+                self, is_running=self.keeps_lease, is_starting=is_starting, stuck_for=self.stuck_for
             )
             self._lease.set_acted(self, has_acted=self.has_acted)
         self._stepped()
@@ -308,6 +356,15 @@ class Holder:
         for done in waiting:
             if not done.called:  # the hook that waited was cancelled
                 done.callback(None)
+
+
+def _pid_file(agent: PluginAgent, name: str) -> str:
+    """Return the file that remembers a holder's program; nothing without a `state_dir`."""
+    digest = sha256(ascii(name).encode()).hexdigest()[:16]
+    try:
+        return str(agent.state_dir / f"holder-{digest}.pid")
+    except ConfigError:
+        return ""
 
 
 class OwnedThing(Protocol):
@@ -376,13 +433,15 @@ async def run_command(agent: PluginAgent, name: str, command: Command, timeout: 
         await command_output(agent, name, command, timeout)
 
 
-async def command_output(agent: PluginAgent, name: str, command: Command, timeout: float) -> bytes:
+async def command_output(
+    agent: PluginAgent, name: str, command: Command, timeout: float, *, pid_file: str = ""
+) -> bytes:
     """Like `run_command`, but return the end of what it has printed."""
     argv = argv_of(command)
     shown = _without_arguments(command)
     shown = shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}..."
     try:
-        result = await agent.run(argv, timeout=timeout, output_max=OUTPUT_MAX)
+        result = await agent.run(argv, timeout=timeout, output_max=OUTPUT_MAX, pid_file=pid_file)
     except OSError as error:
         raise HolderError(f"{shown}: {error.strerror}") from None
     if result.status == 0 and not result.timed_out:

@@ -17,43 +17,92 @@ from typing import NamedTuple
 _log = logging.getLogger(__name__)
 
 
-class _Program(NamedTuple):
+class Program(NamedTuple):
+    """What a pid file says."""
+
     pid: int
     deadline: float
     """On the monotonic clock."""
-    started_at: float
-    """Seconds since the machine's boot."""
+    birth: str
+    """Empty if it had ended before anybody looked."""
+
+    @classmethod
+    def started(cls, pid: int, timeout: float | None) -> "Program":
+        """Return a program that has just started."""
+        return cls(pid, math.inf if timeout is None else time.monotonic() + timeout, _birth(pid))
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process with this id is still the program."""
+        return bool(self.birth) and _birth(self.pid) == self.birth
+
+    @property
+    def age(self) -> float:
+        """Seconds since the start of a running program."""
+        ticks = int(self.birth.rpartition("/")[2])
+        return time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
+
+    def end(self) -> bool:
+        """Send SIGTERM to its group; return whether that was possible."""
+        return self._signal(signal.SIGTERM)
+
+    def kill(self) -> bool:
+        """Likewise SIGKILL."""
+        return self._signal(signal.SIGKILL)
+
+    def _signal(self, number: int) -> bool:
+        if self.is_running:
+            with suppress(OSError):
+                os.killpg(self.pid, number)
+                return True
+        return False
+
+
+class PidFiles:
+    """Reads and writes a file whenever it is asked."""
+
+    def remember(self, file: str, pid: int, timeout: float | None) -> None:
+        """Note a program that has just started."""
+        remember(file, pid, timeout)
+
+    def last(self, file: str) -> Program | None:
+        """Return the last program that was started with a file. Raises OSError."""
+        try:
+            _, pid, deadline, birth = Path(file).read_text().split()
+            return Program(int(pid), float(deadline), birth)
+        except (FileNotFoundError, ValueError):  # ValueError: it had ended, or the power failed
+            return None
+
+    def check_ended(self, file: str, kill_after: float) -> None:
+        """Raise BlockingIOError if the program still runs; signal its group if it is overdue."""
+        if (program := self.last(file)) is None or not program.is_running:
+            return
+        overdue = time.monotonic() - program.deadline
+        why = f"it is still running, as process {program.pid}"
+        if overdue > 0 and (program.kill() if overdue > kill_after else program.end()):
+            why += ", which is ended now because of its timeout"
+        raise BlockingIOError(errno.EAGAIN, why)
+
+    def running_for(self, file: str) -> float | None:
+        """Return the seconds since the program started; None unless it is known to be running."""
+        try:
+            program = self.last(file)
+        except OSError:  # the next attempt to start it reports the cause
+            return None
+        return program.age if program is not None and program.is_running else None
 
 
 def remember(file: str, pid: int, timeout: float | None) -> None:
     """Write the file for a program that has just started."""
-    deadline = math.inf if timeout is None else time.monotonic() + timeout
+    write(Path(file), Program.started(pid, timeout))
+
+
+def write(file: Path, program: Program) -> None:
+    """Write a pid file, or log why that has failed."""
     try:
-        Path(file).write_text(f"1 {pid} {deadline} {_birth(pid)}")
+        file.write_text(f"1 {program.pid} {program.deadline} {program.birth}")
     except OSError as error:
         _log.warning("cannot write %s, so its program may run twice: %s", file, error.strerror)
-
-
-def check_ended(file: str, kill_after: float) -> None:
-    """Raise BlockingIOError if the program still runs; signal its group if it is overdue."""
-    if (program := _running(file)) is None:
-        return
-    pid, overdue = program.pid, time.monotonic() - program.deadline
-    why = f"it is still running, as process {pid}"
-    if overdue > 0:
-        with suppress(OSError):
-            os.killpg(pid, signal.SIGKILL if overdue > kill_after else signal.SIGTERM)
-            why += ", which is ended now because of its timeout"
-    raise BlockingIOError(errno.EAGAIN, why)
-
-
-def running_for(file: str) -> float | None:
-    """Return the seconds since the program started; None unless it is known to be running."""
-    try:
-        program = _running(file)
-    except OSError:  # the next attempt to start it reports the cause
-        return None
-    return None if program is None else time.clock_gettime(time.CLOCK_BOOTTIME) - program.started_at
 
 
 def boot_id() -> str:
@@ -62,16 +111,6 @@ def boot_id() -> str:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
         return ""
-
-
-def _running(file: str) -> _Program | None:
-    try:
-        _, pid, deadline, birth = Path(file).read_text().split()
-        ticks = int(birth.rpartition("/")[2])
-        program = _Program(int(pid), float(deadline), ticks / os.sysconf("SC_CLK_TCK"))
-    except (FileNotFoundError, ValueError):  # ValueError: it had ended, or the power failed
-        return None
-    return program if _birth(program.pid) == birth else None
 
 
 def _birth(pid: int) -> str:

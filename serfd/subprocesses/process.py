@@ -22,7 +22,7 @@ from twisted.python.failure import Failure
 
 from serfd.config.durations import Seconds
 from serfd.denials import permission_hint
-from serfd.subprocesses.pid_file import check_ended, remember
+from serfd.subprocesses.pid_file import PidFiles
 from serfd.subprocesses.shebang import diagnosis, with_interpreter
 from serfd.text import escape_line
 
@@ -37,6 +37,7 @@ OUTPUT_LINES_MAX = 20
 """At most this many of a program's last lines are logged."""
 
 _GROUP_POLL = Seconds(0.1)
+_ON_DISK = PidFiles()
 _INPUT, _OUTPUTS = 0, (1, 2)
 _CHILD_FILES = {_INPUT: "w", **dict.fromkeys(_OUTPUTS, "r")}
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
@@ -97,13 +98,15 @@ def run_process(
     timeout: Seconds | None,
     output_max: int,
     pid_file: str = "",
+    pid_files: PidFiles = _ON_DISK,
 ) -> Deferred[ProcessResult]:
     """Run `argv` with exactly the environment `env`; return how the program ended.
 
     The program reads `stdin` from a pipe. After `timeout` seconds, unless `timeout` is None, its
     whole process group gets SIGTERM, and SIGKILL 5 s later; the same happens when the Deferred is
     cancelled. `output_max` is in bytes, for stdout and stderr each. A program that is still running
-    when the reactor stops is left running, and its further output is discarded.
+    when the reactor stops is left running, and so is what a program leaves in the background; their
+    further output is discarded.
 
     Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist or
     is not in the PATH of `env`, PermissionError if it is not executable; both name the program.
@@ -119,14 +122,14 @@ def run_process(
         if (interpreted := with_interpreter(command)) != command:
             program, argv = _find(interpreted, os.defpath), interpreted
         if pid_file:
-            check_ended(pid_file, KILL_AFTER)
+            pid_files.check_ended(pid_file, KILL_AFTER)
         process = _GroupLeader(  # type: ignore[no-untyped-call]
             reactor, program, tuple(argv), env, None, run, childFDs=_CHILD_FILES
         )
     except (OSError, ValueError):
         return fail()
     if pid_file:
-        remember(pid_file, process.pid or 0, timeout)
+        pid_files.remember(pid_file, process.pid or 0, timeout)
     return run.result.addCallback(_diagnosed, command, output_max)
 
 
@@ -277,7 +280,7 @@ class _Run(ProcessProtocol):
         """Wait for the rest of the output: the program has ended, but its children may run on."""
         ended: Any = reason.value
         self._status = -ended.signal if ended.signal else ended.exitCode
-        self._later(OUTPUT_GRACE, self._close_pipes)
+        self._later(OUTPUT_GRACE, self._leave_background)
 
     def processEnded(self, reason: Failure) -> None:
         """Finish: the program has ended, and its output is complete or was closed here."""
@@ -346,12 +349,17 @@ class _Run(ProcessProtocol):
 
     def _reactor_stops(self) -> None:
         self._shutdown = None
-        if self._state is not _State.RUNNING or self._status is not None:
-            return
-        # Without a reader for its output, the program's next line would end it.
-        for fd in _OUTPUTS:
+        self._pass_output_on()
+
+    def _leave_background(self) -> None:
+        self._pass_output_on()
+        self._close_pipes()
+
+    def _pass_output_on(self) -> None:
+        """Without a reader for its output, its next line would end what is left running."""
+        for fd in _OUTPUTS if self._state is _State.RUNNING else ():
             if fd in self._process.pipes:
-                _read_on(self._process.pipes[fd].fileno())
+                _read_on(self._reactor, self._process.pipes[fd].fileno())
 
     def _settle(self) -> None:
         """Finish, but after SIGTERM wait until the whole group has ended."""
@@ -384,17 +392,16 @@ class _Run(ProcessProtocol):
         )
 
 
-def _read_on(output: int) -> None:
+def _read_on(reactor: ProcessReactor, output: int) -> None:
     """Let another process read and discard a pipe's data, even after this process has ended."""
-    os.set_blocking(output, True)
-    nowhere = [(os.POSIX_SPAWN_OPEN, fd, os.devnull, os.O_WRONLY, 0) for fd in _OUTPUTS]
     try:
-        os.posix_spawnp(
-            "cat",
-            ["cat"],
-            os.environ,
-            file_actions=[(os.POSIX_SPAWN_DUP2, output, _INPUT), *nowhere],
-            setpgroup=0,
-        )
+        cat = _find(["cat"], f"{os.environ.get('PATH', '')}:{os.defpath}".lstrip(":"))
+        with open(os.devnull, "wb") as nowhere:
+            files = {_INPUT: output, **dict.fromkeys(_OUTPUTS, nowhere.fileno())}
+            os.set_blocking(output, True)
+            # It ends with the pipe's last writer, and Twisted reaps it.
+            _GroupLeader(  # type: ignore[no-untyped-call]
+                reactor, cat, ("cat",), {}, None, ProcessProtocol(), childFDs=files
+            )
     except OSError as error:
         log.warning("cannot discard the output of a program that is left running: %s", error)

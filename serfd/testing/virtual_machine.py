@@ -19,7 +19,7 @@ from serfd.config.settings import Config
 from serfd.net.reactor import MonotonicReactor
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
-from serfd.subprocesses.pid_file import running_for
+from serfd.subprocesses.pid_file import PidFiles
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.testing.virtual_driver import VirtualDriver
 from serfd.testing.virtual_reactor import VirtualReactor
@@ -99,7 +99,7 @@ class VirtualMachine:
 
     def running_for(self, pid_file: str) -> float | None:
         """Like `Agent.running_for`, in real seconds."""
-        return running_for(pid_file)
+        return PidFiles().running_for(pid_file)
 
     def end(self) -> None:
         """Cancel all timers, fail the commands in progress, and end the threads."""

@@ -206,6 +206,21 @@ def test_a_script_that_names_no_interpreter_is_run_by_a_shell(tmp_path):
     assert (results["status"], results["stdout"]) == (0, "a b, c\n")
 
 
+def test_a_background_child_may_go_on_printing_and_leaves_nothing_behind(tmp_path):
+    results = child(
+        f"""
+        go, done = {str(tmp_path / "go")!r}, {str(tmp_path / "done")!r}
+        talk = "head -c 200000 /dev/zero && echo again >&2"
+        await sh(f"(until [ -e {{go}} ]; do sleep 0.05; done; {{talk}} && touch {{done}}) &")
+        open(go, "w").close()
+        await until(lambda: not reapProcessHandlers)
+        await until(lambda: os.path.exists(done))
+        print(json.dumps(True))
+        """
+    )
+    assert results
+
+
 def test_a_background_child_that_keeps_the_output_open_delays_nothing_and_survives():
     results = child(
         """

@@ -90,9 +90,8 @@ class Machine:
         if program == "once":
             _, announcement = fleet.log[-1]  # the runner logs the id just before
             fleet.once_runs.append((fleet.now, self.name, announcement.getMessage()))
-        if program == "gained" and self.holding is None:
-            self.holding = Span(self.name, "the thing", fleet.now)
-            fleet.holdings.append(self.holding)
+        if program == "gained":
+            self._take()
         if program == "up" and self.following is None:
             self.following = Span(self.name, "the follower", fleet.now)
             fleet.followings.append(self.following)
@@ -111,7 +110,9 @@ class Machine:
         def end():
             if span.until == inf:
                 span.until = fleet.now
-                if stops is self.holding and not span.has_failed:
+                if program == "gained":
+                    self._take()  # again, if a `lost` has overtaken it
+                if program == "lost" and stops is self.holding and not span.has_failed:
                     self._release()
                 if program == "down":
                     self._release_follower()
@@ -132,6 +133,11 @@ class Machine:
         for span in self._fleet.programs:
             if span.who == self.name:
                 span.until = min(span.until, self._fleet.now)
+
+    def _take(self):
+        if self.holding is None:
+            self.holding = Span(self.name, "the thing", self._fleet.now)
+            self._fleet.holdings.append(self.holding)
 
     def _release_follower(self):
         if self.following is not None:
@@ -362,6 +368,17 @@ class Fleet(Cluster):
         for key in self.holders():
             self.reload(key, "owner")
             self.after(self.plan.takes["lost"] + 0.1, self._cut_off, key)
+
+    def crash_during(self, program, back_after):
+        """Kill the holder's daemon while `gained` or `lost` runs, which goes on without it."""
+
+        def crash(key):
+            if self.machines[key].takes_orders:
+                inflict(self, Fault(self.now, Kind.BOUNCE, (key,), lasts=back_after), None)
+
+        for key in self.holders():
+            self.reload(key, "owner")
+            self.after(0.02 + (self.plan.takes["lost"] if program == "gained" else 0), crash, key)
 
     def cut_off_and_restart_voters(self):
         for key in self.holders():

@@ -1,8 +1,10 @@
-"""Audits what operators are promised, with or without a quorum: moves, drains and groups."""
+"""Audits what operators are promised, with or without a quorum: moves, drains, groups, programs."""
 
 from serfd.sim.faults import Kind
 from tests.sweep.audits import REACTION, Complaint
 from tests.sweep.mishaps import DRAINED
+
+_RESOURCE_OF = {"gained": "db", "lost": "db", "up": "ip", "down": "ip"}
 
 
 def complaints(fleet, truth):
@@ -13,6 +15,7 @@ def complaints(fleet, truth):
         yield from _drain(drain, fleet, truth)
     for follower in fleet.followings:
         yield from _order(follower, fleet, truth)
+    yield from _one_program_at_a_time(fleet)
 
 
 def _drain(drain, fleet, truth):
@@ -35,6 +38,17 @@ def _order(follower, fleet, truth):
         is_excused = key in truth.ailing(follower.since, at, {Kind.CRASH, Kind.PAUSE})
         if follower.since < at < until and not is_excused:
             yield Complaint(at, f"wrong order: {key} stops the leader first")
+
+
+def _one_program_at_a_time(fleet):
+    """A resource's programs follow each other on a machine, whichever daemon has started them."""
+    last = {}
+    for run in (one for one in fleet.programs if one.what in _RESOURCE_OF):
+        where = run.who, _RESOURCE_OF[run.what]
+        if (before := last.get(where)) and run.since < before.until:
+            both = f"{run.who} starts `{run.what}` during `{before.what}`"
+            yield Complaint(run.since, f"two programs: {both}")
+        last[where] = run
 
 
 def _since(span):

@@ -147,6 +147,7 @@ class Plan:
         plan._add_mishaps(Random(f"{seed} mishaps"))
         plan._add_operators(Random(f"{seed} operators"))
         plan._add_deploys(Random(f"{seed} deploys"))
+        plan._add_bad_timing(Random(f"{seed} timing"))
         if plan.join != [NAME] and plan._has_start_without_a_way_in():
             plan.join = names
         return plan
@@ -208,6 +209,12 @@ class Plan:
                 self.steps.append(Action(at, "move", (rng.choice(self.names), key)))
             else:
                 self.steps.append(Action(at, "drain", (rng.uniform(1, self.seconds - at), key)))
+
+    def _add_bad_timing(self, rng):
+        """Add what needs a moment that chance rarely hits."""
+        if not (self.half or self.is_gentle or self.loses_power) and rng.random() < 0.3:
+            arguments = rng.choice(("gained", "lost")), rng.uniform(0.2, 3)
+            self.steps.append(Action(rng.uniform(0, self.seconds / 2), "crash_during", arguments))
 
     def _add_deploys(self, rng):
         if self.half or rng.random() >= 0.4:

@@ -10,12 +10,12 @@ from tests.sweep.audits import Span
 from tests.sweep.mishaps import DRAINED, MAINTENANCE, Mishap
 
 
-def complaints(mishaps=(), **records):
+def complaints(mishaps=(), programs=(), **records):
     """a holds from 10 to 51; `gained` takes its first second, and `lost` its last."""
     fleet = SimpleNamespace(
         now=100,
         holdings=[Span("a", "db", 10, 51)],
-        programs=[Span("a", "gained", 10, 11), Span("a", "lost", 50, 51)],
+        programs=[Span("a", "gained", 10, 11), Span("a", "lost", 50, 51), *programs],
         mishaps=SimpleNamespace(all=mishaps),
         **{"moved": [], "followings": []} | records,
     )
@@ -39,3 +39,13 @@ def test_a_drained_machine_starts_nothing(since, expected):
 def test_a_follower_runs_only_while_its_leader_has_started(who, since, until, is_wrong):
     found = complaints(followings=[Span(who, "ip", since, until)])
     assert found == (["wrong order"] if is_wrong else [])
+
+
+@pytest.mark.parametrize(
+    ("who", "what", "since", "is_wrong"),
+    [("a", "gained", 50.5, True), ("a", "gained", 51, False), ("b", "gained", 50.5, False),
+     ("a", "up", 50.5, False)],
+)  # fmt: skip
+def test_the_programs_of_a_resource_follow_each_other(who, what, since, is_wrong):
+    found = complaints(programs=[Span(who, what, since, 60)])
+    assert found == (["two programs"] if is_wrong else [])

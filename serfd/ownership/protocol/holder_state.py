@@ -40,7 +40,13 @@ class HolderState:
 
     @property
     def is_running(self) -> bool:
-        """Whether this node has the resource, or a step is in progress."""
+        """Whether this node has the resource, or a step is in progress.
+
+        The repetitions of a release that has failed count only as `stuck_for` says. If `lost` hangs
+        for two parts of a group, one of them would nearly always be in progress.
+        """
+        if self._failures and not self.is_wanted:
+            return False
         return self.is_busy or bool(self.is_held)
 
     @property

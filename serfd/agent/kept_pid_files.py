@@ -1,0 +1,53 @@
+"""`KeptPidFiles`: the daemon's pid files, which neither need a working disk nor a caller."""
+
+import time
+from pathlib import Path
+from typing import Any
+
+from serfd.bounded import BoundedMap
+from serfd.storage.writer import InThread, Writer, eagerly
+from serfd.subprocesses.pid_file import PidFiles, Program, write
+from serfd.subprocesses.process import KILL_AFTER
+
+FILES_MAX = 4096
+"""Pid files whose content a daemon keeps in memory. It reads the oldest again if it needs it."""
+
+
+class KeptPidFiles(PidFiles):
+    """Reads each file once and writes it in a thread, so a hanging disk holds up no program.
+
+    A program that an earlier daemon has left running is adopted: it is ended at its timeout.
+    """
+
+    def __init__(self, in_thread: InThread, clock: Any) -> None:
+        self._in_thread, self._clock = eagerly(in_thread), clock
+        self._programs: BoundedMap[Path, Program | None] = BoundedMap(FILES_MAX)
+        self._writers: BoundedMap[Path, Writer] = BoundedMap(FILES_MAX)
+
+    def remember(self, file: str, pid: int, timeout: float | None) -> None:
+        """Note a program that has just started."""
+        path = Path(file)
+        self._programs.renew(path, Program.started(pid, timeout))
+        self._writers.renew(path, self._writers.get(path) or self._new_writer(path))
+        self._writers[path].write_now()
+
+    def last(self, file: str) -> Program | None:
+        """Return the last program that was started with a file. Raises OSError."""
+        if (path := Path(file)) not in self._programs:
+            self._programs[path] = program = super().last(file)
+            if program is not None and program.is_running:
+                self._adopt(program)
+        return self._programs[path]
+
+    def _new_writer(self, path: Path) -> Writer:
+        async def write_last() -> str:
+            if (program := self._programs.get(path)) is not None:
+                await self._in_thread(write, path, program)
+            return ""  # `write` logs a failure, and the next program brings the next attempt
+
+        return Writer(write_last, lambda _: None, self._clock, retry=KILL_AFTER)
+
+    def _adopt(self, program: Program) -> None:
+        if (left := program.deadline - time.monotonic()) < float("inf"):
+            self._clock.callLater(max(0.0, left), program.end)
+            self._clock.callLater(max(0.0, left) + KILL_AFTER, program.kill)
