@@ -29,6 +29,7 @@ from serfd.events import SERVICES_TAG, Service
 from serfd.wire import service_messages as wire
 from serfd.wire.envelope import Envelope
 from serfd.wire.serf_messages import encode_tags
+from serfd.wire.service_transfers import decode_request, encode_answer
 from serfd.wire.stream import StreamReader
 from serfd.wire.swim_messages import Ack, NodeState, encode, encode_push_pull, encode_user_stream
 
@@ -111,8 +112,7 @@ def crowd(count: int) -> Iterator[bytes]:
         while not (items := reader.read()) and (data := peer.recv(65_536)):
             reader.feed(data)
         if items and (request := getattr(items[0], "fetch", None)):
-            found = (definitions[each] for each in wire.decode_request(request))
-            peer.sendall(encode_user_stream(wire.encode_answer(found)))
+            peer.sendall(encode_user_stream(encode_answer(decode_request(request), definitions)))
 
     address = "127.0.0.1", port
     with (

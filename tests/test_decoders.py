@@ -42,6 +42,7 @@ from serfd.testing import SerfCluster
 from serfd.wire import lzw, swim_messages
 from serfd.wire import serf_messages as serf
 from serfd.wire import service_messages as services
+from serfd.wire import service_transfers as transfers
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
 from serfd.wire.stream import StreamReader
@@ -54,6 +55,7 @@ from tests.plugins.agents import agent_in
 from tests.rpc.client import Client as RpcClient
 from tests.rpc.cluster import agent_of, member
 from tests.wire.test_service_messages import DEFINITIONS
+from tests.wire.test_service_transfers import DIFFERENCE
 
 ROOT = Path(__file__).parents[1]
 GOLDEN = ROOT / "tests/golden"
@@ -105,10 +107,11 @@ def _serf_message(data: bytes) -> None:
 def _services(data: bytes) -> None:
     services.decode_tag(data.decode(errors="surrogateescape"))
     with suppress(WireError):
-        assert b"".join(services.decode_request(data)) == data
+        assert len(transfers.decode_request(data).bases) <= transfers.BATCH_MAX
     with suppress(WireError):
-        found = services.decode_answer(data)
-        assert services.decode_answer(services.encode_answer(found.values())) == found
+        found = transfers.decode_answer(data, {transfers.NO_BASE: DEFINITIONS})
+        request = transfers.Request(dict.fromkeys(found, transfers.NO_BASE))
+        assert transfers.decode_answer(transfers.encode_answer(request, found), {}) == found
     decoded = [*services.decode_definitions(data).valid.values()]
     again = services.decode_definitions(services.encode_definitions(decoded))
     assert [*again.valid.values()] == decoded
@@ -330,7 +333,9 @@ DECODERS = {
     "node": Decoder(_node, [_with_length(packet) for packet in _recorded("udp")]),
     "stream": Decoder(_stream, _recorded("tcp")),
     "serf-message": Decoder(_serf_message, SERF_MESSAGES),
-    "services": Decoder(_services, [DEFINITIONS, msgpack.packb([DEFINITIONS]), b"1" + b"A" * 24]),
+    "services": Decoder(
+        _services, [DEFINITIONS, msgpack.packb([DEFINITIONS]), DIFFERENCE, b"1" + b"A" * 24]
+    ),
     "coordinate": Decoder(_coordinate, [coordinates.encode(coordinates.ORIGIN)]),
     "lzw": Decoder(_lzw, [lzw.compress(b"to be or not to be " * 9)]),
     "rpc-requests": Decoder(_rpc_requests, _frames("client")),

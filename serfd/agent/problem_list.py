@@ -145,6 +145,13 @@ class ProblemList:
             )
             remedy = "remove instances, shorten their tags and meta, or split the cluster"
             yield NodeProblem("catalog", cause, remedy, "error")
+        instances, older = self._node.layer.services.withheld()
+        if older:
+            cause = (
+                f"members with a serfd before 0.5.0 lack {len(instances)} instances of this node, "
+                f"from {instances[0]!r} on: {cut(', '.join(older), 200)}"
+            )
+            yield NodeProblem("catalog", cause, "upgrade them, or shorten tags and meta here")
         if self.join_error and not memberlist.contact.standing.has_met:
             cause, remedy = f"never joined: {self.join_error}", _explained(self.join_error)[2]
             yield NodeProblem("join", cause, remedy, "warning" if trust else "error")

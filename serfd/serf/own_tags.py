@@ -7,6 +7,7 @@ from serfd.errors import CommandError
 from serfd.events import SERVICES_TAG
 from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.wire.serf_messages import READS_NOTHING, decode_tags, encode_tags
+from serfd.wire.service_messages import READS_WHOLE
 
 
 class OwnTags:
@@ -44,7 +45,8 @@ class OwnTags:
         self.meta = meta = self._encode(tags)
         if encode_tags({}, protocol=self._protocol):  # protocol 2 has only a role
             room = META_SIZE_MAX - len(meta)
-            self.meta += next((each for each in self._trailers if len(each) <= room), b"")
+            if trailer := next((each for each in self._trailers if len(each) <= room), b""):
+                self.meta += (trailer + READS_WHOLE)[:room]
         self.tags = dict(tags)
 
     def check_announcement(self, value: str) -> None:

@@ -1,6 +1,6 @@
 """Fetching definitions of services: what to ask for, and when to ask again."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Protocol
 
@@ -14,7 +14,7 @@ from serfd.limits import Backoff, Bucket
 from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.fetch_sources import OWNER_AFTER, FetchSources
 from serfd.timers import Timers
-from serfd.wire.service_messages import decode_answer
+from serfd.wire.service_transfers import NO_BASE, decode_answer, encode_request
 
 FETCHES_MAX = 3
 """Fetches that a node makes at the same time."""
@@ -30,6 +30,9 @@ FRUITLESS_RATE = 50.0
 
 class FetchListener(Protocol):
     """Gets the outcomes of fetches."""
+
+    def base_of(self, owner: str) -> tuple[bytes, bytes] | None:
+        """Return the digest and the definitions that a member had so far, if it had any."""
 
     def definitions_arrived(self, digest: bytes, data: bytes, owner: str) -> bool:
         """Keep definitions; return False if there is no room."""
@@ -130,7 +133,12 @@ class ServiceFetches:
             source = self._sources.choose(first.owner, first.tries).address
             timeout = min(config.tcp_timeout, config.probe_interval * (1 + first.tries))
             self._running += 1
-            fetch = Fetch(b"".join(batch), partial(self._over, source, batch))
+            bases = {
+                digest: self._listener.base_of(want.owner.name) or (NO_BASE, b"")
+                for digest, want in batch.items()
+            }
+            request = encode_request({digest: base for digest, (base, _) in bases.items()})
+            fetch = Fetch(request, partial(self._over, source, batch, dict(bases.values())))
             self._memberlist.fetch(source, fetch, timeout)
         self._schedule()
 
@@ -140,9 +148,11 @@ class ServiceFetches:
             allowed = now + self._fruitless.missing(now) / FRUITLESS_RATE
             self._context.timers.set(Due.FETCH, max(now, due, allowed))
 
-    def _over(self, source: Address, batch: dict[bytes, _Want], fetch: Fetch) -> None:
+    def _over(
+        self, source: Address, batch: dict[bytes, _Want], bases: Mapping[bytes, bytes], fetch: Fetch
+    ) -> None:
         self._running -= 1
-        found, wanted = self._read(source, fetch), len(self._wants)
+        found, wanted = self._read(source, fetch, bases), len(self._wants)
         for position, (digest, want) in enumerate(batch.items()):
             if self._wants.get(digest) is not want:
                 continue
@@ -168,10 +178,12 @@ class ServiceFetches:
             self._fruitless.charge(self._context.time.now, 1)
         self._schedule()
 
-    def _read(self, source: Address, fetch: Fetch) -> dict[bytes, bytes] | None:
+    def _read(
+        self, source: Address, fetch: Fetch, bases: Mapping[bytes, bytes]
+    ) -> dict[bytes, bytes] | None:
         if fetch.answer is not None:
             try:
-                found = decode_answer(fetch.answer)
+                found = decode_answer(fetch.answer, bases)
             except WireError as error:
                 self._memberlist.drop("message", source, error)
             else:

@@ -1,13 +1,13 @@
 """Definitions of services by their digest: one copy, however many members have the same."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
 from serfd.bounded import Sizes
 from serfd.events import HEALTHS, Service
-from serfd.wire.service_messages import Announcement
+from serfd.wire.service_messages import Announcement, pieces_of
 
 MEMORY_MAX = 256 << 20
 """Bytes that the definitions of all members may take, by a generous estimate."""
@@ -34,8 +34,6 @@ class _Entry:
         self.cost = 5 * len(data) + _INSTANCE_COST * (1 + len(services)) + _STRING_COST * strings
 
     def with_health(self, index: int, health: int) -> Service:
-        if not health:
-            return self.services[index]
         if (index, health) not in self.unwell:
             self.unwell[index, health] = replace(self.services[index], health=HEALTHS[health])
         return self.unwell[index, health]
@@ -86,18 +84,25 @@ class ServiceStore:
             if len(self._unused) > UNUSED_MAX:
                 self._forget_oldest()
 
-    def encoded(self, digests: Iterable[bytes]) -> Iterator[bytes]:
-        """Return those of the definitions that are here."""
-        return (self._entries[each].data for each in digests if each in self._entries)
+    def encoded(self, digests: Iterable[bytes]) -> dict[bytes, bytes]:
+        """Return those of the definitions that are here, by their digests."""
+        return {each: self._entries[each].data for each in digests if each in self._entries}
+
+    def by_row(self, digest: bytes) -> dict[bytes, Service]:
+        """Return the instances of definitions that are here, by their encoding."""
+        entry = self._entries[digest]
+        rows = pieces_of(entry.data)[1:]
+        return {rows[at]: each for at, each in zip(entry.positions, entry.services, strict=True)}
 
     def services(self, announced: Announcement) -> tuple[Service, ...]:
         """Return the instances of definitions that are here, with the announced health."""
         entry, healths = self._entries[announced.digest], announced.healths
         if not healths:
             return entry.services
+        placed = enumerate(zip(entry.positions, entry.services, strict=True))
         return tuple(
-            entry.with_health(index, healths >> 2 * position & 3)
-            for index, position in enumerate(entry.positions)
+            entry.with_health(index, health) if (health := healths >> 2 * position & 3) else each
+            for index, (position, each) in placed
         )
 
     def _forget_oldest(self) -> None:

@@ -6,8 +6,8 @@ from itertools import islice, zip_longest
 from msgspec.structs import replace
 
 from serfd.config.settings import GossipConfig
-from serfd.errors import CommandError
 from serfd.events import HEALTHS, SERVICES_TAG, Service
+from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.merges import SLICE_GAP
 from serfd.serf.deadlines import Due, SerfContext
@@ -20,7 +20,11 @@ from serfd.serf.trust import TrustRule
 from serfd.text import shown
 from serfd.timers import Timers
 from serfd.wire import service_messages as wire
-from serfd.wire.service_messages import DEFINITIONS_MAX, INSTANCES_MAX, Announcement
+from serfd.wire.drain_messages import READS_ALL
+from serfd.wire.own_definitions import OwnDefinitions
+from serfd.wire.serf_messages import after_tags
+from serfd.wire.service_messages import Announcement
+from serfd.wire.service_transfers import decode_request, encode_answer
 
 SLICE = 32
 """Members that get their fetched services in one iteration of the reactor."""
@@ -51,6 +55,7 @@ class Services:
         self._tags = tags
         self._trust_rule = trust_rule
         self._store = ServiceStore(context.sizes)
+        self._own = OwnDefinitions()
         self.fetches = ServiceFetches(context, config, memberlist, self)
         self._shown: dict[str, bytes] = {}
         """By member, the digest of the services in its record."""
@@ -71,34 +76,21 @@ class Services:
 
     # This node's services.
 
-    def check(self, services: Sequence[Service]) -> tuple[bytes, dict[int, Service]]:
-        """Return the definitions, encoded and as peers will read them. Raises CommandError."""
-        if len(services) > INSTANCES_MAX:
-            raise CommandError(f"a node can have at most {INSTANCES_MAX} instances of services")
-        try:
-            data = wire.encode_definitions(services)
-        except UnicodeError as error:
-            raise CommandError(str(error)) from None
-        decoded, faults = wire.decode_definitions(data)
-        if faults:
-            raise CommandError(faults[0])
-        if len(data) > DEFINITIONS_MAX:
-            raise CommandError(
-                f"the services of this node would take {len(data):,} bytes, at most "
-                f"{DEFINITIONS_MAX:,} are possible: shorten their tags or meta"
-            )
+    def check(self, services: Sequence[Service]) -> OwnDefinitions:
+        """Return the definitions of these services. Raises CommandError."""
+        own = self._own.changed_to(services)
         if services:
             self._tags.check_announcement(wire.encode_tag(bytes(wire.DIGEST_SIZE), services))
-        return data, decoded
+        return own
 
     def publish(self, services: Sequence[Service]) -> None:
         """Replace this node's services, with one rumour. Raises CommandError."""
-        data, decoded = self.check(services)
+        self._own = own = self.check(services)
         tag = ""
         if services:
-            digest = wire.digest_of(data)
-            self._store.add(digest, data, decoded)
-            tag = wire.encode_tag(digest, services)
+            if own.digest not in self._store:
+                self._store.add(own.digest, own.encoded, dict(enumerate(own.services)))
+            tag = wire.encode_tag(own.digest, services)
         self._tags.announce(tag)
         if self._tags.meta != self._memberlist.local.meta:
             if self._memberlist.table.leaving:  # The rumour would bring this node back.
@@ -109,7 +101,16 @@ class Services:
     def answer(self, request: bytes) -> bytes:
         """Answer a peer's fetch. Raises WireError."""
         self._context.metrics.count("services.fetches.served")
-        return wire.encode_answer(self._store.encoded(wire.decode_request(request)))
+        asked = decode_request(request)
+        return encode_answer(asked, self._store.encoded((*asked.bases, *asked.bases.values())))
+
+    def withheld(self) -> tuple[list[str], list[str]]:
+        """Return this node's instances that older members do not get, and those members."""
+        if not (count := wire.left_out_of_excerpt(self._own.encoded)):
+            return [], []
+        others = (peer for peer in self._memberlist.table if peer is not self._memberlist.local)
+        older = [peer.name for peer in others if peer.is_present and _reads_excerpts(peer.meta)]
+        return [each.id for each in self._own.services[-count:]], sorted(older)
 
     # Changes of members.
 
@@ -166,6 +167,11 @@ class Services:
 
     # Outcomes of fetches (`FetchListener`).
 
+    def base_of(self, owner: str) -> tuple[bytes, bytes] | None:
+        """Return the digest and the definitions that a member had so far, if it had any."""
+        digest = self._shown.get(owner)
+        return None if digest is None else (digest, self._store.encoded([digest])[digest])
+
     def definitions_arrived(self, digest: bytes, data: bytes, owner: str) -> bool:
         """Keep definitions; return False if there is no room."""
         if not self._store.has_room(is_change=owner in self._shown):
@@ -173,7 +179,8 @@ class Services:
             self._context.log.error_limited("catalog", line, shown(owner), MEMORY_MAX >> 20)
             self._trust_rule.catalog_full()
             return False
-        services, faults = wire.decode_definitions(data)
+        known = self._store.by_row(self._shown[owner]) if owner in self._shown else {}
+        services, faults = wire.decode_definitions(data, known)
         if faults:  # The definitions match the digest, so no other member has better ones.
             line = "Ignoring what is invalid in the services of %s: %s"
             self._context.log.warn_limited("definitions", line, shown(owner), faults[0])
@@ -254,6 +261,14 @@ class Services:
             self._to_review.pop(name, None)
             self.fetches.cancel(lacked.digest, name)
             self._store.release(lacked.digest)
+
+
+def _reads_excerpts(meta: bytes) -> bool:
+    """Whether a member is known to be a serfd with services, but from before 0.5.0."""
+    if len(meta) + len(READS_ALL) > META_SIZE_MAX:  # It may have had no room to say otherwise.
+        return False
+    trailer = after_tags(meta)
+    return len(trailer) % 2 == 0 and bool(trailer or _TAG_BYTES in meta)
 
 
 def _healths(announced: Announcement) -> list[int]:

@@ -39,7 +39,8 @@ def _with_each_string(value: Any, change: Callable[[str], str]) -> Any:
 
 
 def _escape(text: str) -> str:
-    text = text.replace(MARK, _escape_of(MARK[0]) + MARK[1])
+    if MARK in text:
+        text = text.replace(MARK, _escape_of(MARK[0]) + MARK[1])
     if text.isprintable():
         return text
     # What no release accepts stays as it is, so that readers refuse it.

@@ -1,11 +1,13 @@
-"""Services between serfd nodes: the tag, the definitions that it names, and fetches.
+"""Services between serfd nodes: the tag, and the definitions that it names.
 
 docs/spec/services.md describes the formats.
 """
 
 from binascii import a2b_base64, b2a_base64
+from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from functools import lru_cache
+from itertools import accumulate
 from typing import Annotated, Any, NamedTuple, TypeAlias
 
 from msgspec import DecodeError, Meta, Raw, msgpack
@@ -18,12 +20,17 @@ from serfd.wire.portable_text import MARK, escaped, unescaped
 
 INSTANCES_MAX = 256
 """Instances of services on one node."""
+WHOLE_MAX = 512 * 1024
+"""Bytes of one node's definitions."""
 DEFINITIONS_MAX = 64 * 1024
-"""Bytes of one node's definitions, and of all definitions in one answer."""
-BATCH_MAX = 128
-"""Digests in one request."""
+"""Bytes of definitions that every release reads; those before 0.5.0 get an excerpt of more."""
+EXCERPT_ROWS_MAX = DEFINITIONS_MAX - 64
+"""Bytes of the instances in an excerpt, which also has a header and the entry `_WHOLE_KEY`."""
 DIGEST_SIZE = 15
+READS_WHOLE = b"\x01"
+"""Ends the trailer of a member that needs no excerpts; other trailers have an even length."""
 WARNING_WEIGHT_KEY = "serfd~warning_weight"
+_WHOLE_KEY = "serfd~whole"
 _VERSION = "1"
 _SHARED_MAX = 256
 """Characters of a value up to which equal ones are kept once."""
@@ -35,7 +42,6 @@ _Row: TypeAlias = tuple[
 ]
 _ROW = msgpack.Decoder(_Row)
 _ROWS = msgpack.Decoder(Annotated[list[Raw], Meta(max_length=INSTANCES_MAX)])
-_ANSWER = msgpack.Decoder(Annotated[list[bytes], Meta(max_length=BATCH_MAX)])
 
 
 class Announcement(NamedTuple):
@@ -56,15 +62,17 @@ class Instances(NamedTuple):
 
 
 def digest_of(definitions: bytes) -> bytes:
-    """The name under which definitions are fetched."""
-    from hashlib import sha256  # loads OpenSSL, 3 MB that a cluster without services does not need
-
-    return sha256(definitions).digest()[:DIGEST_SIZE]
+    """The name under which definitions are fetched. Raises WireError as `excerpt_of` does."""
+    return _hash(excerpt_of(definitions))
 
 
 def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
     """The tag's value. Its length does not depend on health, so a verdict always fits."""
-    healths = sum(HEALTHS.index(each.health) << 2 * n for n, each in enumerate(services))
+    healths = sum(
+        HEALTHS.index(each.health) << 2 * n
+        for n, each in enumerate(services)
+        if each.health != "passing"
+    )
     data = digest + healths.to_bytes(-(-len(services) // 12) * 3, "little")
     return _VERSION + b2a_base64(data, newline=False).decode()
 
@@ -84,23 +92,87 @@ def decode_tag(text: str) -> Announcement | None:
 
 def encode_definitions(services: Iterable[Service]) -> bytes:
     """Everything but health; equal services give equal bytes."""
-    return msgpack.encode(escaped(list(map(_row, services))))
+    return joined(list(map(encode_row, services)))
 
 
-def decode_definitions(data: bytes) -> Instances:
-    """Read definitions; an invalid instance does not affect the others.
+def encode_row(service: Service) -> bytes:
+    """One instance, as definitions have it."""
+    meta = pack_warning_weight(service.meta, service.warning_weight)
+    row = (
+        service.id, service.name, service.port, service.address, service.tags,
+        dict(sorted(meta.items())), service.weight, service.checks,
+    )  # fmt: skip
+    return msgpack.encode(escaped(row))
+
+
+def decode_row(row: bytes, position: int) -> Service:
+    """Read one valid MessagePack value as an instance that passes. Raises WireError."""
+    return _service(decode_checked(_ROW, Raw(row), f"instance {position + 1}"))
+
+
+def joined(rows: Sequence[bytes]) -> bytes:
+    """Return the definitions that have these rows."""
+    count = len(rows)
+    header = bytes([0x90 + count]) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
+    return b"".join((header, *rows))
+
+
+def pieces_of(definitions: bytes) -> list[bytes]:
+    """Cut definitions into the array's header and its rows; invalid ones stay in one piece."""
+    try:
+        rows = _rows_of(definitions)
+    except WireError:
+        rows = []
+    return [definitions[: len(definitions) - sum(map(len, rows))], *rows]
+
+
+def excerpt_of(definitions: bytes) -> bytes:
+    """Return what a node before 0.5.0 gets: all, or the first instances and a hash of all.
+
+    Raises WireError for large definitions that no node would announce.
+    """
+    if len(definitions) <= DEFINITIONS_MAX:
+        return definitions
+    rows = _rows_of(definitions)
+    if not (count := _count_in_excerpt(rows)):
+        raise WireError(f"an instance has more than {EXCERPT_ROWS_MAX} bytes")
+    *fields, meta, weight, checks = decode_checked(_ROW, rows[count - 1], f"instance {count}")
+    last = (*fields, {**meta, _WHOLE_KEY: _hash(definitions).hex()}, weight, checks)
+    return joined([*rows[: count - 1], msgpack.encode(last)])
+
+
+def is_excerpt(definitions: bytes) -> bool:
+    """Whether these are only the first of a node's instances."""
+    if _WHOLE_KEY.encode() not in definitions:
+        return False
+    try:
+        return _WHOLE_KEY in decode_checked(_ROW, pieces_of(definitions)[-1], "instance")[5]
+    except WireError:
+        return False
+
+
+def left_out_of_excerpt(definitions: bytes) -> int:
+    """Return how many of the last instances a node before 0.5.0 does not get."""
+    if len(definitions) <= DEFINITIONS_MAX:
+        return 0
+    rows = _rows_of(definitions)
+    return len(rows) - _count_in_excerpt(rows)
+
+
+def decode_definitions(data: bytes, known: Mapping[bytes, Service] = {}) -> Instances:
+    """Read definitions, except the rows that are `known`; an invalid one does not affect others.
 
     Their strings end up in files and DNS answers, so they are checked like the node's own.
     """
     found = Instances({}, [])
     try:
-        rows = _decode(_ROWS, data, "definitions of services")
+        rows = _rows_of(data)
     except WireError as error:
         return Instances({}, [str(error)])
     ids: set[str] = set()
     for position, row in enumerate(rows):
         try:
-            service = _service(_decode(_ROW, row, f"instance {position + 1}"))
+            service = known.get(row) or decode_row(row, position)
             if service.id in ids:
                 raise WireError(f"two instances have the same id, {service.id[:40]!r}")
         except WireError as error:
@@ -128,32 +200,8 @@ def unpack_warning_weight(meta: Mapping[str, str]) -> tuple[Mapping[str, str], i
     return {key: value for key, value in meta.items() if key != WARNING_WEIGHT_KEY}, int(text)
 
 
-def decode_request(data: bytes) -> list[bytes]:
-    """Split a request into its digests. Raises WireError."""
-    if len(data) % DIGEST_SIZE or len(data) > BATCH_MAX * DIGEST_SIZE:
-        raise WireError(f"a fetch of {len(data)} bytes, expected up to {BATCH_MAX} digests")
-    return [data[at : at + DIGEST_SIZE] for at in range(0, len(data), DIGEST_SIZE)]
-
-
-def encode_answer(found: Iterable[bytes]) -> bytes:
-    """An answer with those of the definitions that fit; the first always does."""
-    room, taken = DEFINITIONS_MAX, []
-    for definitions in found:
-        if len(definitions) <= room:
-            room -= len(definitions)
-            taken.append(definitions)
-    return msgpack.encode(taken)
-
-
-def decode_answer(data: bytes) -> dict[bytes, bytes]:
-    """Return the definitions in an answer by their digests. Raises WireError."""
-    found = _decode(_ANSWER, data[: 2 * DEFINITIONS_MAX], "answer to a fetch")
-    if (size := sum(map(len, found))) > DEFINITIONS_MAX:
-        raise WireError(f"{size} bytes of definitions, at most {DEFINITIONS_MAX} allowed")
-    return {digest_of(each): each for each in found}
-
-
-def _decode(decoder: "msgpack.Decoder[Any]", data: bytes | Raw, what: str) -> Any:
+def decode_checked(decoder: "msgpack.Decoder[Any]", data: bytes | Raw, what: str) -> Any:
+    """Decode what a peer has sent. Raises WireError, whose text begins with `what`."""
     try:
         # Skipping it first proves that the lengths in it are true before memory is reserved.
         # A `Raw` has been skipped already.
@@ -162,12 +210,18 @@ def _decode(decoder: "msgpack.Decoder[Any]", data: bytes | Raw, what: str) -> An
         raise WireError(f"{what}: {error}") from None
 
 
-def _row(service: Service) -> _Row:
-    meta = pack_warning_weight(service.meta, service.warning_weight)
-    return (
-        service.id, service.name, service.port, service.address, service.tags,
-        dict(sorted(meta.items())), service.weight, service.checks,
-    )  # fmt: skip
+def _hash(data: bytes) -> bytes:
+    from hashlib import sha256  # loads OpenSSL, 3 MB that a cluster without services does not need
+
+    return sha256(data).digest()[:DIGEST_SIZE]
+
+
+def _rows_of(definitions: bytes) -> list[bytes]:
+    return list(map(bytes, decode_checked(_ROWS, definitions, "definitions of services")))
+
+
+def _count_in_excerpt(rows: Iterable[bytes]) -> int:
+    return bisect_right(list(accumulate(map(len, rows))), EXCERPT_ROWS_MAX)
 
 
 def _service(row: _Row) -> Service:
@@ -179,6 +233,8 @@ def _service(row: _Row) -> Service:
         raise WireError(f"the instance {instance[:40]!r} has text that is not printable")
     if address and not is_service_address(address):
         raise WireError(f"the instance {instance[:40]!r} has the address {address[:80]!r}")
+    if _WHOLE_KEY in meta:
+        raise WireError(f"the instance {instance[:40]!r} has the reserved key {_WHOLE_KEY!r}")
     if len(text) + len(tags) + len(checks) <= _SHARED_MAX:
         instance, name, tags, checks = map(_one_copy, (instance, name, tags, checks))
     own_meta, with_warning = unpack_warning_weight(meta)

@@ -7,6 +7,7 @@ import pytest
 from serfd.gossip.member_table import META_SIZE_MAX, STATE_SIZE_MAX
 from serfd.gossip.peer import State
 from serfd.wire.serf_messages import READS_NOTHING
+from serfd.wire.service_messages import READS_WHOLE
 from serfd.wire.swim_messages import (
     Alive,
     Dead,
@@ -131,7 +132,7 @@ def test_rumours_about_this_node_are_refuted_immediately(rumour: Suspect | Dead 
     refutations = [m for _, m in one.take(Alive) if m.node == "n1"]
     assert refutations
     assert refutations[0].incarnation == 2
-    assert refutations[0].meta == b"\xff\x80" + READS_NOTHING
+    assert refutations[0].meta == b"\xff\x80" + READS_NOTHING + READS_WHOLE
     assert health(one) == 1
 
 

@@ -13,6 +13,7 @@ from serfd.serf import service_fetches, service_store
 from serfd.serf.services import WAIT_MAX
 from serfd.sim.cluster import Cluster
 from serfd.wire import service_messages as wire
+from serfd.wire.own_definitions import OwnDefinitions
 from serfd.wire.swim_messages import Ack, encode
 from tests.sim.clusters import make
 
@@ -70,9 +71,9 @@ def newcomer(cluster, via="n0"):
 
 def test_the_largest_definitions_reach_everybody_with_each_health():
     cluster = make(3, 1, keys=[bytes(16)])
-    many = [replace(WEB, id=f"w{n}", tags=("x" * 230,), health=HEALTHS[n % 4]) for n in range(256)]
+    many = [replace(WEB, id=f"w{n}", tags=("x" * 2020,), health=HEALTHS[n % 4]) for n in range(256)]
     spread(cluster, "n0", *many)
-    assert len(wire.encode_definitions(many)) > 64_000
+    assert len(wire.encode_definitions(many)) > 520_000
     spread(cluster, "n0")
     assert cluster.processes["n1"].node.member("n0").tags == {}
 
@@ -81,7 +82,8 @@ def test_the_largest_definitions_reach_everybody_with_each_health():
     ("config", "services", "why"),
     [
         (Config(), [replace(WEB, id=str(n)) for n in range(257)], "at most 256 instances"),
-        (Config(), [replace(WEB, tags=("x" * 65_536,))], "at most 65,536"),
+        (Config(), [replace(WEB, tags=("x" * 65_536,))], "at most 65,472"),
+        (Config(), [replace(WEB, id=str(n), tags=("x" * 60_000,)) for n in range(9)], "524,288"),
         (Config(), [WEB, WEB], "same id"),
         (Config(tags={"a": "x" * 480}), [WEB], "shorten them by 6 bytes"),
         (Config(protocol=2), [WEB], "protocol 2"),
@@ -115,6 +117,42 @@ def test_health_identical_hosts_and_idle_time_need_no_fetch():
     cluster.run(60)
     assert seen(cluster, "n0", "n3") == (WEB, API)
     assert served(cluster) == [3, 0, 0, 0]
+
+
+@pytest.mark.parametrize("count", [20, 256])
+def test_a_change_sends_and_decodes_only_the_instance_that_has_changed(count, monkeypatch):
+    cluster, rng, sizes = make(2, 1), Random(1), []
+    many = [replace(WEB, id=f"w{n}", tags=(rng.randbytes(300).hex(),)) for n in range(count)]
+    spread(cluster, "n0", *many)
+    before, services = seen(cluster, "n0", "n1"), cluster.processes["n0"].node.layer.services
+    honest = services.answer
+    monkeypatch.setattr(services, "answer", lambda it: sizes.append(len(honest(it))) or honest(it))
+    spread(cluster, "n0", *many[1:9], replace(many[9], port=81), *many[10:])
+    assert 300 < sum(sizes) < 1000
+    assert seen(cluster, "n0", "n1")[-1] is before[-1]
+
+
+def test_a_member_that_has_missed_many_changes_gets_all_instances():
+    cluster = make(2, 1)
+    many = [replace(WEB, id=f"w{n}") for n in range(50)]
+    spread(cluster, "n0", *many)
+    with cluster.network.without_streams("n0"):
+        for port in range(service_store.UNUSED_MAX + 2):
+            publish(cluster, "n0", *many, replace(API, port=port))
+    spread(cluster, "n0", *many, API, limit=10)
+
+
+@pytest.mark.parametrize(("size", "is_listed"), [(600, False), (1000, True)])
+def test_a_node_names_the_older_members_that_lack_some_of_its_instances(size, is_listed):
+    cluster = make(3, 1)
+    older = cluster.processes["n2"].node
+    older.layer.tags.meta = older.layer.tags.meta.removesuffix(wire.READS_WHOLE)
+    older.memberlist.update_meta(None)
+    spread(cluster, "n0", *(replace(WEB, id=f"w{n:02}", tags=("x" * size,)) for n in range(100)))
+    cluster.pass_time(1)
+    causes = [it.cause for it in ProblemList(cluster.processes["n0"].node, 7946, int).current([])]
+    cause = "members with a serfd before 0.5.0 lack 37 instances of this node, from 'w63' on: n2"
+    assert causes == ([cause] if is_listed else [])
 
 
 def test_updates_show_the_services_before_and_after():
@@ -319,7 +357,9 @@ def test_damaged_answers_are_never_shown(monkeypatch):
 def test_an_invalid_instance_is_fetched_once_and_hides_no_other(monkeypatch, caplog):
     cluster = make(2, 1)
     services = cluster.processes["n0"].node.layer.services
-    monkeypatch.setattr(services, "check", lambda it: (wire.encode_definitions(it), {}))
+    monkeypatch.setattr(
+        services, "check", lambda it: OwnDefinitions(it, list(map(wire.encode_row, it)))
+    )
     critical = replace(API, health="critical")
     publish(cluster, "n0", replace(WEB, name="web\nserver other"), critical)
     cluster.pass_time(10)

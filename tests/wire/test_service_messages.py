@@ -8,7 +8,6 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from serfd.errors import WireError
 from serfd.events import Service
 from serfd.wire import service_messages as wire
 
@@ -34,7 +33,16 @@ def test_another_value_of_the_tag_announces_nothing(text):
 
 @pytest.mark.parametrize(
     ("position", "value"),
-    [(0, ""), (1, "x" * 256), (2, 65_536), (3, "a b"), (4, ["\n"]), (5, {"a": "\0"}), (6, -1)],
+    [
+        (0, ""),
+        (1, "x" * 256),
+        (2, 65_536),
+        (3, "a b"),
+        (4, ["\n"]),
+        (5, {"a": "\0"}),
+        (6, -1),
+        (5, {"serfd~whole": "a"}),
+    ],
 )
 def test_an_instance_that_a_node_would_refuse_as_its_own_is_left_out(position, value):
     invalid = ["w0", *ROW[1:]]
@@ -65,14 +73,3 @@ def test_printable_text_arrives_unchanged_in_a_form_that_0_3_0_accepts(text):
 def test_an_escape_cannot_bring_in_what_is_not_printable(text):
     valid, _ = wire.decode_definitions(msgpack.packb([[text, *ROW[1:]]]))
     assert valid[0].id == text
-
-
-def test_requests_and_answers_have_limits():
-    large = [b"a" * 40_000, b"b" * 40_000, b"c"]
-    assert [*wire.decode_answer(wire.encode_answer(large)).values()] == large[::2]
-    for answer in (msgpack.packb(large), b"\x91" * 60_000, b"\xdd\x7f\xff\xff\xff"):
-        with pytest.raises(WireError):
-            wire.decode_answer(answer)
-    for size in (14, 129 * 15):
-        with pytest.raises(WireError):
-            wire.decode_request(bytes(size))

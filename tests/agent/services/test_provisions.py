@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.hooks import CommandError, ProvidedInstance
-from serfd.wire.service_messages import DEFINITIONS_MAX, INSTANCES_MAX
+from serfd.wire.service_messages import DEFINITIONS_MAX, INSTANCES_MAX, WHOLE_MAX
 from tests.plugins.agents import agent_in
 
 WEB = ProvidedInstance({"port": 80})
@@ -84,13 +84,12 @@ def test_an_instance_that_is_refused_affects_no_other(cluster, table, why):
 
 
 def test_without_room_for_all_those_that_are_there_stay_and_the_largest_wait(cluster):
-    def large(share):
-        return ProvidedInstance({"tags": ["x" * int(share * DEFINITIONS_MAX)]})
-
-    provide(cluster, z=large(0.6))
-    assert provide(cluster, a=large(0.5), b=WEB, z=large(0.6)).keys() == {"a"}
-    assert seen(cluster).keys() == {"b", "z"}
-    assert provide(cluster, a=large(0.5), b=WEB) == {}
+    large = ProvidedInstance({"tags": ["x" * (WHOLE_MAX // 9)]})
+    eight = {f"z{number}": large for number in range(8)}
+    assert provide(cluster, **eight) == {}
+    assert provide(cluster, a=large, b=WEB, **eight).keys() == {"a"}
+    assert seen(cluster).keys() == {"b", *eight}
+    assert provide(cluster, a=large, b=WEB) == {}
 
 
 def test_a_program_cannot_displace_them(cluster):

@@ -1,0 +1,75 @@
+"""`OwnDefinitions`: this node's instances with their encoding, which a change keeps if it can."""
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from serfd.errors import CommandError, WireError
+from serfd.events import Service
+from serfd.wire import service_messages as wire
+from serfd.wire.service_messages import DEFINITIONS_MAX, EXCERPT_ROWS_MAX, INSTANCES_MAX, WHOLE_MAX
+
+
+class OwnDefinitions:
+    """Immutable, valid, and within the limits."""
+
+    def __init__(self, services: Sequence[Service] = (), rows: Sequence[bytes] = ()) -> None:
+        self.services = services
+        """As peers will read them, and all as passing."""
+        self._rows = rows
+        self._positions = {each.id: position for position, each in enumerate(services)}
+        self.encoded = wire.joined(rows)
+
+    @cached_property
+    def digest(self) -> bytes:
+        """The name under which they are fetched."""
+        return wire.digest_of(self.encoded)
+
+    def changed_to(self, services: Sequence[Service]) -> "OwnDefinitions":
+        """Return those of `services`, encoding only what differs. Raises CommandError."""
+        if len(services) > INSTANCES_MAX:
+            raise CommandError(f"a node can have at most {INSTANCES_MAX} instances of services")
+        wanted = [
+            it if it.health == "passing" else replace(it, health="passing") for it in services
+        ]
+        if wanted == self.services:
+            return self
+        rows = []
+        for position, each in enumerate(wanted):
+            before = self._positions.get(each.id)
+            if before is not None and self.services[before] == each:
+                wanted[position], row = self.services[before], self._rows[before]
+            else:
+                wanted[position], row = _encoded(each, position)
+            rows.append(row)
+        changed = OwnDefinitions(wanted, rows)
+        changed._check()
+        return changed
+
+    def _check(self) -> None:
+        if len(self._positions) < len(self.services):
+            [(twice, _)] = Counter(each.id for each in self.services).most_common(1)
+            raise CommandError(f"two instances have the same id, {twice[:40]!r}")
+        if (size := len(self.encoded)) <= DEFINITIONS_MAX:
+            return
+        if (largest := max(map(len, self._rows))) > EXCERPT_ROWS_MAX:
+            raise CommandError(
+                f"the services of this node would take {size:,} bytes, and one instance "
+                f"{largest:,}, at most {EXCERPT_ROWS_MAX:,} are possible for one: shorten their "
+                "tags or meta"
+            )
+        if size > WHOLE_MAX:
+            raise CommandError(
+                f"the services of this node would take {size:,} bytes, at most {WHOLE_MAX:,} are "
+                "possible: shorten their tags or meta"
+            )
+
+
+def _encoded(service: Service, position: int) -> tuple[Service, bytes]:
+    try:
+        row = wire.encode_row(service)
+        return wire.decode_row(row, position), row
+    except (UnicodeError, WireError) as error:
+        raise CommandError(str(error)) from None

@@ -1,0 +1,129 @@
+"""Requests for definitions of services, and their answers: compressed, and only what has changed.
+
+docs/spec/services.md describes the formats.
+"""
+
+import zlib
+from collections.abc import Iterable, Mapping
+from typing import Annotated, NamedTuple, TypeAlias
+
+from msgspec import Meta, msgpack
+
+from serfd.errors import WireError
+from serfd.wire.service_messages import (
+    DEFINITIONS_MAX,
+    DIGEST_SIZE,
+    INSTANCES_MAX,
+    WHOLE_MAX,
+    decode_checked,
+    digest_of,
+    excerpt_of,
+    is_excerpt,
+    pieces_of,
+)
+
+BATCH_MAX = 128
+"""Digests in one request, with their bases."""
+PLAIN_MAX = 512
+"""Bytes of definitions that are too short to be worth compressing."""
+NO_BASE = bytes(DIGEST_SIZE)
+
+_SEPARATOR = b"\xff" * DIGEST_SIZE
+_PIECES_MAX = 1 + INSTANCES_MAX
+_UNPACKED_MAX = WHOLE_MAX + 8 * _PIECES_MAX
+"""Bytes of an unpacked difference: the largest definitions, and a header for each piece."""
+
+_Entry: TypeAlias = bytes | tuple[bytes, bytes]
+"""Definitions as they are; or the digest of a base, and the compressed difference from it."""
+_ANSWER = msgpack.Decoder(Annotated[list[_Entry], Meta(max_length=BATCH_MAX)])
+_DIFFERENCE = msgpack.Decoder(
+    Annotated[list[Annotated[int, Meta(ge=0)] | bytes], Meta(max_length=_PIECES_MAX)]
+)
+
+
+class Request(NamedTuple):
+    """What a member asks for."""
+
+    bases: Mapping[bytes, bytes]
+    """For each wanted digest, that of similar definitions which the member has, or `NO_BASE`."""
+    is_plain: bool = False
+    """Whether the member reads neither differences nor more than `DEFINITIONS_MAX` bytes."""
+
+
+def encode_request(bases: Mapping[bytes, bytes]) -> bytes:
+    """Ask for these digests, each with its base.
+
+    serfd 0.4.0 takes the bases for wanted digests too. They are reversed, so that it finds none.
+    """
+    return b"".join((*bases, _SEPARATOR, *(base[::-1] for base in bases.values())))
+
+
+def decode_request(data: bytes) -> Request:
+    """Read a request. Raises WireError."""
+    if len(data) % DIGEST_SIZE or len(data) > BATCH_MAX * DIGEST_SIZE:
+        raise WireError(f"a fetch of {len(data)} bytes, expected up to {BATCH_MAX} digests")
+    digests = [data[at : at + DIGEST_SIZE] for at in range(0, len(data), DIGEST_SIZE)]
+    middle = len(digests) // 2
+    if len(digests) % 2 == 0 or digests[middle] != _SEPARATOR:
+        return Request(dict.fromkeys(digests, NO_BASE), is_plain=True)
+    bases = (each[::-1] for each in digests[middle + 1 :])
+    return Request(dict(zip(digests[:middle], bases, strict=True)))
+
+
+def encode_answer(request: Request, known: Mapping[bytes, bytes]) -> bytes:
+    """Answer with the wanted definitions that are `known` and fit; the first always does."""
+    entries: list[_Entry] = []
+    room = DEFINITIONS_MAX
+    for digest, base in request.bases.items():
+        if digest not in known or (entries and len(known[digest]) > room):
+            continue
+        data = excerpt_of(known[digest]) if request.is_plain else known[digest]
+        room -= len(data)
+        if request.is_plain or len(data) <= PLAIN_MAX:
+            entries.append(data)
+        elif base in known:
+            entries.append((base, _difference(pieces_of(data), pieces_of(known[base]))))
+        else:
+            entries.append((NO_BASE, _difference([data], [])))
+    return msgpack.encode(entries)
+
+
+def decode_answer(answer: bytes, bases: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Return the whole definitions in an answer by their digests. Raises WireError.
+
+    `bases` has the definitions that the request has named as bases, by their digests.
+    """
+    entries = decode_checked(_ANSWER, answer[: 2 * WHOLE_MAX], "answer to a fetch")
+    room = limit = WHOLE_MAX if len(entries) == 1 else DEFINITIONS_MAX
+    found = {}
+    for entry in entries:
+        pieces = [entry] if isinstance(entry, bytes) else _applied(entry[1], bases.get(entry[0]))
+        # Before they are joined: a difference can name a large piece many times.
+        room -= sum(map(len, pieces))
+        if room < 0:
+            raise WireError(f"an answer to a fetch has more than {limit} bytes of definitions")
+        data = b"".join(pieces)
+        if not is_excerpt(data):  # An older node has passed on all that it has.
+            found[digest_of(data)] = data
+    return found
+
+
+def _difference(pieces: Iterable[bytes], base: Iterable[bytes]) -> bytes:
+    positions = {piece: position for position, piece in enumerate(base)}
+    return zlib.compress(msgpack.encode([positions.get(piece, piece) for piece in pieces]))
+
+
+def _applied(difference: bytes, base: bytes | None) -> list[bytes]:
+    decompressor = zlib.decompressobj()
+    try:
+        unpacked = decompressor.decompress(difference, _UNPACKED_MAX)
+    except zlib.error as error:
+        raise WireError(f"a difference of definitions: {error}") from None
+    if not decompressor.eof:
+        raise WireError(f"a difference of definitions does not end within {_UNPACKED_MAX} bytes")
+    pieces = decode_checked(_DIFFERENCE, unpacked, "difference of definitions")
+    known = [] if base is None else pieces_of(base)
+    try:
+        return [known[each] if isinstance(each, int) else each for each in pieces]
+    except IndexError:
+        raise WireError("a difference of definitions names a piece that its base lacks") from None
