@@ -197,3 +197,5 @@ class InstanceList(Struct):
 
     index: str
     instances: Sequence[InstanceJson]
+    nodes: Sequence[str] | UnsetType | None = UNSET
+    """With `since`: the members whose instances these replace; null if they replace all."""

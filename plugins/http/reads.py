@@ -22,10 +22,11 @@ from serfd.hooks import (
 )
 
 from .access import Right
+from .change_listing import ChangeListing
 from .directory import Directory, member_named, selection
 from .encoding import CURRENT, JSON, answer_json, instance_json, json_of, session_json
 from .events import EventLog, Streams, format_for, types
-from .listings import WAIT_TIME_MAX, Listing, Response
+from .listings import WAIT_TIME_MAX, Listing, Response, json_list
 from .models import (
     EntryJson,
     Health,
@@ -143,10 +144,19 @@ class Reads:
             body = b'{"index":"%d","instances":%s}\n' % (listing.index, listing.body)
             return HttpAnswer(200, JSON, body, CURRENT)
 
-        return self._directory.listings.answer(
-            (name, wants_all), lambda: Listing(encode, service=name), respond,
-            lambda listing: str(listing.index) == index,
-            seconds_of(call.option("wait", "0s"), WAIT_TIME_MAX),
+        listings, wait = self._directory.listings, call.option("wait", "0s")
+        if "since" not in call.options:
+            return listings.answer(
+                (name, wants_all), lambda: Listing(encode, service=name), respond,
+                lambda listing: str(listing.index) == index, seconds_of(wait, WAIT_TIME_MAX),
+            )  # fmt: skip
+        if index:
+            raise Refused(400, "index and since exclude each other")
+        since = call.option("since")
+        return listings.answer(
+            (name, wants_all, "since"), lambda: ChangeListing(encode, service=name),
+            partial(_changed_instances, since),
+            lambda listing: listing.body.decode() == since, seconds_of(wait, WAIT_TIME_MAX),
         )  # fmt: skip
 
     def targets(self, call: Call) -> Response:
@@ -225,3 +235,14 @@ class Reads:
             return self._agent.follow_log(write, level)
 
         return self._streams.answer(form, begin)
+
+
+def _changed_instances(since: str, listing: Listing) -> HttpAnswer:
+    """Return the instances of the members that have changed, or else of all."""
+    assert isinstance(listing, ChangeListing)
+    nodes, parts = listing.changed_since(since), listing.parts
+    names = sorted(parts) if nodes is None else filter(parts.__contains__, nodes)
+    body = b'{"index":"%s","nodes":%s,"instances":%s}\n' % (
+        listing.body, json_of(nodes), json_list([parts[name] for name in names]),
+    )  # fmt: skip
+    return HttpAnswer(200, JSON, body, CURRENT)

@@ -37,6 +37,8 @@ _HISTORY = {
 _SERVICES = {
     "healthy": "1: list only the instances that clients should use",
     "index": LISTING["index"],
+    "since": "instead of `index`: list only the members that have changed since the answer with "
+    "this index; empty in the first request",
     "wait": LISTING["wait"],
 }
 _TARGETS = {

@@ -3,14 +3,14 @@
 import { get } from "./api.js";
 
 const PAUSE_MIN = 300; // milliseconds between two reads
-const PAUSE_PER_INSTANCE = 0.2;
+const PAUSE_PER_INSTANCE = 0.02; // the page sorts and groups all instances after each change
 const INTERVAL = 15_000; // trust and reloads change the answer without an event
 
 /** Return a function to call whenever the instances may have changed. */
 export function followCatalog(store) {
   let isDue = false;
   let isReading = false;
-  let known;
+  let known = "";
   async function outdated() {
     isDue = true;
     if (isReading) return;
@@ -18,8 +18,8 @@ export function followCatalog(store) {
     while (isDue && !document.hidden) {
       isDue = false;
       try {
-        const { index, instances } = await get("v1/services");
-        if (index !== known) store.setInstances(instances);
+        const { index, nodes, instances } = await get(`v1/services?since=${known}`);
+        if (index !== known) store.setInstances(instances, nodes);
         known = index;
         store.setCatalogProblem("");
       } catch (error) {

@@ -43,15 +43,18 @@ export class Store extends EventTarget {
     this.#changed();
   }
 
-  /** Take in the instances of all services. */
-  setInstances(instances) {
-    for (const each of instances) {
+  /** Take in the instances of these members, or of all if `nodes` is null. */
+  setInstances(fresh, nodes) {
+    for (const each of fresh) {
       const host = each.address.includes(":") ? `[${each.address}]` : each.address;
       each.endpoint = each.port ? `${host}:${each.port}` : host;
       each.status = each.health;
       each.words = wordsOf(each.name, each.id, each.node, each.endpoint, each.health, each.tags, pairs(each.meta));
     }
-    this.instances = instances.sort((a, b) => rank(a.health) - rank(b.health) || byName(a, b));
+    const replaced = new Set(nodes);
+    const instances = (nodes ? this.instances.filter(({ node }) => !replaced.has(node)) : []).concat(fresh);
+    this.instances = instances.sort((a, b) =>
+      rank(a.health) - rank(b.health) || byName(a, b) || compare(a.node, b.node));
     this.byService = Map.groupBy(instances, ({ name }) => name.toLowerCase());
     this.byNode = Map.groupBy(instances, ({ node }) => node);
     for (const [name, member] of this.members) this.members.set(name, judged(member, this.byNode.get(name)));
@@ -93,7 +96,8 @@ export class Store extends EventTarget {
 }
 
 const rank = (state) => (TROUBLES.includes(state) ? TROUBLES.indexOf(state) : TROUBLES.length);
-const byName = (a, b) => (a.name > b.name) - (a.name < b.name);
+const compare = (a, b) => (a > b) - (a < b);
+const byName = (a, b) => compare(a.name, b.name);
 const pairs = (tags) => Object.entries(tags).map(([key, value]) => `${key}=${value}`);
 
 /** Return the text that filters search. */

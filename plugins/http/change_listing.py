@@ -1,0 +1,50 @@
+"""A list of which a client reads only the parts that have changed since its last request."""
+
+import os
+from collections.abc import Callable, Sequence
+from itertools import islice
+
+from serfd.hooks import Member
+
+from .listings import Listing
+
+REMEMBERED_MAX = 1024
+"""Changed members that are remembered; a client that has missed more gets the whole list."""
+
+
+class ChangeListing(Listing):
+    """Knows in which version each part last changed. Its body is only the current version."""
+
+    def __init__(self, encode: Callable[[Member], bytes], *, service: str = "") -> None:
+        super().__init__(encode, self._note_changes, service=service)
+        self._epoch = os.urandom(4).hex()
+        self._noted: dict[str, bytes] = {}
+        self._changed_in: dict[str, int] = {}
+        """The number of a version by member, the lowest first."""
+        self._oldest = self._latest = 0
+        """The changes after each of the versions in this range are known."""
+
+    @property
+    def version(self) -> str:
+        """What a client passes to `changed_since` in its next request."""
+        return f"{self._epoch}-{self._latest}"
+
+    def changed_since(self, version: str) -> list[str] | None:
+        """Return the members whose parts have changed or gone; None if that is not known."""
+        epoch, _, digits = version.partition("-")
+        if epoch != self._epoch or not (digits.isascii() and digits.isdigit()) or len(digits) > 18:
+            return None
+        if not self._oldest <= (known := int(digits)) <= self._latest:
+            return None
+        return sorted(name for name, number in self._changed_in.items() if number > known)
+
+    def _note_changes(self, _: Sequence[bytes]) -> bytes:
+        self._latest += 1
+        for name in {name for name, _ in self.parts.items() ^ self._noted.items()}:
+            self._changed_in.pop(name, None)
+            self._changed_in[name] = self._latest
+        self._noted = self.parts.copy()
+        excess = max(0, len(self._changed_in) - REMEMBERED_MAX)
+        for name in list(islice(self._changed_in, excess)):
+            self._oldest = self._changed_in.pop(name)
+        return self.version.encode()
