@@ -37,6 +37,7 @@ from serfd.hooks import (
 from . import assets
 from .access import RIGHTS, Access, Caller, Right, Rules
 from .check_output import CheckOutput
+from .cluster import Cluster
 from .consul import FAMILIES, ConsulSettings, consul_routes
 from .directory import Directory
 from .encoding import member_json, payload_json
@@ -174,7 +175,7 @@ class Plugin:
         reads.routes = all_routes(reads, Writes(agent, access, self._streams))
         reads.routes.append(CheckOutput(agent).route())
         reads.routes += Registration(agent).routes() + Maintenance(agent).routes()
-        reads.routes += Resources(agent).routes()
+        reads.routes += Resources(agent).routes() + Cluster(agent, self._streams).routes()
         if settings.consul is not None:
             reads.routes += consul_routes(agent, self._directory, settings.consul)
         files = assets.load() if settings.ui else {}

@@ -12,6 +12,7 @@ import serfd
 from plugins import http
 from plugins.http import assets, events, listings, routes
 from plugins.http.check_output import CheckOutput
+from plugins.http.cluster import Cluster
 from plugins.http.consul import filters
 from plugins.http.maintenance import Maintenance
 from plugins.http.reads import Reads
@@ -102,6 +103,7 @@ def test_the_description_is_complete(cluster):
             *Registration(None).routes(),
             *Maintenance(None).routes(),
             *Resources(None).routes(),
+            *Cluster(None, None).routes(),
             CheckOutput(None).route(),
         )
     }
