@@ -12,6 +12,8 @@ from serfd.events import SERVICES_TAG, Instance, Member, Service, Status
 
 KEPT_MAX = 8192
 """The most sets of tags whose services are cached."""
+RULE_SETS_MAX = 16
+"""The most sets of rules for which that cache is kept while no catalog uses them."""
 
 
 class ServiceRule(NamedTuple):
@@ -54,20 +56,16 @@ class Catalog:
     def __init__(self, rules: Sequence[ServiceRule] = (), failing: Collection[str] = ()) -> None:
         """The critical instances of the services in `failing` are served as a last resort."""
         self._failing = failing
-        self.named = {rule.name.lower(): rule for rule in reversed(rules) if rule.name}
+        self._rules = _shared_rules(tuple(rules))
+        self.named = dict(self._rules.named)
         """The rules that have a name, by that name in lower case."""
-        self._tables = [(rule, Selection(tags=rule.tags)) for rule in self.named.values()]
-        self._by_tag = [rule for rule in dict.fromkeys(rules) if not rule.name] or [ServiceRule()]
-        self._implied = lru_cache(KEPT_MAX)(self._imply)
+        # `Watch.grouped` keeps an index for as long as it gets the same function. Names do not
+        # depend on `failing`, so all catalogs with these rules offer one function.
+        self.names_of = self._rules.names_of  # type: ignore[method-assign]
 
     def services_of(self, member: Member, name: str = "") -> Sequence[Service]:
         """Return a member's services: all, or those of one name."""
-        found: Sequence[Service] = self._implied(tuple(member.tags.items()))
-        if not found:
-            found = member.services
-        elif member.services:
-            taken = {each.name.lower() for each in member.services}
-            found = (*member.services, *(it for it in found if it.name.lower() not in taken))
+        found = self._rules.services_of(member)
         if self._failing and member.status is Status.ALIVE:
             found = self._with_last_resorts(member, found)
         return [each for each in found if each.name.lower() == name.lower()] if name else found
@@ -80,7 +78,7 @@ class Catalog:
         """
         if not self._failing or member.tags.get("health") != "critical":
             return member
-        implied = () if name else self._implied(tuple(member.tags.items()))
+        implied = () if name else self._rules.implied(member)
         is_needed = any(each.is_last_resort for each in self.services_of(member, name))
         if is_needed and all(each.name.lower() in self._failing for each in implied):
             return replace(member, tags={**member.tags, "health": "warning"})
@@ -88,7 +86,7 @@ class Catalog:
 
     def names_of(self, member: Member) -> set[str]:
         """Return the names of a member's services in lower case."""
-        return {each.name.lower() for each in self.services_of(member)}
+        return self._rules.names_of(member)
 
     def instances(self, members: Iterable[Member], name: str = "") -> list[Instance]:
         """Return the instances on these members, whatever their health."""
@@ -109,6 +107,29 @@ class Catalog:
                 marked.append(each)
         return marked
 
+
+class _Rules:
+    """The services of members by one set of rules, whether or not any service is failing."""
+
+    def __init__(self, rules: Sequence[ServiceRule]) -> None:
+        self.named = {rule.name.lower(): rule for rule in reversed(rules) if rule.name}
+        self._tables = [(rule, Selection(tags=rule.tags)) for rule in self.named.values()]
+        self._by_tag = [rule for rule in dict.fromkeys(rules) if not rule.name] or [ServiceRule()]
+        self._implied = lru_cache(KEPT_MAX)(self._imply)
+
+    def services_of(self, member: Member) -> Sequence[Service]:
+        implied = self.implied(member)
+        if not (implied and member.services):
+            return implied or member.services
+        taken = {each.name.lower() for each in member.services}
+        return (*member.services, *(it for it in implied if it.name.lower() not in taken))
+
+    def names_of(self, member: Member) -> set[str]:
+        return {each.name.lower() for each in self.services_of(member)}
+
+    def implied(self, member: Member) -> Sequence[Service]:
+        return self._implied(tuple(member.tags.items()))
+
     def _imply(self, pairs: tuple[tuple[str, str], ...]) -> tuple[Service, ...]:
         tags = dict(pairs)
         found = [(rule, rule.name) for rule, wanted in self._tables if wanted.has_tags(tags)]
@@ -119,3 +140,6 @@ class Catalog:
                     taken.add(name.lower())
                     found.append((rule, name))
         return tuple(each for rule, name in found for each in rule.services(name, tags))
+
+
+_shared_rules = lru_cache(RULE_SETS_MAX)(_Rules)

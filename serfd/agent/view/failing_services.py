@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from serfd.agent.view.catalog import Catalog, ServiceRule
+from serfd.agent.view.selection import Selection
 from serfd.events import Member, Status
 
 
@@ -12,6 +13,9 @@ class FailingServices:
 
     def __init__(self, rules: Sequence[ServiceRule], members: Iterable[Member]) -> None:
         self._catalog = Catalog(rules)
+        self._tables = [(it.name.lower(), Selection(tags=it.tags)) for it in rules if it.name]
+        self._members: dict[str, set[str]] = {}
+        """For each service, the living members that any plugin may list in it."""
         self._healthy: Counter[str] = Counter()
         self._critical: Counter[str] = Counter()
         self.names: set[str] = set()
@@ -23,9 +27,26 @@ class FailingServices:
         """Take the change of a member."""
         for member, step in ((old, -1), (new, 1)):
             if member is not None and member.status is Status.ALIVE:
+                self._index(member, is_present=step > 0)
                 for each in self._catalog.instances([member]):
                     if each.health != "maint":
                         self._count(each.service.name.lower(), step, is_healthy=each.is_healthy)
+
+    def members_with(self, services: Iterable[str]) -> list[str]:
+        """Return the members that are served differently if these services begin or end to fail."""
+        return sorted({name for each in services for name in self._members.get(each, ())})
+
+    def _index(self, member: Member, *, is_present: bool) -> None:
+        # Of several rules with one name, each plugin prefers its own.
+        by_rule = {name for name, wanted in self._tables if wanted.has_tags(member.tags)}
+        for service in self._catalog.names_of(member) | by_rule:
+            names = self._members.setdefault(service, set())
+            if is_present:
+                names.add(member.name)
+            else:
+                names.remove(member.name)
+            if not names:
+                del self._members[service]
 
     def _count(self, name: str, step: int, *, is_healthy: bool) -> None:
         counter = self._healthy if is_healthy else self._critical

@@ -62,10 +62,13 @@ class Watches:
         """The configuration was read again: wake all watches."""
         if are_new := rules != self.rules:
             self.rules, self._trust = rules, None
-        if self._failing is not None or self.serves_when_all_fail:
-            self._failing = self._trust = None
+        if are_new or not self.serves_when_all_fail:
+            self._failing = None
+        if self.serves_when_all_fail or self.failing:
+            self._trust = None
+        is_switched_off = bool(self.failing) and not self.serves_when_all_fail
         for watch in self.open:
-            watch.wake(select_again=are_new)
+            watch.wake(select_again=are_new or is_switched_off)
         if self.open or self.serves_when_all_fail or self.failing:
             self.update()
 
@@ -84,7 +87,7 @@ class Watches:
                     else:
                         self._everybody[name] = member
             if self.serves_when_all_fail or self.failing:
-                self._review_failing(is_trusted=bool(trust))
+                changed |= self._review_failing(is_trusted=bool(trust))
             for watch in tuple(self.open):
                 try:
                     watch.apply(changed, trust)
@@ -92,17 +95,23 @@ class Watches:
                     logging.getLogger("serfd.agent").exception("A selection failed, closing it")
                     watch.stop()
 
-    def _review_failing(self, *, is_trusted: bool) -> None:
-        """This comes before the watches get a change, so that no reader finds a service empty."""
+    def _review_failing(self, *, is_trusted: bool) -> dict[str, Member]:
+        """Update `failing`, and return the members that watches must select again for that.
+
+        This comes before the watches get a change, so that no reader finds a service empty.
+        """
         if self.serves_when_all_fail and self._failing is None:
             from serfd.agent.view.failing_services import FailingServices
 
             self._failing = FailingServices(self.rules, self.everybody().values())
         names = set() if self._failing is None else self._failing.names
-        if names != self.failing and (is_trusted or not self.serves_when_all_fail):
-            self.failing = frozenset(names)
-            for watch in self.open:
-                watch.wake(select_again=True)
+        if names == self.failing or (self.serves_when_all_fail and not is_trusted):
+            return {}
+        before, self.failing = self.failing, frozenset(names)
+        for watch in self.open:
+            watch.report_change()
+        affected = [] if self._failing is None else self._failing.members_with(names ^ before)
+        return {name: self.everybody()[name] for name in affected}
 
 
 class Watch:
@@ -177,16 +186,23 @@ class Watch:
     # For the agent.
 
     def wake(self, *, select_again: bool) -> None:
-        """Call `on_change`, though no member has changed."""
+        """The configuration was read again: call `on_change`, though no member has changed."""
         self._is_behind |= select_again
-        self._changed()
+        self.report_change()
+
+    def report_change(self) -> None:
+        """Call `on_change` soon."""
+        self._is_due = True
+        if self._notify is not None and not self._is_notifying:
+            self._is_notifying = True
+            _ = self._notify().addCallback(self._notified)
 
     def start(self, notify: "Callable[[], Deferred[Any]] | None") -> Callable[[], None]:
         """Follow the members, and return `stop`. `notify` runs `on_change` a moment later."""
         self._update()
         self._watches.open[self] = None
         self._notify = notify
-        self._changed()
+        self.report_change()
         return self.stop
 
     def stop(self) -> None:
@@ -202,7 +218,7 @@ class Watch:
     def apply(self, changed: Mapping[str, Member | None], trust: object) -> None:
         """Take over changed members, unless the last trusted list must be kept."""
         if trust != self._trust and self._needs_trust:
-            self._changed()
+            self.report_change()
         self._trust = trust
         self._was_trusted |= bool(trust)
         if self._needs_trust and self._was_trusted and not trust:
@@ -223,7 +239,7 @@ class Watch:
             if (old := self._by_name.get(name)) != new:
                 self._replace(name, old, new)
         if self._version != version:
-            self._changed()
+            self.report_change()
 
     def _update(self) -> None:
         self._watches.update()
@@ -245,16 +261,10 @@ class Watch:
             if first != new:
                 self._changes[name] = first, new
 
-    def _changed(self) -> None:
-        self._is_due = True
-        if self._notify is not None and not self._is_notifying:
-            self._is_notifying = True
-            _ = self._notify().addCallback(self._notified)
-
     def _notified(self, _: object) -> None:
         self._is_notifying = False
         if self._is_due:
-            self._changed()
+            self.report_change()
 
 
 def _regroup(groups: Groups, keys_of: Keys, old: Member | None, new: Member | None) -> None:

@@ -78,3 +78,17 @@ def test_a_critical_member_does_not_return_to_its_role_for_another_service(faili
     web.cluster.update_tags("n5", health="critical")
     web.cluster.run(1)
     assert listed() == ["n2", "n5"]
+
+
+def test_only_the_members_of_a_service_are_looked_at_when_it_fails_or_returns(failing):
+    web, outputs = failing(serve_when_all_fail=True)
+    agent, selected = outputs.agent, []
+    watch = agent.watch(lambda each: selected.append(each.name) or True)
+    index = watch.grouped(agent.catalog.names_of)
+    selected.clear()
+    fail_all(web)
+    assert outputs.ports("web") == [2, 3, 4]
+    web.agent("n3").registry.report("web")
+    assert outputs.ports("web") == [3]
+    assert set(selected) == {"n2", "n3", "n4"}
+    assert watch.grouped(agent.catalog.names_of) is index
