@@ -19,6 +19,7 @@ import os
 import re
 import time
 import traceback
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -101,23 +102,47 @@ class Labels(dict[str, str]):
 class ShownInstance(dict[str, object]):
     """An instance, as a template sees it. The sandbox hides `_instance`."""
 
-    def __init__(self, each: Instance, weight: int) -> None:
-        service = each.service
-        super().__init__(
-            id=printable(service.id), name=printable(service.name), member=shown(each.member),
-            host=printable(each.host), port=service.port, address=printable(each.address),
-            tags=list(map(printable, service.tags)), meta=labels(service.meta),
+    __slots__ = ("_instance",)
+    _instance: Instance
+
+    @classmethod
+    def _of(cls, each: Instance, member: Shown, weight: int) -> "ShownInstance":
+        service, host = each.service, each.host
+        made = cls(
+            id=service.id, name=service.name, member=member, host=host, port=service.port,
+            address=each.address, tags=list(service.tags), meta=Labels(service.meta),
             weight=weight, health=each.health,
         )  # fmt: skip
-        self._instance = each
+        # One test for all texts, which nearly always pass it.
+        texts = service.id, service.name, host, *service.tags, *service.meta, *service.meta.values()
+        if not is_printable("".join(texts)):
+            made.update(
+                id=printable(service.id), name=printable(service.name), host=printable(host),
+                address=printable(each.address), tags=list(map(printable, service.tags)),
+                meta=labels(service.meta),
+            )  # fmt: skip
+        made._instance = each
+        return made
+
+    def _with(self, **changes: object) -> "ShownInstance":
+        made = ShownInstance(self, **changes)
+        made._instance = self._instance
+        return made
+
+
+_ATTRIBUTES = frozenset(dir(ShownInstance))
 
 
 class Services(Mapping[str, list[dict[str, object]]]):
     """The healthy instances of each service, as a template sees them; none for an unknown name."""
 
-    def __init__(self, catalog: Catalog, members: Sequence[Member]) -> None:
+    def __init__(
+        self, catalog: Catalog, members: Sequence[Member], as_shown: Sequence[Shown]
+    ) -> None:
+        """`as_shown` has the same members in the same order."""
         self._catalog = catalog
         self._members = members
+        self._shown = {member.name: each for member, each in zip(members, as_shown, strict=True)}
 
     @cached_property
     def _by_name(self) -> dict[str, list[Instance]]:
@@ -130,9 +155,13 @@ class Services(Mapping[str, list[dict[str, object]]]):
         found = [each for each in self._by_name.get(name.lower(), ()) if each.service.is_healthy]
         # No weight is 0, which nginx refuses. Such an instance gets the smallest share; if all
         # are such, they share as they do while they pass.
-        if any(each.weight for each in found):
-            return [ShownInstance(each, each.weight or 1) for each in found]
-        return [ShownInstance(each, each.service.weight or 1) for each in found]
+        weights = [each.weight for each in found]
+        if not any(weights):
+            weights = [each.service.weight for each in found]
+        return [
+            ShownInstance._of(each, self._shown[each.member.name], weight or 1)
+            for each, weight in zip(found, weights, strict=True)
+        ]
 
     def __contains__(self, name: object) -> bool:
         return str(name).lower() in self._by_name
@@ -247,6 +276,13 @@ class _TimedLoops(CodeGenerator):
         node.body.insert(0, nodes.ExprStmt(look).set_lineno(node.lineno))
         super().visit_For(node, frame)
 
+    def visit_Call(self, node: nodes.Call, frame: Frame, *args: Any, **kwargs: Any) -> None:
+        # That look is no call of the template's, so it is spared the sandbox's slow checks.
+        if node.node == nodes.EnvironmentAttribute("check_time"):
+            self.write("environment.check_time()")
+        else:
+            super().visit_Call(node, frame, *args, **kwargs)
+
 
 class TimedSandbox(SandboxedEnvironment):
     """Ends a rendering at its deadline, even one that produces no text.
@@ -299,6 +335,9 @@ class Sandbox(TimedSandbox):
 
     def getattr(self, obj: Any, attribute: str) -> Any:
         """Look up `obj.attribute`."""
+        # Jinja2 finds an entry only after it has failed to find an attribute, which is slow.
+        if type(obj) is ShownInstance and attribute in obj and attribute not in _ATTRIBUTES:
+            return obj[attribute]
         if isinstance(obj, Labels | Services):
             return self._entry(obj, attribute)
         return super().getattr(obj, attribute)
@@ -350,6 +389,8 @@ class Template:
         self._path = path
         self._log = log
         self._words = Words()
+        self._counts: dict[str, Counter[str]] = {}
+        """By member and service, how many instances there are in this rendering."""
         self._no_ports: set[str] = set()
         """The values that the test `port` has refused in this rendering."""
         self._logged: set[str] = set()
@@ -381,14 +422,14 @@ class Template:
 
     def render(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
         """Render these members. Raises RenderError with the template's file and line."""
-        own = shown(me)
+        own, as_shown = shown(me), [shown(member) for member in members]
         variables = {
-            "members": [shown(member) for member in members],
-            "services": Services(self._catalog(), members),
+            "members": as_shown,
+            "services": Services(self._catalog(), members, as_shown),
             "service": printable(self._service) or NOT_SET,
             "me": own, "name": own.name, "tags": own.tags,
         }  # fmt: skip
-        self._words, self._no_ports = Words(), set()
+        self._words, self._counts, self._no_ports = Words(), {}, set()
         self._backends.begin()
         try:
             text = self._text(variables)
@@ -407,21 +448,28 @@ class Template:
 
     def _as_backends(self, given: Iterable[object], default_port: int = 0) -> list[ShownInstance]:
         """The filter `backends`."""
-        instances = []
+        instances, shown_as = [], {}
         for each in given:
             if not isinstance(each, ShownInstance):
                 raise TypeError("backends expects instances, such as services.web")
             instances.append(each._instance)
-        catalog, found = self._catalog(), []
-        for backend in self._backends.of(instances, default_port):
-            member, service = backend.instance.member, backend.instance.service
-            if len(catalog.services_of(member, service.name)) > 1:
-                label = self._words.word(f"{member.name}:{service.id}", (member.name, service.id))
-            else:
-                label = self._words.word_for_instance(member.name, service.id)
-            found.append(one := ShownInstance(backend.instance, backend.weight))
-            one.update(host=backend.ip, port=backend.port, address=backend.address, label=label)
-        return found
+            shown_as[id(each._instance)] = each
+        return [
+            shown_as[id(it.instance)]._with(
+                host=it.ip, port=it.port, address=it.address, weight=it.weight,
+                label=self._label(it.instance),
+            )
+            for it in self._backends.of(instances, default_port)
+        ]  # fmt: skip
+
+    def _label(self, instance: Instance) -> str:
+        member, service = instance.member, instance.service
+        if member.name not in self._counts:
+            services = self._catalog().services_of(member)
+            self._counts[member.name] = Counter(each.name.lower() for each in services)
+        if self._counts[member.name][service.name.lower()] > 1:
+            return self._words.word(f"{member.name}:{service.id}", (member.name, service.id))
+        return self._words.word_for_instance(member.name, service.id)
 
     def _is_port(self, value: object) -> bool:
         if is_port(str(value)):
@@ -445,7 +493,7 @@ class Template:
     def _text(self, variables: Mapping[str, object]) -> str:
         parts: list[str] = []
         length = 0
-        self._environment.deadline = time.monotonic() + RENDER_TIME_MAX
+        self._environment.deadline = deadline = time.monotonic() + RENDER_TIME_MAX
         # Piece by piece, so that a template cannot fill the memory.
         for part in self._environment.get_template(self._name).generate(variables):
             parts.append(part)
@@ -454,7 +502,8 @@ class Template:
                 raise RenderError(
                     f"{self._path}: renders more than {RENDERED_MAX >> 20} Mi characters"
                 )
-            self._environment.check_time()
+            if time.monotonic() > deadline:
+                self._environment.check_time()
         return "".join(parts)
 
     def _explained(self, error: Exception) -> str:
@@ -498,7 +547,7 @@ def shown(member: Member) -> Shown:
 
 def labels(values: Mapping[str, str]) -> Labels:
     """Return names and values that cannot break out of a line."""
-    return Labels((printable(key), printable(value)) for key, value in values.items())
+    return Labels({printable(key): printable(value) for key, value in values.items()})
 
 
 def printable(text: str) -> str:

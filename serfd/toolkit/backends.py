@@ -45,20 +45,19 @@ class Backends:
         With `default_port`, an instance without a port has that of its member's tag `port`, or else
         the default. That is not guessed for a declared instance if another one has a port.
         """
-        hosts = {each.host for each in instances}
+        hosts = [each.host for each in instances]
         looked_up = self._names.addresses(host for host in hosts if not is_reachable_ip(host))
         has_ports = any(each.service.port for each in instances)
         found = []
-        for each in instances:
-            ip, port = looked_up.get(each.host, each.host), each.service.port
-            is_declared = each.service in each.member.services
-            if default_port and not port and not (is_declared and has_ports):
+        for each, host in zip(instances, hosts, strict=True):
+            ip, port = looked_up.get(host, host), each.service.port
+            if default_port and not port and not (has_ports and _is_declared(each)):
                 text = each.member.tags.get("port", str(default_port))
                 port = int(text) if is_port(text) else 0
             if ip and port:
                 found.append(Backend(each, ip, port, each.weight))
             else:
-                why = f"{each.host!r} does not resolve" if port else "it has no port"
+                why = f"{host!r} does not resolve" if port else "it has no port"
                 self.left_out.add(f"{each.service.id!r} on {each.member.name!r}: {why}")
         return _weighted(found)
 
@@ -67,12 +66,17 @@ class Backends:
         return self._names.refresh()
 
 
+def _is_declared(instance: Instance) -> bool:
+    return instance.service in instance.member.services
+
+
 def _weighted(backends: list[Backend]) -> list[Backend]:
     """Scale the weights. As in DNS, one with the weight 0 is used only if there is no other."""
     highest = max((each.weight for each in backends), default=0)
     if not highest:
         return [each._replace(weight=1) for each in backends]
-    scale = min(1.0, WEIGHT_MAX / highest)
-    return [
-        each._replace(weight=max(1, round(each.weight * scale))) for each in backends if each.weight
-    ]
+    used = [each for each in backends if each.weight]
+    if highest <= WEIGHT_MAX:
+        return used
+    scale = WEIGHT_MAX / highest
+    return [each._replace(weight=max(1, round(each.weight * scale))) for each in used]

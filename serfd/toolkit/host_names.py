@@ -3,6 +3,7 @@
 import socket
 import time
 from collections.abc import Callable, Iterable
+from functools import lru_cache
 from ipaddress import ip_address
 from threading import Lock, Thread
 from typing import Any
@@ -11,6 +12,8 @@ FIRST_LOOKUP_TIME_MAX = 1.0
 """Seconds that a rendering waits for names that it sees for the first time."""
 NAMES_MAX = 256
 """Host names of instances that one generated file looks up; further ones count as unknown."""
+JUDGED_MAX = 8192
+"""Addresses for which the result of `is_reachable_ip` is cached."""
 KEPT_FOR = 30.0
 """Seconds after which a name that has an address is looked up again."""
 
@@ -46,7 +49,8 @@ class HostNames:
 
     def addresses(self, names: Iterable[str]) -> dict[str, str]:
         """Return an IP address for each name, or an empty string. Blocks if a name is new."""
-        names = sorted(set(names))
+        if not (names := sorted(set(names))):
+            return {}
         with self._lock:
             room = NAMES_MAX - len(self._addresses)
             new = [name for name in names if name not in self._addresses][:room]
@@ -93,6 +97,7 @@ class HostNames:
             self._due[name] = self._now() + (KEPT_FOR if self._addresses[name] else 0.0)
 
 
+@lru_cache(JUDGED_MAX)
 def is_reachable_ip(text: str) -> bool:
     """Whether this is an IP address that a configuration file can name as a server."""
     try:

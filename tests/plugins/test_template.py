@@ -366,3 +366,19 @@ def test_an_instance_that_is_no_backend_is_a_problem_until_it_is_mended(serf_clu
     _ = agent.registry.register("b", {"name": "web", "port": 81})
     cluster.run(6)
     assert (target.read_text(), agent.problems()) == ("n1:a n1:b ", [])
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"id": "a\nb"}, {"address": "a\nb"}, {"tags": ("a\nb",)}, {"meta": {"a\nb": ""}},
+     {"meta": {"key": "a\nb"}}],
+)  # fmt: skip
+def test_each_text_of_an_instance_stays_in_its_line(render, fields):
+    service = Service(**{"id": "web", "name": "web", "port": 80, **fields})
+    text = render(
+        "{% for it in services.web %}{{ it.id }} {{ it.host }} {{ it.address }} "
+        "{{ it.tags | join }} {{ it.meta | join }} {{ it.meta.values() | join }}{% endfor %}",
+        replace(member("a", 7, {}), services=(service,)),
+    )
+    assert "a_b" in text
+    assert "\n" not in text
