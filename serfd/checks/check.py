@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import partial
+from functools import cached_property, partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
@@ -16,9 +16,9 @@ from serfd.checks.plan import import_grpc, parse_address, parse_grpc, parse_stat
 from serfd.checks.verdict import Finding, Health, one_line
 from serfd.config.checks import CheckSettings
 from serfd.http.exchange import tls_context
-from serfd.http.fetch import fetch
+from serfd.http.fetch import Request, fetch
 from serfd.http.response import Response
-from serfd.net.dial import Stream, TlsStream, connected
+from serfd.net.dial import AnyStream, connected
 from serfd.problems import Report
 from serfd.serf.patterns import matcher
 from serfd.subprocesses.command import argv_of
@@ -79,6 +79,8 @@ class Check:
         self._settings = settings
         self._timeout = timeout
         self._contexts = contexts
+        self._passing = parse_statuses(settings.statuses)
+        self._warning = parse_statuses(settings.warning_statuses)
         self._expected: Callable[[str], bool] | None = None
         if settings.expect:
             self._expected = matcher(settings.expect, whole=False)
@@ -87,15 +89,17 @@ class Check:
         """Run the check once; whatever goes wrong is a finding, after `timeout` at the latest."""
         unfinished: list[Response] = []
         running = Deferred.fromCoroutine(self._run(unfinished))
+        if not running.called:
+            _ = running.addTimeout(self._timeout, self._agent.reactor)
         try:
-            finding = await running.addTimeout(self._timeout, self._agent.reactor)
+            finding = await running
         except TimeoutError:
             if not unfinished:
                 return Finding(Health.CRITICAL, f"no answer within {self._timeout:g} s")
             finding = self._judge(unfinished[0])
         except (OSError, ValueError, ConnectError, CannotListenError) as error:
             return Finding(Health.CRITICAL, one_line(str(error)))
-        return finding._replace(note=one_line(finding.note))
+        return Finding(finding.health, one_line(finding.note))
 
     async def _run(self, unfinished: list[Response]) -> Finding:
         """Without `complete_body`, `unfinished` gets a response whose body outlasts the time."""
@@ -115,11 +119,15 @@ class Check:
             return Finding(Health.CRITICAL if result.status else Health.PASSING, output_of(result))
         return judge_command(await self._command(argv_of(settings.command)))
 
+    @cached_property
+    def _request(self) -> Request:
+        return request_of(self._settings)
+
     async def _http(self, unfinished: list[Response]) -> Finding:
         settings = self._settings
         response = await fetch(
             self._agent.reactor,
-            request_of(settings),
+            self._request,
             tls=self._tls,
             follow_redirects=settings.follow_redirects,
             without_body=None if settings.complete_body else unfinished.append,
@@ -127,11 +135,10 @@ class Check:
         return self._judge(response)
 
     def _judge(self, response: Response) -> Finding:
-        settings = self._settings
         note = f"{response.status} {response.reason}".strip()
-        if any(response.status in each for each in parse_statuses(settings.warning_statuses)):
+        if any(response.status in each for each in self._warning):
             return Finding(Health.WARNING, note)
-        if not any(response.status in each for each in parse_statuses(settings.statuses)):
+        if not any(response.status in each for each in self._passing):
             return Finding(Health.CRITICAL, note)
         if self._expected and not self._expected(response.body.decode("utf-8", "replace")):
             return Finding(Health.CRITICAL, f"{note}, but the body is not as expected")
@@ -145,7 +152,7 @@ class Check:
         async with await self._connection(server) as stream:
             return await ask(stream, self._settings.server_name or server, service)
 
-    async def _connection(self, server: str) -> AbstractAsyncContextManager[Stream | TlsStream]:
+    async def _connection(self, server: str) -> AbstractAsyncContextManager[AnyStream]:
         tls = await self._tls() if self._settings.tls else None
         host, port = parse_address("server", server)
         return connected(self._agent.reactor, host, port, tls, self._settings.server_name)

@@ -14,7 +14,7 @@ from h2.connection import H2Connection
 from h2.exceptions import H2Error
 
 from serfd.checks.verdict import Finding, Health
-from serfd.net.dial import Stream, TlsStream
+from serfd.net.dial import AnyStream, TlsStream
 
 RECEIVED_MAX = 32_768
 """Bytes that the server of a gRPC check may send."""
@@ -32,7 +32,7 @@ _CAUSES = {
 """By `grpc-status`: NOT_FOUND and UNIMPLEMENTED."""
 
 
-async def ask(stream: Stream | TlsStream, authority: str, service: str) -> Finding:
+async def ask(stream: AnyStream, authority: str, service: str) -> Finding:
     """Ask for the health of a service, or without one of the whole server. Raises OSError."""
     call = HealthCall("https" if isinstance(stream, TlsStream) else "http", authority, service)
     finding = None

@@ -68,5 +68,8 @@ class Verdict:
 
 def one_line(text: str) -> str:
     """Return the text without control characters, at most `NOTE_MAX` characters."""
-    text = "".join(c if is_printable(c) else " " for c in text[: NOTE_MAX + 1]).strip()
+    text = text[: NOTE_MAX + 1]
+    if not is_printable(text):
+        text = "".join(c if is_printable(c) else " " for c in text)
+    text = text.strip()
     return text if len(text) <= NOTE_MAX else text[: NOTE_MAX - 1] + "…"

@@ -6,10 +6,9 @@
 import re
 from base64 import b64encode
 from collections.abc import Mapping
+from copy import copy
 from typing import TYPE_CHECKING, NamedTuple, Self
 from urllib.parse import unquote, urlsplit
-
-import h11
 
 from serfd.http.response import Response, ResponseReader
 
@@ -72,6 +71,26 @@ def merged(*headers: Mapping[str, str]) -> dict[str, str]:
     return dict({name.lower(): (name, value) for name, value in pairs}.values())
 
 
+def _encoded(method: str, target: str, headers: Mapping[str, str], body: bytes) -> bytes:
+    """Return a request for a connection of its own. Raises ValueError."""
+    import h11  # not at the start of a daemon whose checks are of other kinds
+
+    own = {"Connection": "close"}
+    if body or method in ("POST", "PUT", "PATCH"):
+        own["Content-Length"] = str(len(body))
+    connection = h11.Connection(h11.CLIENT)
+    try:
+        lines = [
+            (name.encode(), value.strip(" \t").encode("latin-1"))
+            for name, value in merged(headers, own).items()
+        ]
+        head = h11.Request(method=method, target=target, headers=lines)
+        events = (head, h11.Data(body), h11.EndOfMessage())
+        return b"".join(connection.send(each) or b"" for each in events)
+    except (h11.LocalProtocolError, UnicodeError):  # their messages would show the header
+        raise ValueError("the method or a header is not valid in HTTP") from None
+
+
 class Exchange:
     """One request on a connection of its own."""
 
@@ -79,22 +98,16 @@ class Exchange:
         self, method: str, target: str, headers: Mapping[str, str], body: bytes, *, body_max: int
     ) -> None:
         """Read at most `body_max` bytes of the response's body. Raises ValueError."""
-        own = {"Connection": "close"}
-        if body or method in ("POST", "PUT", "PATCH"):
-            own["Content-Length"] = str(len(body))
-        connection = h11.Connection(h11.CLIENT)
-        try:
-            lines = [
-                (name.encode(), value.strip(" \t").encode("latin-1"))
-                for name, value in merged(headers, own).items()
-            ]
-            head = h11.Request(method=method, target=target, headers=lines)
-            events = (head, h11.Data(body), h11.EndOfMessage())
-            self.request = b"".join(connection.send(each) or b"" for each in events)
-            """The bytes to send."""
-        except (h11.LocalProtocolError, UnicodeError):  # their messages would show the header
-            raise ValueError("the method or a header is not valid in HTTP") from None
-        self._reader = ResponseReader(0 if method == "HEAD" else body_max)
+        self.request = _encoded(method, target, headers, body)
+        """The bytes to send."""
+        self._body_max = 0 if method == "HEAD" else body_max
+        self._reader = ResponseReader(self._body_max)
+
+    def repeated(self) -> Self:
+        """Return a new exchange with the same request, which is not encoded again."""
+        other = copy(self)
+        other._reader = ResponseReader(self._body_max)
+        return other
 
     @property
     def head(self) -> Response | None:

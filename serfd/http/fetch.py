@@ -1,8 +1,10 @@
 """HTTP requests on the reactor: with a thread each, a few hanging servers would delay all."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 from string import punctuation
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urljoin
 
 from twisted.internet.defer import CancelledError
@@ -20,18 +22,23 @@ REDIRECTS_MAX = 10
 """Redirects that one request follows."""
 
 
-class Request(NamedTuple):
+@dataclass(frozen=True)
+class Request:
     """What to send where."""
 
     url: Url
     method: str = "GET"
-    headers: Mapping[str, str] = {}
+    headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""
     server_name: str = ""
     """The name that the server's certificate must have; empty: the URL's host."""
 
     def exchange(self) -> Exchange:
-        """Raise ValueError if the method or a header is invalid."""
+        """Return a new exchange. Raises ValueError if the method or a header is invalid."""
+        return self._unsent.repeated()
+
+    @cached_property
+    def _unsent(self) -> Exchange:
         headers = merged(self.url.headers, self.headers)
         return Exchange(self.method, self.url.target, headers, self.body, body_max=BODY_MAX)
 
@@ -45,12 +52,12 @@ class Request(NamedTuple):
         except ValueError:
             raise BadResponse(f"status {response.status} with an invalid Location") from None
         if url.origin == self.url.origin:
-            request = self._replace(url=self.url._replace(target=url.target))
+            request = replace(self, url=self.url._replace(target=url.target))
         else:  # headers may be secrets of the first server
             name = self.server_name if url.host == self.url.host else ""
-            request = self._replace(url=url, headers={}, server_name=name)
+            request = replace(self, url=url, headers={}, server_name=name)
         if response.status < 307 and self.method != "HEAD":
-            return request._replace(method="GET", body=b"")
+            return replace(request, method="GET", body=b"")
         return request
 
 

@@ -6,7 +6,7 @@ in memory.
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, DeferredQueue
@@ -14,7 +14,9 @@ from twisted.internet.error import ConnectError
 from twisted.internet.protocol import ClientCreator, Protocol, connectionDone
 from twisted.python.failure import Failure
 
+from serfd.net.reactor import MonotonicReactor
 from serfd.net.resolve import resolve
+from serfd.net.socket_stream import SocketStream
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -55,10 +57,13 @@ class Stream(Protocol):
         self._received.put(b"")
 
 
-class TlsStream:
-    """TLS over a `Stream`. Its methods raise ssl.SSLError, an OSError."""
+PlainStream: TypeAlias = Stream | SocketStream
 
-    def __init__(self, stream: Stream, context: "SSLContext", server_name: str) -> None:
+
+class TlsStream:
+    """TLS over a `PlainStream`. Its methods raise ssl.SSLError, an OSError."""
+
+    def __init__(self, stream: PlainStream, context: "SSLContext", server_name: str) -> None:
         import ssl  # takes 4 MB
 
         self._stream = stream
@@ -95,10 +100,13 @@ class TlsStream:
             self._incoming.write(data)
 
 
+AnyStream: TypeAlias = PlainStream | TlsStream
+
+
 @asynccontextmanager
 async def connected(
     reactor: Any, host: str, port: int, tls: "SSLContext | None", server_name: str = ""
-) -> AsyncIterator[Stream | TlsStream]:
+) -> AsyncIterator[AnyStream]:
     """Provide a connection, and close it afterwards. Raises OSError, and what `dial` raises.
 
     With `tls`, the server's certificate must have `server_name`, by default `host`.
@@ -112,23 +120,23 @@ async def connected(
             yield encrypted
 
 
-async def dial(reactor: Any, host: str, port: int) -> Stream:
+async def dial(reactor: Any, host: str, port: int) -> PlainStream:
     """Connect to the first address of `host` that accepts, IPv4 first. Cancel to limit the time.
 
     Raises Twisted's ConnectError, or ValueError if the name has no address.
     """
-    untried = [host]
-    if not (isIPAddress(host) or isIPv6Address(host)):
-        found = await resolve(reactor, host, default_port=port)
-        untried = sorted((each.host for each in found), key=lambda ip: ":" in ip)
-    outcomes: DeferredQueue[Stream | None] = DeferredQueue()
-    attempts: list[Deferred[None]] = []
+    if isIPAddress(host) or isIPv6Address(host):
+        return await _connect(reactor, host, port)
+    found = await resolve(reactor, host, default_port=port)
+    untried = sorted((each.host for each in found), key=lambda ip: ":" in ip)
+    outcomes: DeferredQueue[PlainStream | None] = DeferredQueue()
+    attempts: list[Deferred[Any]] = []
     failures: list[ConnectError] = []
     try:
         while untried or len(failures) < len(attempts):
             if untried:
-                attempt = ClientCreator(reactor, Stream).connectTCP(untried.pop(0), port, None)
-                attempts.append(attempt.addBoth(outcomes.put))
+                connecting = Deferred.fromCoroutine(_connect(reactor, untried.pop(0), port))
+                attempts.append(connecting.addBoth(outcomes.put))
             arrival = outcomes.get()
             if untried:
                 _ = arrival.addTimeout(ATTEMPT_DELAY, reactor, lambda *_: None)
@@ -143,3 +151,11 @@ async def dial(reactor: Any, host: str, port: int) -> Stream:
     finally:
         for attempt in attempts:
             attempt.cancel()
+
+
+async def _connect(reactor: Any, ip: str, port: int) -> PlainStream:
+    if isinstance(reactor, MonotonicReactor):
+        return await SocketStream.connect(reactor, ip, port)
+    # An application's reactor, or one on virtual time, decides itself how connections are made.
+    stream: Stream = await ClientCreator(reactor, Stream).connectTCP(ip, port, None)
+    return stream

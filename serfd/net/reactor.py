@@ -126,6 +126,8 @@ class MonotonicReactor(EPollReactor):
         """
         if not self._takes_shortcuts:
             return super().timeout()
+        if self._to_write:  # added while the others were writing
+            return 0.0
         if self._newTimedCalls:
             self._insertNewDelayedCalls()
         pending = self._pendingTimedCalls

@@ -148,6 +148,21 @@ def site():
             served.shutdown()
 
 
+def test_each_run_of_a_check_reads_its_own_answer():
+    reactor = MemoryReactorClock()
+    check = Check(Machine(reactor), CheckSettings(http="http://127.0.0.1/health"), 1, {})
+    found: list[Finding] = []
+    for answer in (OK, b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"):
+        _ = Deferred.fromCoroutine(check.run()).addBoth(found.append)
+        stream, transport = reactor.tcpClients.pop()[2].buildProtocol(None), StringTransport()
+        transport.dataBuffer = b""
+        stream.makeConnection(transport)
+        reactor.advance(0)
+        assert transport.value().startswith(b"GET /health ")
+        stream.dataReceived(answer)
+    assert found == [(PASSING, "200 OK"), (CRITICAL, "503 Busy")]
+
+
 def test_a_check_chooses_its_request_and_the_statuses_that_pass(run):
     with site() as (url, requests):
         sent = {"method": "POST", "headers": {"host": "shop"}, "body": "ü"}

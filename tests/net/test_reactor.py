@@ -132,3 +132,11 @@ def test_an_error_in_an_iteration_does_not_end_the_main_loop(reactor, monkeypatc
     reactor.report_iterations(Listener())
     reactor.run(installSignalHandlers=False)
     assert errors == ["Unexpected error in main loop"]
+
+
+def test_a_transport_that_has_yet_to_write_keeps_the_reactor_from_waiting(reactor, connected):
+    transport, _ = connected
+    transport.write(b"a")
+    assert reactor.timeout() == 0
+    reactor.runUntilCurrent()
+    assert reactor.timeout() is None
