@@ -15,13 +15,14 @@ from msgspec import Struct, structs
 from serfd.config.load import OWN_TABLES
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.checking import Definition, hook_options
+from serfd.host.installed_packages import may_have_entry_points
 from serfd.host.plugin_modules import Source, offer_to_workers
 from serfd.host.specs import HOOKS
 from serfd.text import nearest
 from serfd.user_files import is_litter, why_unreadable
 
 if TYPE_CHECKING:
-    from importlib.metadata import EntryPoint, EntryPoints
+    from importlib.metadata import EntryPoint
 
 ENTRY_POINTS = "serfd.plugins"
 """The entry point group in which installed packages offer plugins."""
@@ -86,7 +87,8 @@ class PluginFile(Struct, frozen=True):
         if not self.is_bundled:
             offer_to_workers(self.module_name, source)
         what = f"plugin {self.name!r} cannot be imported"
-        run_plugin_code(lambda: source.exec_module(module), what, self.path)
+        run = source.exec_cached if self.is_bundled else source.exec_module
+        run_plugin_code(lambda: run(module), what, self.path)
         return _definition(module, str(self.path)), module
 
 
@@ -147,7 +149,7 @@ class Places:
         for folder in self._folders:
             if (path := _in_folder(folder, file)) is not None:
                 return _read(name, path, "plugin_dirs")
-        installed = _entry_points().select(name=file)
+        installed = [each for each in _entry_points() if each.name == file]
         if len(installed) > 1:
             both = " and ".join(sorted(InstalledPlugin(name, each).source for each in installed))
             raise ConfigError(f"plugin {file!r} is offered twice: by {both}")
@@ -187,10 +189,12 @@ def _check_directory(path: str) -> None:
         raise ConfigError(problem)
 
 
-def _entry_points() -> "EntryPoints":
-    from importlib.metadata import entry_points  # takes as long as all of serfd.gossip
+def _entry_points() -> "Sequence[EntryPoint]":
+    if not may_have_entry_points(ENTRY_POINTS):
+        return ()
+    from importlib.metadata import entry_points
 
-    return entry_points(group=ENTRY_POINTS)
+    return list(entry_points(group=ENTRY_POINTS))
 
 
 def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:

@@ -7,7 +7,7 @@ a worker gets a pickled copy of `sys.path` first, and an entry of that list brin
 
 import sys
 from collections.abc import Sequence
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, SourceFileLoader
 from types import ModuleType
 from typing import NamedTuple
 
@@ -25,10 +25,18 @@ class Source(NamedTuple):
 
     def exec_module(self, module: ModuleType) -> None:
         """Run the content that was read, even if the file is being replaced."""
+        self._locate(module)
+        exec(compile(self.content, self.file, "exec"), module.__dict__)
+
+    def exec_cached(self, module: ModuleType) -> None:
+        """Run the file as an import does, from cached bytecode: for files that nobody edits."""
+        self._locate(module)
+        SourceFileLoader(module.__name__, self.file).exec_module(module)
+
+    def _locate(self, module: ModuleType) -> None:
         module.__file__ = self.file
         if self.folder:
             module.__package__, module.__path__ = module.__name__, [self.folder]
-        exec(compile(self.content, self.file, "exec"), module.__dict__)
 
 
 _sources: dict[str, Source] = {}
