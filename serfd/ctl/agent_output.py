@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from serfd.ctl.output import address_text, columns, json_text, member_name
-from serfd.ctl.service_output import maintenance_of, service_rows, services_of
+from serfd.ctl.service_output import is_unwell, maintenance_of, service_rows, services_of
 from serfd.text import escape_line
 
 TYPE_CHECKING = False
@@ -116,9 +116,10 @@ def problem_rows(findings: Sequence[Mapping[str, Any]]) -> list[tuple[str, str]]
     return rows
 
 
-def status_text(status: Mapping[str, Any]) -> str:
+def status_text(status: Mapping[str, Any], *, at_terminal: bool = False) -> str:
     """Format the agent's state for one screen."""
-    rows = status_rows(status) + service_rows(status) + problem_rows(status.get("findings", ()))
+    rows = status_rows(status, at_terminal=at_terminal)
+    rows += service_rows(status) + problem_rows(status.get("findings", ()))
     failed = status["failed"]
     for member in failed[:FAILED_SHOWN]:
         rows.append(("Failed:", f"{escape_line(member['name'])} at {member['addr']}"))
@@ -127,12 +128,15 @@ def status_text(status: Mapping[str, Any]) -> str:
     return columns(rows)
 
 
-def status_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
+def status_rows(status: Mapping[str, Any], *, at_terminal: bool) -> list[tuple[str, str]]:
     """Return the agent's state as headings and values, without the failed members."""
     counts = ", ".join([f"{count} {name}" for name, count in status["members"].items() if count])
     queues = ", ".join([f"{count} {name}" for name, count in status["queues"].items()])
     warnings = len(status.get("findings", ()))
     fine = f"working, with {warnings} warning(s)" if warnings else "healthy"
+    # Scripts compare this line, so only people get the addition.
+    if at_terminal and (status["failed"] or any(map(is_unwell, status["services"].values()))):
+        fine += " (this node only; see serfctl status -all)"
     rows = [
         ("Agent:", f"{escape_line(status['node'])} at {status['addr']}"),
         ("State:", escape_line("; ".join(status["problems"])) or fine),

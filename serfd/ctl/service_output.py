@@ -70,6 +70,11 @@ def unwell_instances(instances: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     return {each["Node"]: f"{each['ID']}:{each['Health']}" for each in unwell}
 
 
+def is_unwell(service: Mapping[str, Any]) -> bool:
+    """Whether a service of `services_of` has an instance that does not pass."""
+    return any(service[health] for health in _HEALTHS[1:])
+
+
 def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return the rows about maintenance, and one for each service, the least healthy first."""
     maintenance = status["maintenance"]
@@ -110,6 +115,8 @@ def _withdrawal_text(withdrawal: Mapping[str, Any]) -> str:
     where = f"{what} on this node" if what else "this node"
     if returned := withdrawal.get("returned"):
         where += f", except {', '.join(returned)}"
+    if by := withdrawal.get("by"):
+        where += f", by {by}"
     if withdrawal.get("is_ending"):
         where += ", until the checks pass"
     return f"{where}: {withdrawal['reason'] or 'no reason given'}"

@@ -1,10 +1,12 @@
-"""What serfctl prints only at a terminal, not into a pipe: headings and colours."""
+"""What serfctl prints only at a terminal, not into a pipe: headings, health and colours."""
 
 from __future__ import annotations
 
 import os
 
-from serfd.ctl.output import columns, member_rows
+from serfd.ctl.output import columns, member_name, member_rows
+from serfd.ctl.service_output import unwell_instances
+from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -12,6 +14,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 _HEADINGS = ("NAME", "ADDRESS", "STATUS", "TAGS", "PROTOCOL", "RANGE")
+_SERVICES_TAG = "svc~"
+_RESERVED_TAGS = (_SERVICES_TAG, "deploy~")
+"""How the tags begin that serfd sets for its own use."""
 _BOLD, _PLAIN = "\x1b[1m", "\x1b[0m"
 _COLOURS = {
     "alive": "\x1b[32m", "leaving": "\x1b[33m", "left": "\x1b[2m", "failed": "\x1b[31m",
@@ -24,10 +29,59 @@ def wants_colour() -> bool:
     return not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
-def members_screen(members: Sequence[Mapping[str, Any]], *, detailed: bool, coloured: bool) -> str:
-    """Format as `members_text` or `detailed_text`, below a heading."""
-    heading = _HEADINGS[: 6 if detailed else 4]
-    return table([heading, *member_rows(members, detailed=detailed)], coloured=coloured)
+def has_services(members: Sequence[Mapping[str, Any]]) -> bool:
+    """Whether any member announces services, whose health the agent must be asked for."""
+    return any(_SERVICES_TAG in (member.get("Tags") or {}) for member in members)
+
+
+def with_health(
+    members: Sequence[Mapping[str, Any]], instances: Sequence[Mapping[str, Any]]
+) -> list[dict[str, Any]]:
+    """Return the members with the health of their worst instance instead of reserved tags."""
+    worst, found = unwell_instances(instances), []
+    for member in members:
+        tags = member.get("Tags") or {}
+        shown = {key: it for key, it in tags.items() if not key.startswith(_RESERVED_TAGS)}
+        # All instances of a failed member are critical, which says nothing new.
+        health = worst.get(member_name(member), "") if member["Status"] == "alive" else ""
+        found.append({**member, "Tags": shown, "WorstInstance": health})
+    return found
+
+
+def health_of(member: Mapping[str, Any]) -> str:
+    """Return a member's health or, if that is worse, its worst instance's: `web:critical`."""
+    own: str = (member.get("Tags") or {}).get("health", "")
+    worst: str = member.get("WorstInstance", "")
+    if own in ("", "passing") or (own == "warning" and worst.endswith((":critical", ":maint"))):
+        return worst or own
+    return own
+
+
+def members_screen(
+    members: Sequence[Mapping[str, Any]], instances: Sequence[Mapping[str, Any]] = (),
+    *, detailed: bool, coloured: bool,
+) -> str:  # fmt: skip
+    """Format as `members_text` or `detailed_text`, below a heading.
+
+    If any member has a health, a column shows it. Only `detailed` shows the reserved tags.
+    """
+    listed = sorted(with_health(members, instances), key=member_name)
+    rows = [
+        _HEADINGS[: 6 if detailed else 4],
+        *member_rows(members if detailed else listed, detailed=detailed),
+    ]
+    offering = {each["Node"] for each in instances}
+
+    def shown_health(member: Mapping[str, Any]) -> str:
+        if member["Status"] != "alive":  # its tags tell how it was, not how it is
+            return ""
+        return health_of(member) or ("passing" if member_name(member) in offering else "")
+
+    healths = [escape_line(shown_health(each)) for each in listed]
+    if any(healths):
+        column = ["HEALTH", *(each or "-" for each in healths)]
+        rows = [(*row[:3], cell, *row[3:]) for row, cell in zip(rows, column, strict=True)]
+    return table(rows, coloured=coloured)
 
 
 def table(rows: Sequence[tuple[str, ...]], *, coloured: bool, width: int | None = None) -> str:

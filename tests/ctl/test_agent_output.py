@@ -55,6 +55,20 @@ def test_a_status_lists_the_problems(stats, members, problems):
     assert ("healthy" in agent_output.status_text(status)) is not bool(problems)
 
 
+@pytest.mark.parametrize(
+    ("health", "at_terminal", "state"),
+    [
+        ("critical", True, "healthy (this node only; see serfctl status -all)"),
+        ("passing", True, "healthy"),
+        ("critical", False, "healthy"),
+    ],
+)
+def test_people_are_told_when_healthy_means_only_this_node(health, at_terminal, state):
+    instances = [{"Node": "n2", "ID": "web", "Name": "web", "Health": health}]
+    status = agent_output.status_of(stats(), [HERE, THERE], {}, instances)
+    assert f"State:         {state}\n" in agent_output.status_text(status, at_terminal=at_terminal)
+
+
 def test_a_status_fits_on_a_screen():
     status = agent_output.status_of(
         stats(encrypted="true", intent_queue="1", query_queue="3"), [THERE, HERE, *FAILED]

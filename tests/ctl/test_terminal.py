@@ -35,6 +35,29 @@ def test_a_terminal_gets_a_heading_and_the_same_lines_as_a_pipe(detailed):
     ]
 
 
+def test_a_terminal_gets_the_health_instead_of_the_reserved_tags():
+    own = {"svc~": "1abc", "deploy~web": "no-instance"}
+    members = [
+        member_map("a", Tags={"health": "passing", **own}),
+        member_map("b", Tags={"role": "web", **own}),
+        member_map("c", Tags={"health": "maint", **own}),
+        member_map("d", Tags={"health": "passing", **own}, Status="failed"),
+        member_map("e", Tags={"health": "warning", **own}),
+    ]
+    healths = {"a": "critical", "b": "passing", "c": "maint", "d": "critical", "e": "critical"}
+    instances = [{"Node": node, "ID": "web", "Health": it} for node, it in healths.items()]
+    screen = ctl_terminal.members_screen(members, instances, detailed=False, coloured=False)
+    assert [line.split()[3:] for line in screen.splitlines()] == [
+        ["HEALTH", "TAGS"],
+        ["web:critical", "health=passing"],
+        ["passing", "role=web"],
+        ["maint", "health=maint"],
+        ["-", "health=passing"],
+        ["web:critical", "health=warning"],
+    ]
+    assert "svc~=1abc" in ctl_terminal.members_screen(members, detailed=True, coloured=False)
+
+
 def test_statuses_are_coloured_and_the_columns_stay_aligned():
     plain = ctl_terminal.members_screen(MEMBERS, detailed=False, coloured=False)
     coloured = ctl_terminal.members_screen(MEMBERS, detailed=False, coloured=True)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from serfd.ctl.agent_output import (
     info_json,
     info_text,
@@ -85,7 +87,7 @@ def status(given: Parsed) -> str:
 
     def write(answers: tuple[Any, ...]) -> str:
         found.update(status_of(*answers))
-        return json_text(found) if as_json else status_text(found)
+        return json_text(found) if as_json else status_text(found, at_terminal=sys.stdout.isatty())
 
     say(render(write, (stats, members, report, instances)))
     if found["problems"]:

@@ -25,7 +25,9 @@ from serfd.text import escape_line, nearest
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from typing import Any
 
+    from serfd.client.connection import Connection
     from serfd.options import Parsed
 
 _LOST_GOSSIP = (
@@ -59,19 +61,22 @@ def members(given: Parsed) -> str:
         return watch(given)
     # A long list consists of many objects, none of them garbage, and this process soon ends.
     gc.disable()
+    detailed = given.flag("detailed")
     with connect(given) as client:
         found = client.members_filtered(tags=tags, **filters)
+        if sys.stdout.isatty() and not as_json:
+            return render(lambda found: _screen(client, found, detailed=detailed), found)
     if as_json:
         return render(members_json, found)
-    detailed = given.flag("detailed")
-    if sys.stdout.isatty():
-        from serfd.ctl.terminal import members_screen, wants_colour
-
-        coloured = wants_colour()
-        return render(
-            lambda found: members_screen(found, detailed=detailed, coloured=coloured), found
-        )
     return render(detailed_text if detailed else members_text, found)
+
+
+def _screen(client: Connection, found: Sequence[Mapping[str, Any]], *, detailed: bool) -> str:
+    from serfd.ctl.service_output import instances_of
+    from serfd.ctl.terminal import has_services, members_screen, wants_colour
+
+    instances = instances_of(client, client.stats()) if has_services(found) else ()
+    return members_screen(found, instances, detailed=detailed, coloured=wants_colour())
 
 
 def join(given: Parsed) -> str:

@@ -23,8 +23,8 @@ from serfd.ctl.agent_output import report_of, status_of, status_rows
 from serfd.ctl.commands.live import ended, stop_streams
 from serfd.ctl.invocation import Failure, connect, render, say
 from serfd.ctl.output import change_text, columns, member_name, member_rows
-from serfd.ctl.service_output import instances_of, service_rows, unwell_instances
-from serfd.ctl.terminal import table, wants_colour
+from serfd.ctl.service_output import instances_of, service_rows
+from serfd.ctl.terminal import health_of, table, wants_colour, with_health
 from serfd.text import escape_line
 
 TYPE_CHECKING = False
@@ -52,7 +52,6 @@ PROBLEM_LINES = 3
 """Lines for the cause of one problem."""
 
 _HEADINGS = ("ADDRESS", "STATUS", "HEALTH", "TAGS")
-_SERVICES_TAG = "svc~"
 _PROBLEM_HEADINGS = {"error": "Error:", "warning": "Warning:"}
 _LINE_KEYS = {b"\x1b[A": -1, b"\x1bOA": -1, b"k": -1, b"\x1b[B": 1, b"\x1bOB": 1, b"j": 1}
 _PAGE_KEYS = {b"\x1b[5~": -1, b"b": -1, b"\x1b[6~": 1, b" ": 1}
@@ -238,30 +237,17 @@ def _owner_rows(found: Mapping[str, Any]) -> list[tuple[str, str]]:
 def _listed(
     members: Sequence[Mapping[str, Any]], instances: Sequence[Mapping[str, Any]]
 ) -> list[dict[str, Any]]:
-    """Return the members in order, with their worst instance instead of the tag of services."""
-    unwell, found = unwell_instances(instances), []
-    for member in members:
-        tags = {k: v for k, v in (member.get("Tags") or {}).items() if k != _SERVICES_TAG}
-        # All instances of a failed member are critical, which says nothing new.
-        worst = unwell.get(member_name(member), "") if member["Status"] == "alive" else ""
-        found.append({**member, "Tags": tags, "WorstInstance": worst})
-    return sorted(found, key=urgency)
+    """Return the members in order, as `with_health` prepares them."""
+    return sorted(with_health(members, instances), key=urgency)
 
 
 def urgency(member: Mapping[str, Any]) -> tuple[int, str]:
     """A sort key: members with problems first, those that have left last; then by name."""
     ranks = {"failed": 0, "leaving": 1, "alive": 3, "left": 4}
     rank = ranks.get(member["Status"], 0)
-    if rank == 3 and _health(member) not in ("", "passing"):
+    if rank == 3 and health_of(member) not in ("", "passing"):
         rank = 2
     return rank, member_name(member)
-
-
-def _health(member: Mapping[str, Any]) -> str:
-    health: str = (member.get("Tags") or {}).get("health", "")
-    if health in ("", "passing"):
-        return member.get("WorstInstance") or health
-    return health
 
 
 def _state(
@@ -272,7 +258,7 @@ def _state(
 ) -> list[tuple[str, str]]:
     """Return the rows of `serfctl status`, and figures that change all the time."""
     status = status_of(stats, members, report, instances)
-    rows, serf = status_rows(status), stats["serf"]
+    rows, serf = status_rows(status, at_terminal=True), stats["serf"]
     problems = [
         (_PROBLEM_HEADINGS[each["severity"]], escape_line(each["cause"]))
         for each in status.get("findings", ())
@@ -335,7 +321,7 @@ def page(
     for member in shown:
         ((name, address, status, tags),) = member_rows([member])
         name = name if len(name) <= width // 3 else name[: width // 3 - 1] + "…"
-        rows.append((name, address, status, escape_line(_health(member)), tags))
+        rows.append((name, address, status, escape_line(health_of(member)), tags))
     lines += table(rows, coloured=coloured, width=width).splitlines()
     lines.append("CHANGES  (q quits, arrows and Page Down scroll the members)"[:width])
     places = max(0, height - len(lines))
