@@ -11,12 +11,14 @@ from twisted.internet.defer import Deferred, gatherResults, succeed
 
 from serfd import __version__
 from serfd.agent import asking
+from serfd.agent.drain import order_messages
 from serfd.agent.drain.topic import DRAINS
 from serfd.agent.history import History
 from serfd.agent.overview.overview import Overview
 from serfd.agent.running_node import NodeDriver, RunningNode
 from serfd.agent.services.check_output import CHECK_OUTPUT, output_of
 from serfd.agent.services.registry import Registry
+from serfd.agent.surveys import LongTopic
 from serfd.agent.view.watches import Watches
 from serfd.config.settings import Config
 from serfd.effects import Address
@@ -36,7 +38,9 @@ from serfd.telemetry.process_figures import runtime_stats
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.agent.drain.drains import Drains
+    from serfd.agent.drain.orders import Orders
     from serfd.agent.drain.readers import Readers
+    from serfd.agent.drain.values import DrainState, ShowProgress
     from serfd.agent.resources.resources import Resources
     from serfd.agent.view.service_changes import ServiceChanges
     from serfd.gossip.examiner import Listener, TestPing
@@ -141,6 +145,12 @@ class Agent(RunningNode):
         self.registry.follow_drained(lambda it: self.resources.set_drained(is_drained=it))
         asking.answer(self, DRAINS, lambda *question: self.drains.reply(*question))
         asking.answer(self, CHECK_OUTPUT, lambda _, id_: output_of(self.registry, id_, self.tags))
+        self.allows_remote_maint = config.remote_maint
+        """The setting `remote_maint`, which a reload changes."""
+        self.maintenance_topic = LongTopic(
+            self, order_messages.TOPIC, order_messages.Ask, order_messages.Reply,
+            lambda *question: self.orders.reply(*question),
+        )  # fmt: skip
 
     @cached_property
     def drains(self) -> "Drains":
@@ -149,6 +159,21 @@ class Agent(RunningNode):
         from serfd.agent.drain.drains import Drains
 
         return Drains(DrainContext(self, self.registry, self))
+
+    @cached_property
+    def orders(self) -> "Orders":
+        """Changes this node's maintenance for operators on other members."""
+        from serfd.agent.drain.orders import Orders
+
+        return Orders(self)
+
+    def change_maintenance(
+        self, member: str, order: order_messages.MaintenanceOrder, progress: "ShowProgress | None"
+    ) -> "Deferred[DrainState]":
+        """See `ClusterAgent.change_maintenance`."""
+        from serfd.agent.drain.remote import give_order
+
+        return give_order(self, member, order, progress)
 
     @cached_property
     def readers(self) -> "Readers":

@@ -10,6 +10,7 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
 from serfd.agent.answers import Answers, Wait, as_deferred
+from serfd.agent.drain.order_messages import MaintenanceOrder
 from serfd.agent.overview.values import ClusterStatus
 from serfd.agent.services.registry import Registry
 from serfd.agent.view.catalog import Catalog, ServiceRule
@@ -213,6 +214,30 @@ class ClusterAgent(ClusterView):
         return self._agent.drains.undrain(
             instance, healthy_for=healthy_for, timeout=timeout, delay=delay, progress=progress
         )
+
+    def change_maintenance(
+        self, member: str, instance: str = "", *, enable: bool, wait: bool = True, reason: str = "",
+        by: str = "", keep: int = 1, force: bool = False, until_restart: bool = False,
+        timeout: float = 60.0, delay: float | None = None,
+        progress: "Callable[[DrainState], object] | None" = None,
+    ) -> "Deferred[DrainState]":  # fmt: skip
+        """Let any member `drain`, or without `enable` `undrain`: `serfctl maint -node`.
+
+        Another member obeys only if it has `remote_maint = true`. Without `wait`, its maintenance
+        begins or ends at once, whatever peers and checks say. `by` names who asks, for the member's
+        history and for `cluster_status`. `delay` is by default 2 s for a drain and 0 for a return.
+
+        Fails as `drain` and `undrain` do, and with CommandError for any other refusal, also of an
+        unknown `instance`. Cancelling ends the member's wait. Raises ValueError if the texts
+        together have more than about 900 bytes.
+        """
+        if delay is None:
+            delay = 2.0 if enable else 0.0
+        order = MaintenanceOrder(
+            enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep,
+            force=force, until_restart=until_restart, timeout=timeout, delay=delay,
+        )  # fmt: skip
+        return self._agent.change_maintenance(member, order, progress)
 
     def join(self, addresses: str | Sequence[str], *, replay: bool = False) -> "Deferred[int]":
         """Join a cluster through any of `addresses`; return the number that answered."""

@@ -386,6 +386,9 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     tags: dict[str, str] = field(default_factory=dict)
     """What this node announces about itself."""
 
+    remote_maint: bool = False
+    """Whether other members may begin and end this node's maintenance: `serfctl maint -node`."""
+
     serve_when_all_fail: bool = False
     """If all instances of a service fail their checks, this node's readers serve them anyway."""
 

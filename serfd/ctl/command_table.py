@@ -256,12 +256,14 @@ COMMANDS = {
             "Withdraws a service or the node for maintenance",
             about="With state_dir, maintenance outlasts a restart. With -wait, -enable returns\n"
             "when all readers have withdrawn the instance, and -disable when its checks pass and\n"
-            "they have it again. After -timeout the exit status is 1; the change still holds.",
+            "they have it again. After -timeout the exit status is 1; the change still holds.\n"
+            "With -node, that member does all this, if it has remote_maint = true.",
             example="serfctl maint -enable -wait -service web -reason upgrade",
             options=(
                 Option("enable", help="begin maintenance", flag=True),
                 Option("disable", help="end maintenance", flag=True),
                 Option("service", "NAME", "an instance's id or a service; default: the node"),
+                Option("node", "NAME", "the member to change; default: the agent's own node"),
                 Option("reason", "TEXT", "why, for the log"),
                 Option("wait", help="wait until the readers have applied the change", flag=True),
                 Option("timeout", "DURATION", "wait this long for them", default="1m"),
@@ -284,7 +286,8 @@ COMMANDS = {
             "members.members",
             "Lists the members of the cluster",
             about="Patterns are regular expressions that match the whole value. At a terminal the\n"
-            "list has a heading, and colours unless NO_COLOR is set; in a pipe it has neither.",
+            "list has a heading, a column for health, and colours unless NO_COLOR is set, and\n"
+            "only -detailed shows serfd's own tags. In a pipe it is as Serf prints it.",
             example="serfctl members -status 'alive|leaving' -tag role=web",
             options=(
                 Option("detailed", help="show protocol versions (text only)", flag=True),
@@ -521,8 +524,8 @@ TASKS = {
     "Set up": (AGENT_ITSELF, "init", "keygen", "token", "plugin", "completion"),
     "See the cluster": ("members", "services", "owner", "top", "inventory", "rtt"),
     "Find a fault": ("status", "doctor", "history", "monitor", "plugins", "info", "reachability"),
-    "Change this node": ("reload", "tags", "maint", "join", "leave"),
-    "Act on the cluster": ("run", "event", "query", "keys", "force-leave"),
+    "Change this node": ("reload", "tags", "join", "leave"),
+    "Act on the cluster": ("maint", "run", "event", "query", "keys", "force-leave"),
 }
 """The commands by what they are for; the help lists any others last."""
 

@@ -39,6 +39,11 @@ def exposed(config: Config, files: Sequence[str], *, rpc_host: str | None) -> It
     ):
         if file and _is_readable_for_everybody(file):
             yield _readable(file, key)
+    if config.remote_maint and not (config.encrypt_key or config.keyring_file):
+        yield (
+            "remote_maint is on without a key: everybody who reaches the gossip port can withdraw "
+            "this node's services; set encrypt_key"
+        )
     is_guarded = config.rpc_auth or config.rpc_tls.client_authority
     if rpc_host is not None and not is_guarded and not ipaddress.ip_address(rpc_host).is_loopback:
         yield (

@@ -390,6 +390,7 @@ class Service:
             return _ENDING
         self._config = config
         logs.set_level(config.log_level)
+        self._daemon.agent.allows_remote_maint = config.remote_maint
         await use_keys()
         self._warn()
         switches_tls = (self._tls is None) != (tls is None)

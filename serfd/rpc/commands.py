@@ -17,6 +17,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent, PluginStats
+from serfd.agent.drain.order_messages import MaintenanceOrder
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.selection import Selection
@@ -400,6 +401,21 @@ def undrain(session: Session, instance: str, timeout_ns: int, delay_ns: int) -> 
     )  # fmt: skip
 
 
+def member_maintenance(
+    session: Session, member: str, instance: str, enable: bool, wait: bool, reason: str, by: str,  # noqa: FBT001 -- a row's fields
+    keep: int, force: bool, until_restart: bool, timeout_ns: int, delay_ns: int,  # noqa: FBT001
+) -> None:  # fmt: skip
+    """Let any member begin or end maintenance; records as for `drain`."""
+    from serfd.rpc.drain_commands import stream_wait
+
+    order = MaintenanceOrder(
+        enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep, force=force,
+        until_restart=until_restart, timeout=timeout_ns / 1e9, delay=delay_ns / 1e9,
+    )  # fmt: skip
+    records = session.records.open_wait(session.seq)
+    stream_wait(records, partial(session.agent.change_maintenance, member, order))
+
+
 async def resources(session: Session) -> Body:
     """List the resources of the whole cluster."""
     found = await session.agent.resources.survey()
@@ -524,6 +540,22 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
         ),
     ),
     "undrain": RpcCommand(undrain, (("ID", string), ("Timeout", I64), ("Delay", I64))),
+    "member-maintenance": RpcCommand(
+        member_maintenance,
+        (
+            ("Node", string),
+            ("ID", string),
+            ("Enable", boolean),
+            ("Wait", boolean),
+            ("Reason", string),
+            ("By", string),
+            ("Keep", I32),
+            ("Force", boolean),
+            ("UntilRestart", boolean),
+            ("Timeout", I64),
+            ("Delay", I64),
+        ),
+    ),
     "resources": RpcCommand(resources),
     "move-resource": RpcCommand(
         move_resource, (("Name", string), ("To", string), ("Timeout", I64))

@@ -1,20 +1,18 @@
 """The RPC's commands that wait for a drain or a return (spec/draining 6)."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import msgspec
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from serfd.agent.drain.values import DrainState, ShowProgress
-from serfd.errors import CommandError, DrainIncomplete, LastInstance
+from serfd.agent.drain.values import ERROR_CODES, DrainState, ShowProgress
+from serfd.errors import CommandError
 from serfd.rpc.messages import pack
 
 if TYPE_CHECKING:
     from serfd.rpc.records import RecordStream
-
-_CODES: Mapping[object, str] = {LastInstance: "last-instance", DrainIncomplete: "incomplete"}
 
 
 def stream_wait(
@@ -31,7 +29,7 @@ def stream_wait(
 
     def failed(failure: Failure) -> None:
         error = "the agent is stopping" if failure.check(CancelledError) else str(failure.value)
-        code = _CODES.get(failure.type, "")
+        code = ERROR_CODES.get(failure.type, "")
         records.send(pack({"Type": "result", "Error": error, "Code": code}))
 
     try:

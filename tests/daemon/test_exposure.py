@@ -127,6 +127,13 @@ def test_rpc_on_the_network_without_a_token_causes_a_warning(
     assert all("without rpc_auth" in warning for warning in found)
 
 
+def test_remote_maintenance_without_a_key_causes_a_warning() -> None:
+    [warning] = exposed(Config(remote_maint=True), [], rpc_host=None)
+    assert warning.startswith("remote_maint is on without a key")
+    keyed = Config(remote_maint=True, encrypt_key="A" * 22 + "==")
+    assert list(exposed(keyed, [], rpc_host=None)) == []
+
+
 def test_rpc_with_client_certificates_needs_no_token() -> None:
     tls = TlsFiles(certificate="cert", private_key="key", client_authority="authority")
     assert list(exposed(Config(rpc_tls=tls), [], rpc_host="10.0.0.1")) == []

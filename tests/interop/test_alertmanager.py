@@ -48,7 +48,7 @@ def table_of_the_page(address: str) -> dict[str, Any]:
 
 
 @pytest.mark.long
-def test_a_failed_check_notifies_once_and_a_deploy_never(agents, receiver, tmp_path):
+def test_a_failed_check_notifies_once_and_planned_work_never(agents, receiver, tmp_path):
     address, names = f"127.0.0.1:{free_port()}", ["n1", "n2", "n3", "n4", "n5"]
     hook = {"url": f"http://{receiver.address}"}
     configuration = {
@@ -62,9 +62,13 @@ def test_a_failed_check_notifies_once_and_a_deploy_never(agents, receiver, tmp_p
             (it["status"], it["labels"]["member"], it["annotations"]["output"]) for it in alerts
         ]
 
+    def serfctl(command, *options):
+        done = run(str(SERFCTL), command, f"-rpc-addr={started[-1].rpc_addr}", *options)
+        assert done.returncode == 0, done
+        return done.stdout
+
     def healthy():
-        shown = run(str(SERFCTL), "services", f"-rpc-addr={started[0].rpc_addr}", "shop").stdout
-        return shown.count("passing")
+        return serfctl("services", "shop").count("passing")
 
     with running(tmp_path, *command(tmp_path, address, json.dumps(configuration))):
         started = []
@@ -76,18 +80,26 @@ def test_a_failed_check_notifies_once_and_a_deploy_never(agents, receiver, tmp_p
                 "drain": "shop", "drain_delay": "0s", "healthy_for": "0s",
             }  # fmt: skip
             config = table_of_the_page(address) | {"state_dir": str(tmp_path / name)}
+            config["remote_maint"] = True
             config["services"] = {"shop": {"port": 80, "check": check | {"failures": 1}}}
             config["plugins"]["runner"] = {"jobs": {"deploy": job}}
             joins = [f"-join={each.bind}" for each in started[:1]]
             started.append(agents.start("serfd", name, LOCAL, *joins, config=config))
         all_see(started, **dict.fromkeys(names, "alive"))
         until_is("healthy instances", healthy, 5)
-        deploy = run(str(SERFCTL), "run", f"-rpc-addr={started[0].rpc_addr}", "deploy")
-        assert deploy.returncode == 0, deploy
-        (tmp_path / "n2.down").touch()
-        until_is("notifications", notified, [("firing", "n2", "503")])
-        (tmp_path / "n2.down").unlink()
-        until_is("notifications", notified, [("firing", "n2", "503"), ("resolved", "n2", "503")])
+        serfctl("run", "deploy")
+        serfctl("maint", "-node=n3", "-enable", "-wait", "-delay=0s")
+        serfctl("maint", "-node=n3", "-disable", "-wait")
+        expected = []
+        # The second failure also shows that nothing more has come about the first.
+        for name in ("n2", "n4"):
+            (tmp_path / f"{name}.down").touch()
+            expected.append(("firing", name, "503"))
+            until_is("notifications", notified, expected)
+            assert f"{name}: check 'service:shop' is critical: 503" in serfctl("status", "-all")
+            (tmp_path / f"{name}.down").unlink()
+            expected.append(("resolved", name, "503"))
+            until_is("notifications", notified, expected)
 
 
 def test_a_failure_fires_until_the_member_returns(agents: Agents, tmp_path: Path) -> None:

@@ -72,6 +72,7 @@ def test_every_command_of_the_vectors_is_served():
         "move-resource",
         "drain",
         "undrain",
+        "member-maintenance",
         "maintenance-until-restart",
     }
     assert named - {"bogus"} == set(COMMANDS) - not_in_serf

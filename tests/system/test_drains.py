@@ -79,6 +79,27 @@ def test_serfctl_and_the_clients_wait_for_a_reload(agents, tmp_path, capsys):
     assert asyncio.run(drain_beside_other_commands()) == ["a", "b"]
 
 
+def test_another_member_obeys_once_a_reload_has_allowed_it(agents, tmp_path, capsys):
+    (allowed := tmp_path / "allowed.toml").touch()
+    a = agents.start("serfd", "a", LOCAL, config=WEB)
+    b = agents.start("serfd", "b", LOCAL, f"-config-file={allowed}", config=WEB)
+    b.join(a)
+    until_is("a's view", lambda: healthy(a), ["a", "b"])
+    maint = ["maint", "-node=b", "-service=web", f"-rpc-addr={a.rpc_addr}"]
+    assert serfctl([*maint, "-enable"]) == 1
+    assert "set remote_maint = true there" in capsys.readouterr().err
+
+    allowed.write_text("remote_maint = true")
+    assert serfctl(["reload", f"-rpc-addr={b.rpc_addr}"]) == 0
+    assert serfctl([*maint, "-enable"]) == 0
+    assert capsys.readouterr().out == "Reload complete\nMaintenance of web on b has begun\n"
+    until_is("a's view", lambda: healthy(a), ["a"])
+    assert serfctl([*maint, "-disable", "-wait", "-format=json"]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert (shown["node"], shown["stage"], shown["error"]) == ("b", "done", "")
+    until_is("a's view", lambda: healthy(a), ["a", "b"])
+
+
 def test_0_3_0_is_named_and_opens_what_a_drain_until_restart_has_stored(
     agents, tmp_path, old_code, capsys
 ):

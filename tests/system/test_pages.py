@@ -179,6 +179,21 @@ def test_runner(reader: Reader) -> None:
     reader.follow("plugins/runner.md", skipped={})
 
 
+def test_from_an_alert_to_the_repair(reader: Reader) -> None:
+    reader.env |= {"USER": "ada", "SUDO_USER": ""}
+    (reader.folder / ".serfd-secret").write_text("correct horse battery staple\n")
+    (reader.folder / "web2.broken").touch()
+    for number in (1, 2, 3):
+        broken = reader.folder / f"web{number}.broken"
+        check = f"test ! -e {broken} || (echo 503 no free database connection; exit 2)"
+        config = first("operate/alerts.md").replace("/usr/local/bin/check-shop", check)
+        config = config.replace('"systemctl", "restart", "shop"', f'"rm", "-f", "{broken}"')
+        # interop/test_alertmanager.py has the alert itself.
+        config = re.sub(r"\[plugins.alerts\].*?\n\n", "", config, flags=re.DOTALL)
+        reader.start(f"web{number}", f"10.0.0.{number + 6}", config)
+    reader.follow("operate/alerts.md", skipped={})
+
+
 def test_owner(reader: Reader) -> None:
     config = first("plugins/owner.md").replace('unit = "backup.timer"', 'gained = ["true"]')
     reader.start("db2", "10.0.0.8", f'tags = {{ role = "db" }}\n{config}settle = "100ms"\n')

@@ -37,12 +37,15 @@ class Drains:
     def drain(
         self, instance: str | Withdrawal, *, reason: str, keep: int, force: bool,
         until_restart: bool, timeout: float, delay: float, progress: ShowProgress | None,
+        by: str = "",
     ) -> Deferred[DrainState]:  # fmt: skip
-        """See `ClusterAgent.drain`."""
+        """See `ClusterAgent.drain`, and `Withdrawal.by`."""
         if keep < 0:
             raise ValueError(f"keep is {keep}, expected a number of instances")
         wait = self._new_wait(instance, timeout, delay, progress)
-        work = wait.drain(reason, 0 if force else keep, force=force, until_restart=until_restart)
+        work = wait.drain(
+            reason, 0 if force else keep, by=by, force=force, until_restart=until_restart
+        )
         return self._run(wait, work)
 
     def undrain(

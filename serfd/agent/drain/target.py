@@ -49,9 +49,9 @@ class DrainTarget:
 
     # Withdrawing.
 
-    def withdraw(self, reason: str, *, until_restart: bool) -> Deferred[None]:
+    def withdraw(self, reason: str, *, by: str, until_restart: bool) -> Deferred[None]:
         """Begin the withdrawal; fires when it is stored."""
-        asked = self.own or requested(self.scope, reason, until_restart=until_restart)
+        asked = self.own or requested(self.scope, reason, until_restart=until_restart, by=by)
         return self._registry.withdraw(asked)
 
     def check_withdrawn(self) -> None:

@@ -1,11 +1,16 @@
 """What a drain shows to those who wait for it, and to the readers that take part."""
 
 from collections.abc import Callable, Mapping
-from typing import Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from msgspec import Struct
 
+from serfd.errors import DrainIncomplete, LastInstance
+
 Stage: TypeAlias = Literal["peers", "checks", "readers", "delay", "done"]
+
+ERROR_CODES: Mapping[Any, str] = {LastInstance: "last-instance", DrainIncomplete: "incomplete"}
+"""How clients and other members are told the type of an error."""
 
 
 class DrainState(Struct, frozen=True):

@@ -67,7 +67,7 @@ class DrainWait:
         self._unsubscribe = node.subscribe(self._happened)
 
     async def drain(
-        self, reason: str, keep: int, *, force: bool, until_restart: bool
+        self, reason: str, keep: int, *, by: str, force: bool, until_restart: bool
     ) -> DrainState:
         """Make sure that others stay, withdraw the instance, and wait for the readers."""
         # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
@@ -77,7 +77,7 @@ class DrainWait:
         try:
             self._context.claims[self.number] = target.scope
             await self._count_peers(keep)
-            stored = target.withdraw(reason, until_restart=until_restart)
+            stored = target.withdraw(reason, by=by, until_restart=until_restart)
         finally:
             del self._context.claims[self.number]
             self._end_questions()

@@ -50,7 +50,7 @@ def own_report(problems: Sequence[NodeProblem], registry: Registry) -> MemberRep
     """Return this node's answer."""
     withdrawals = registry.withdrawals()
     withdrawn = [
-        Withdrawn(it.scope.name, it.author, "", it.reason, it.is_ending, it.run, it.job, it.step)
+        Withdrawn(it.scope.name, it.author, it.by, it.reason, it.is_ending, it.run, it.job, it.step)
         for it in withdrawals
     ]
     if NODE in registry.maintenance() and all(it.scope != WHOLE_NODE for it in withdrawals):

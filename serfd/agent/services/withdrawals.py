@@ -65,6 +65,8 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether it stays while `instance` is gone; serfd sets this from `keeps_maintenance`."""
     is_from_node: bool = False
     """Whether it is what is left of the node's withdrawal for a shutdown."""
+    by: str = ""
+    """Who has asked for it through `change_maintenance`, for people: `ada on n1`."""
 
     @property
     def scope(self) -> Scope:
@@ -77,10 +79,12 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.author != "shutdown" and not self.is_ending
 
 
-def requested(scope: Scope, reason: str, *, until_restart: bool) -> Withdrawal:
+def requested(scope: Scope, reason: str, *, until_restart: bool, by: str = "") -> Withdrawal:
     """Return the withdrawal that `serfctl maint -enable` and its equivalents ask for."""
     author: Author = "shutdown" if until_restart else "operator"
-    return Withdrawal(author=author, instance=scope.instance, service=scope.service, reason=reason)
+    return Withdrawal(
+        author=author, instance=scope.instance, service=scope.service, reason=reason, by=by
+    )
 
 
 class WithdrawalSet:

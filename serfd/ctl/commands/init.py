@@ -101,6 +101,7 @@ def _settings(given: Parsed, folder: str, existing: Mapping[str, Any]) -> dict[s
         # The first node has no join list. After a leave it would be a cluster of its own.
         "rejoin_after_leave": True,
         "own_process": True,
+        "remote_maint": True,  # the key keeps strangers out
     }
     return settings | {key: each for key, each in defaults.items() if existing.get(key, "") == ""}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
 from serfd.client import commands
@@ -15,24 +16,42 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
+    from serfd.client.commands import Request
     from serfd.options import Parsed
 
 
 def maint(given: Parsed) -> str:
-    """Begin or end the maintenance of an instance, of a service on this node, or of the node."""
+    """Begin or end the maintenance of an instance, of a service on one node, or of the node."""
     as_json = wants_json(given)
-    instance, enable = given.text("service"), given.flag("enable")
+    instance, enable, node = given.text("service"), given.flag("enable"), given.text("node")
     _check(given)
-    if given.flag("wait"):
-        return _wait(given, as_json=as_json)
-    with connect(given) as client:
-        client.maintenance(
-            instance, enable=enable, reason=given.text("reason"),
-            until_restart=given.flag("until-restart"),
-        )  # fmt: skip
-    if as_json:
-        return json_text({"service": instance, "enabled": enable})
-    return f"Maintenance of {instance or 'the node'} has {'begun' if enable else 'ended'}\n"
+    state: Mapping[str, Any] = {}
+    error = ""
+    if given.flag("wait") or node:
+        state, error = _follow(given)
+    else:
+        with connect(given) as client:
+            client.maintenance(
+                instance, enable=enable, reason=given.text("reason"),
+                until_restart=given.flag("until-restart"),
+            )  # fmt: skip
+    result: dict[str, Any] = {"service": instance, "enabled": enable}
+    if node:
+        result["node"] = node
+    if as_json and given.flag("wait"):
+        say(render(json_text, {**result, **state, "error": error}))
+    if error:
+        raise Failure(f"serfctl maint: {escape_line(error)}")
+    what = " on ".join(filter(None, (instance, node)))
+    if not given.flag("wait"):
+        text = f"Maintenance of {what or 'the node'} has {'begun' if enable else 'ended'}\n"
+        return json_text(result) if as_json else text
+    if not as_json:
+        outcome = f"{escape_line(what) or 'The node'} is {'drained' if enable else 'back'}"
+        say(render(lambda done: f"{outcome}: {escape_line(done['text'])}\n", state))
+    for sentence in state.get("kept") or ():
+        complain(f"Warning: {escape_line(str(sentence))}")
+    return ""
 
 
 def _check(given: Parsed) -> None:
@@ -40,6 +59,8 @@ def _check(given: Parsed) -> None:
         raise Misuse("Either -enable or -disable must be specified.")
     if given.arguments or ("service" in given.values and not given.text("service")):
         raise Misuse("Name the instance with -service ID.")
+    if "node" in given.values and not given.text("node"):
+        raise Misuse("Name the member with -node NAME.")
     for option in ("timeout", "delay"):
         if option in given.values and not given.flag("wait"):
             raise Misuse(f"-{option} needs -wait.")
@@ -50,7 +71,7 @@ def _check(given: Parsed) -> None:
             raise Misuse(f"-{option} needs -enable.")
 
 
-def _wait(given: Parsed, *, as_json: bool) -> str:
+def _request(given: Parsed) -> Request[Any, Any]:
     instance, enable = given.text("service"), given.flag("enable")
     timeout = given.seconds("timeout", commands.DRAIN_TIMEOUT)
     if enable:
@@ -61,11 +82,20 @@ def _wait(given: Parsed, *, as_json: bool) -> str:
         )  # fmt: skip
     else:
         request = commands.undrain(instance, timeout=timeout, delay=given.seconds("delay", 0.0))
+    if node := given.text("node"):  # a command of its own, which an older agent cannot mistake
+        user = os.environ.get("SUDO_USER") or os.environ.get("USER", "")
+        fields = {"By": user, "Enable": enable, "Node": node, "Wait": given.flag("wait")}
+        request.command, request.body = "member-maintenance", {**(request.body or {}), **fields}
+    return request
+
+
+def _follow(given: Parsed) -> tuple[Mapping[str, Any], str]:
+    """Show the progress of a command with records; return its last state and its error."""
     state: Mapping[str, Any] = {}
     error = "the agent has not finished the wait: see its log"
     with connect(given, "") as client:
         try:
-            for record in client.until_done(request):
+            for record in client.until_done(_request(given)):
                 state = record.get("State") or state
                 if record.get("Type") == "result":
                     error = str(record.get("Error") or "")
@@ -76,18 +106,9 @@ def _wait(given: Parsed, *, as_json: bool) -> str:
         except ConnectionClosed:
             error = "the agent has stopped during the wait; `serfctl status` shows what holds"
         except KeyboardInterrupt:
-            complain(f"Interrupted. {_after_interrupt(state, enable=enable)}")
+            complain(f"Interrupted. {_after_interrupt(state, enable=given.flag('enable'))}")
             raise
-    if as_json:
-        say(render(json_text, {"service": instance, "enabled": enable, **state, "error": error}))
-    if error:
-        raise Failure(f"serfctl maint: {escape_line(error)}")
-    if not as_json:
-        what = f"{escape_line(instance) or 'The node'} is {'drained' if enable else 'back'}"
-        say(render(lambda done: f"{what}: {escape_line(done['text'])}\n", state))
-    for sentence in state.get("kept") or ():
-        complain(f"Warning: {escape_line(str(sentence))}")
-    return ""
+    return state, error
 
 
 def _sentence(state: Mapping[str, Any]) -> str:

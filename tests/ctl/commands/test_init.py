@@ -20,6 +20,7 @@ def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatc
     _, out, _ = run("init", f"-dir={tmp_path}", "-format=json")
     first = load([tmp_path])
     assert (first.bind, first.retry_join, first.own_process) == ("10.9.0.0/24", [], True)
+    assert first.remote_maint
     assert first.rejoin_after_leave
     assert first.snapshot_path == f"{first.state_dir}/snapshot" == f"{tmp_path}/state/snapshot"
     assert first.encrypt_key not in out

@@ -46,6 +46,7 @@ USES = {
     "add_reader reads": lambda a: (callable(a.add_reader(lambda change: None)), a.reads),
     "drain": lambda a: a.drain("api", force=True, delay=0),
     "undrain": lambda a: a.undrain("api"),
+    "change_maintenance": lambda a: a.change_maintenance("n1", "api", enable=False, wait=False),
     "catalog service_rules": lambda a: (type(a.catalog), a.service_rules),
     "coordinate rtt": lambda a: (a.coordinate(), a.rtt("n1")),
     "user_event follow": lambda a: heard(
