@@ -1,4 +1,4 @@
-"""Hosts with serfd and Podman, and the three of the plugin's page; for tests and a benchmark."""
+"""Hosts with serfd and Podman, and the three of the guide to containers; also for a benchmark."""
 
 import os
 import signal
@@ -10,7 +10,7 @@ from tests.system.hosts import Host, Switch
 from tests.system.pages import Reader, blocks
 from tests.system.podman import SOCKET, Podman
 
-PAGE = "plugins/containers.md"
+PAGE = "guides/containers.md"
 HERE = {
     "10.0.0.": "10.9.0.",
     "/var/run/docker.sock": SOCKET,

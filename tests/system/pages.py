@@ -15,9 +15,9 @@ from tests.system.notify_socket import Systemd
 from tests.system.processes import BIN, LIMIT, until, until_is
 
 DOCS = Path(__file__).parents[2] / "docs"
-_COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
-_SAVED = re.compile(r"\bas\s+`([^`]+)`:\s*$")
-_ADDED = re.compile(r"\bto\s+the\s+end\s+of\s+`([^`]+)`:\s*$")
+COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
+SAVED = re.compile(r"\bas\s+`([^`]+)`:\s*$")
+ADDED = re.compile(r"\bto\s+the\s+end\s+of\s+`([^`]+)`:\s*$")
 """What stands before the content of a file."""
 _ID = re.compile(r"\b[0-9a-f]{8,}(?:-[0-9a-f]+)?\b")
 _TIME_OR_MEASURED = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z|(?<![\d.])\d+\.\d+(?![\d.])")
@@ -81,11 +81,11 @@ class Reader:
                 self.type(text)
             elif block.language == "console":
                 self.see(text)
-            elif file := _SAVED.search(block.before):
+            elif file := SAVED.search(block.before):
                 path = self.folder / file[1]
                 path.parent.mkdir(exist_ok=True)
                 path.write_text(text)
-            elif file := _ADDED.search(block.before):
+            elif file := ADDED.search(block.before):
                 with (self.folder / file[1]).open("a") as existing:
                     existing.write(f"\n{text}")
         assert not left, f"{page} does not have these blocks any more"
@@ -135,7 +135,7 @@ class Reader:
 
         The lines may come in another order, with other times, ids and measured values.
         """
-        found = _COMMAND.findall(transcript)
+        found = COMMAND.findall(transcript)
         assert found, transcript
         for command, output in found:
             typed = _ID.sub(lambda known: self._ids.get(known[0], known[0]), command)

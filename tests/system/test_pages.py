@@ -20,7 +20,7 @@ ELSEWHERE = {
     "start/install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
     "operate/migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
     "operate/permissions.md": "systemd/test_permissions.py",
-    "plugins/containers.md": "system/test_containers.py",
+    "guides/containers.md": "system/test_containers.py",
     "guides/redis.md": "interop/test_redis.py",
     "operate/resources.md": "system/test_owner_command.py, with other names",
     "reference/rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",
@@ -58,6 +58,7 @@ def test_the_commands_of_every_page_are_run() -> None:
     commands = {
         page for page in pages if any(block.language in {"sh", "console"} for block in blocks(page))
     }
+    here += (Path(__file__).parents[1] / "systemd/test_guides.py").read_text()
     followed = set(re.findall(r"follow\(\s*\"([^\"]+)", here))
     assert commands == followed | ELSEWHERE.keys()
 

@@ -10,7 +10,10 @@ from tests.programs import unavailable
 from tests.systemd.machines import SOURCE, CannotBoot, Machine, booted
 
 MORE = """
-/opt/serfd/bin/pip install --quiet 'serfd[template]'
+/opt/serfd/bin/pip install --quiet 'serfd[cron,template]'
+
+# What the guide to plugins takes from PyPI, which the machines cannot reach.
+/opt/serfd/bin/pip download --quiet --dest /srv/wheels hatchling pytest
 
 # A later version, to which a test upgrades.
 mkdir /srv/next

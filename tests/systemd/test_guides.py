@@ -1,0 +1,116 @@
+"""The guides, followed word for word on three machines with systemd."""
+
+import re
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+
+from tests.system.pages import ADDED, COMMAND, SAVED, blocks, comparable
+from tests.system.processes import until_is
+from tests.systemd.machines import PROGRAMS, Machine
+
+pytestmark = pytest.mark.interop(*PROGRAMS, "curl", "dig", "haproxy", "prometheus-alertmanager")
+
+Hosts = dict[str, Machine]
+
+WHERE = re.compile(r"\b[Oo]n\s+(all\s+three\s+hosts|`host\d`(?:\s+and\s+`host\d`)?)[,:]")
+"""How a guide says where its next steps are done."""
+DATE = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d")
+OFFLINE = "export PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/wheels\n"
+UNITS = {
+    "web": "[Service]\nExecStart=python3 -m http.server --directory /srv/web 8080\n",
+    "worker": "[Service]\nExecStart=sleep infinity\n",
+}
+"""The reader's own programs."""
+PREPARE = """
+tar -cf /srv/before.tar -C /etc serfd haproxy resolv.conf
+rm -r /etc/serfd/*
+mkdir -p /srv/web
+touch /srv/web/health
+echo AAECAwQFBgcICQoLDA0ODw== | serfctl init -key-file - -join 10.9.0.1 -join 10.9.0.2
+systemctl daemon-reload
+"""
+RESTORE = """
+systemctl stop serfd
+systemctl disable --now haproxy
+systemctl stop web worker prometheus-alertmanager
+cd /etc/systemd/system
+rm -rf /etc/serfd web.service worker.service report.service
+tar -xf /srv/before.tar -C /etc
+serfctl permissions -install
+"""
+
+
+@pytest.fixture
+def hosts(one: Machine, two: Machine, three: Machine) -> Iterator[Hosts]:
+    """The cluster with which the guides begin. Afterwards, /etc is as other tests expect it."""
+    named = {"host1": one, "host2": two, "host3": three}
+    for name, machine in named.items():
+        for unit, text in UNITS.items():
+            machine.write(f"/etc/systemd/system/{unit}.service", text)
+        machine.run(PREPARE)
+        machine.write("/etc/serfd/name.toml", f'node_name = "{name}"\n')
+        machine.run("systemctl start serfd web")
+    one.until("[ $(serfctl members -status alive | wc -l) = 3 ]")
+    yield named
+    for machine in named.values():
+        machine.run(RESTORE)
+
+
+def follow(page: str, hosts: Hosts) -> None:
+    """Do each step of a guide, on the hosts that its text has named last."""
+    names: list[str] = []
+    for block in blocks(page):
+        for where in WHERE.findall(block.before):
+            names = re.findall(r"host\d", where) or list(hosts)
+        assert names, f"{page} does not say where to begin"
+        text = block.text.replace("10.0.0.", "10.9.0.")
+        for host in (hosts[name] for name in names):
+            if block.language == "sh":
+                host.run(OFFLINE + text)
+            elif block.language == "console":
+                for command, output in COMMAND.findall(text):
+                    until_is(command, partial(shown, host, command), lines(output))
+            elif file := ADDED.search(block.before):
+                host.write(file[1], host.run(f"cat {file[1]}") + f"\n{text}")
+            else:
+                file = SAVED.search(block.before)
+                assert file, f"{page} does not say what to do with {text}"
+                host.write(file[1], text)
+
+
+def shown(host: Machine, command: str) -> list[str]:
+    return lines(host.run(f"{command} || true"))
+
+
+def lines(output: str) -> list[str]:
+    return comparable(DATE.sub("…", output))
+
+
+def test_balancing_a_service(hosts: Hosts) -> None:
+    follow("guides/load-balancer.md", hosts)
+
+
+def test_finding_services_by_dns(hosts: Hosts) -> None:
+    follow("guides/dns.md", hosts)
+
+
+def test_failing_over(hosts: Hosts) -> None:
+    follow("guides/failover.md", hosts)
+    hosts["host2"].until("! systemctl is-active worker")
+
+
+def test_running_jobs(hosts: Hosts) -> None:
+    follow("guides/jobs.md", hosts)
+
+
+def test_getting_alerts(hosts: Hosts) -> None:
+    # Without a default route, Alertmanager finds no address for a cluster of its own.
+    hosts["host1"].write("/etc/default/prometheus-alertmanager", "ARGS=--cluster.listen-address=\n")
+    hosts["host1"].run("systemctl start prometheus-alertmanager")
+    follow("guides/alerts.md", hosts)
+
+
+def test_publishing_a_plugin(hosts: Hosts) -> None:
+    follow("guides/publishing-plugins.md", hosts)
