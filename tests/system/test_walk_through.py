@@ -29,12 +29,12 @@ def blocks(section: str, kind: str) -> list[str]:
 
 DAEMONS = [
     line.removesuffix(" &")
-    for block in blocks("Two agents", "sh")
+    for block in blocks("Two daemons", "sh")
     for line in block.splitlines()
     if line.startswith("serfd ")
 ]
 """The commands that start the two agents."""
-COMMANDS = re.findall(r"^\$ (.*)\n((?:[^$\n].*\n)*)", blocks("Two agents", "console")[0], re.M)
+COMMANDS = re.findall(r"^\$ (.*)\n((?:[^$\n].*\n)*)", blocks("Two daemons", "console")[0], re.M)
 """The commands of serfctl, each with its output."""
 
 
