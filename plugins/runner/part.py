@@ -72,6 +72,7 @@ class Part:
         self._said_at = 0.0
         self._cancel_deadline: Callable[[], None] = lambda: None
         self._cancel_notice: Callable[[], None] = lambda: None
+        self._unlist: Callable[[], None] = lambda: None
 
     @property
     def state(self) -> DeployState:
@@ -85,6 +86,7 @@ class Part:
     async def carry_out(self, program: RunProgram) -> None:
         """Go through the steps, and report the end whatever happens."""
         self._set_deadline()
+        self._list_step()
         try:
             await self._unless_aborted(self._wait_and_drain())
             self._enter(Step.RUNNING)
@@ -124,6 +126,12 @@ class Part:
         assert step in TRANSITIONS[self._step], (self._step, step)
         self._step, self._awaited = step, ""
         self._set_deadline()
+        self._list_step()
+
+    def _list_step(self) -> None:
+        self._unlist()
+        if not self._step.is_final:
+            self._unlist = self._agent.report_deploy(self.run, self._name, str(self._step))
 
     def _set_deadline(self) -> None:
         self._cancel_deadline()

@@ -76,7 +76,11 @@ def _maintenance_text(entry: Mapping[str, Any]) -> str:
     if not entry["author"]:
         return f"{what}: author and reason are only known there"
     by = entry["by"] or _AUTHORS.get(entry["author"], entry["author"])
-    until = ", until the checks pass" if entry["is_ending"] else ""
+    until = ""
+    if entry["is_ending"]:
+        until = ", until the checks pass"
+    elif entry["author"] == "shutdown":
+        until = ", until serfd restarts"
     return f"{what}, by {by}{until}: {entry['reason'] or 'no reason given'}"
 
 

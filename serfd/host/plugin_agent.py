@@ -116,6 +116,13 @@ class PluginAgent(ClusterAgent):
         """Add to `problems` until the result is called or the plugin stops."""
         return self._while_running(lambda: self._agent.report_problem(problem))
 
+    def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
+        """List this node's step in a deploy in `cluster_status`, until the result is called.
+
+        Meanwhile, a `Withdrawal` with this `run` is not listed there as maintenance.
+        """
+        return self._while_running(lambda: self._agent.overview.report_deploy(run, job, step))
+
     def history(
         self, member: str = "", *, since: float | None = None, limit: int = READ_DEFAULT
     ) -> "Deferred[list[HistoryEntry]]":

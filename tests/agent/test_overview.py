@@ -5,6 +5,7 @@ import pytest
 
 from serfd.agent.overview.reports import LISTED_MAX
 from serfd.ctl.cluster_output import cluster_faults, cluster_text
+from serfd.ctl.commands.run import request
 from serfd.hooks import ClusterDeploy, ClusterProblem, NodeProblem, Withdrawal
 from tests.agent.drain.conftest import Wait, site
 
@@ -48,8 +49,9 @@ def test_maintenance_has_its_author_and_reason_and_a_deploy_its_steps(site):
     for name in ("n1", "n2"):
         site.agent(name).registry.set_maintenance("web", enable=True, reason="new disk")
     site.agent("n3").update_tags({"health": "maint"})
-    deploy = Withdrawal(author="deploy", service="web", run="r7", job="ship", step="running")
+    deploy = Withdrawal(author="deploy", service="web", run="r7", job="ship", reason="no")
     site.agent("n4").registry.withdraw(deploy)
+    end = site.agent("n4").report_deploy("r7", "ship", "running")
     status = status_on(site)
     assert status.deploys == [ClusterDeploy("r7", "ship", {"n4": "running"})]
     assert lines(status)[1:] == [
@@ -57,8 +59,25 @@ def test_maintenance_has_its_author_and_reason_and_a_deploy_its_steps(site):
         "Maintenance: n3, by an operator: no reason given",
         "Deploy: job ship, run r7: running on n4",
     ]
-    site.agent("n4").registry.withdraw(msgspec.structs.replace(deploy, step="failed", reason="no"))
+    end()
     assert lines(status_on(site))[-1] == "Maintenance: web on n4, by a deploy: no"
+
+
+@pytest.mark.slow
+def test_a_rolling_deploy_is_listed_from_its_first_step_to_its_last(site):
+    site = site(2)
+    job = {"command": ["true"], "unsigned": True, "drain": "web"}
+    site.cluster.load("runner", on=["n1", "n2"], jobs={"ship": job})
+    site.agent("n1").user_event("run", request("ship", {}, ""), coalesce=False)
+    seen = []
+    for _ in range(200):
+        steps = [each.steps for each in status_on(site).deploys]
+        if steps not in seen[-1:]:
+            seen.append(steps)
+    assert [{"n1": "checking", "n2": "waiting"}] in seen
+    assert [{"n2": "draining"}] in seen
+    assert [] not in seen[1:-1]
+    assert seen[-1] == []
 
 
 def test_silent_older_and_failed_members_are_named(site):

@@ -3,24 +3,28 @@
 docs/spec/questions.md has the messages. Nothing is sent or kept while nobody asks.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Annotated, Protocol
 
 from msgspec import Meta, Struct
 
-from serfd.agent.overview.reports import MemberReport, conclude, own_report
+from serfd.agent.overview.reports import DeployStep, MemberReport, conclude, own_report
 from serfd.agent.overview.values import ClusterStatus
 from serfd.agent.services.registry import Registry
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
+from serfd.bounded import BoundedMap
 from serfd.events import Member, Status
 from serfd.problems import NodeProblem
+
+DEPLOYS_MAX = 1024
+"""Steps of deploys that plugins may report at a time; one more pushes out the oldest."""
 
 
 class _Agent(Asker, Protocol):
     registry: Registry
 
     def members(self) -> Sequence[Member]: ...
-    def problems(self) -> Sequence[NodeProblem]: ...
+    def problems(self) -> list[NodeProblem]: ...
 
 
 class _Ask(Struct, frozen=True, array_like=True):
@@ -33,12 +37,22 @@ class Overview:
 
     def __init__(self, agent: _Agent) -> None:
         self._agent = agent
+        self._deploys: BoundedMap[object, DeployStep] = BoundedMap(DEPLOYS_MAX)
         self._topic = LongTopic(agent, "/status", _Ask, MemberReport, self._reply)
         self.read = SharedSurvey(self._survey).read
         """Asks the living members; silent ones cost about a second, however many they are."""
 
+    def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
+        """List this node's step in a deploy until the result is called."""
+        self._deploys[key := object()] = DeployStep(run, job, step)
+
+        def end() -> None:
+            self._deploys.pop(key, None)
+
+        return end
+
     def _reply(self, member: str, ask: _Ask) -> MemberReport:
-        return own_report(self._agent.problems(), self._agent.registry)
+        return own_report(self._agent.problems(), self._agent.registry, [*self._deploys.values()])
 
     async def _survey(self) -> ClusterStatus:
         agent, present = self._agent, (Status.ALIVE, Status.LEAVING)

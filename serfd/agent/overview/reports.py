@@ -20,9 +20,7 @@ from serfd.events import Member, Status
 from serfd.problems import NodeProblem, printable
 
 LISTED_MAX = 64
-"""Problems, and withdrawals, in one member's answer."""
-
-_STEPS_UNDER_WAY = ("draining", "running", "checking")
+"""Problems, withdrawals and deploys, of each, in one member's answer."""
 
 
 class Withdrawn(Struct, frozen=True, omit_defaults=True):
@@ -33,9 +31,14 @@ class Withdrawn(Struct, frozen=True, omit_defaults=True):
     by: str = ""
     reason: str = ""
     is_ending: bool = False
-    run: str = ""
-    job: str = ""
-    step: str = ""
+
+
+class DeployStep(Struct, frozen=True):
+    """How far one member has come in a rolling deploy."""
+
+    run: str
+    job: str
+    step: str
 
 
 class MemberReport(Struct, frozen=True, omit_defaults=True):
@@ -43,20 +46,26 @@ class MemberReport(Struct, frozen=True, omit_defaults=True):
 
     problems: list[NodeProblem] = []
     withdrawn: list[Withdrawn] = []
+    deploys: list[DeployStep] = []
     omitted: int = 0
 
 
-def own_report(problems: Sequence[NodeProblem], registry: Registry) -> MemberReport:
+def own_report(
+    problems: list[NodeProblem], registry: Registry, deploys: list[DeployStep]
+) -> MemberReport:
     """Return this node's answer."""
-    withdrawals = registry.withdrawals()
+    withdrawals, runs = registry.withdrawals(), {each.run for each in deploys}
     withdrawn = [
-        Withdrawn(it.scope.name, it.author, it.by, it.reason, it.is_ending, it.run, it.job, it.step)
-        for it in withdrawals
+        Withdrawn(each.scope.name, each.author, each.by, each.reason, each.is_ending)
+        for each in withdrawals
+        if each.run not in runs
     ]
     if NODE in registry.maintenance() and all(it.scope != WHOLE_NODE for it in withdrawals):
         withdrawn.insert(0, Withdrawn(author="operator"))  # somebody has set the tag by hand
-    omitted = len(problems[LISTED_MAX:]) + len(withdrawn[LISTED_MAX:])
-    return MemberReport(list(problems[:LISTED_MAX]), withdrawn[:LISTED_MAX], omitted)
+    omitted = sum(len(each[LISTED_MAX:]) for each in (problems, withdrawn, deploys))
+    return MemberReport(
+        problems[:LISTED_MAX], withdrawn[:LISTED_MAX], deploys[:LISTED_MAX], omitted
+    )
 
 
 def conclude(
@@ -71,7 +80,8 @@ def conclude(
     }
     return ClusterStatus(
         _problems(reports),
-        *_maintenance_and_deploys(withdrawn),
+        _maintenance(withdrawn),
+        _deploys(reports),
         answered=len(reports),
         silent=[name for name in unanswered if answers[name] is NoAnswer.SILENT],
         older=[name for name in unanswered if answers[name] is not NoAnswer.SILENT],
@@ -102,19 +112,23 @@ def _problems(reports: Mapping[str, MemberReport]) -> list[ClusterProblem]:
     return sorted(found, key=lambda each: (each.severity, -len(each.members)))
 
 
-def _maintenance_and_deploys(
-    withdrawn: Mapping[str, Sequence[Withdrawn]],
-) -> tuple[list[ClusterMaintenance], list[ClusterDeploy]]:
-    members: dict[tuple[str, str, str, str, bool], list[str]] = defaultdict(list)
-    steps: dict[tuple[str, str], dict[str, str]] = defaultdict(dict)
+def _maintenance(withdrawn: Mapping[str, Sequence[Withdrawn]]) -> list[ClusterMaintenance]:
+    members: dict[Withdrawn, list[str]] = defaultdict(list)
     for member in sorted(withdrawn):
         for each in withdrawn[member]:
-            if each.step in _STEPS_UNDER_WAY:
-                steps[printable(each.run), printable(each.job)][member] = each.step
-            else:
-                author, by, reason = map(printable, (each.author, each.by, each.reason))
-                members[printable(each.name), author, by, reason, each.is_ending].append(member)
-    return (
-        [ClusterMaintenance(*what, members=names) for what, names in members.items()],
-        [ClusterDeploy(*which, steps=each) for which, each in steps.items()],
-    )
+            name, author, by, reason = map(
+                printable, (each.name, each.author, each.by, each.reason)
+            )
+            members[Withdrawn(name, author, by, reason, each.is_ending)].append(member)
+    return [
+        ClusterMaintenance(it.name, it.author, it.by, it.reason, it.is_ending, names)
+        for it, names in members.items()
+    ]
+
+
+def _deploys(reports: Mapping[str, MemberReport]) -> list[ClusterDeploy]:
+    steps: dict[tuple[str, str], dict[str, str]] = defaultdict(dict)
+    for member, report in reports.items():
+        for each in report.deploys:
+            steps[printable(each.run), printable(each.job)][member] = printable(each.step)
+    return [ClusterDeploy(run, job, found) for (run, job), found in steps.items()]

@@ -39,7 +39,7 @@ class ClusterDeploy(Struct, frozen=True):
     run: str
     job: str
     steps: dict[str, str]
-    """`draining`, `running` or `checking`, for each member whose turn it is."""
+    """By member that is not done: `waiting`, `draining`, `running`, `checking` or `returning`."""
 
 
 class ClusterStatus(Struct, frozen=True):

@@ -68,7 +68,9 @@ USES = {
         a.answer(TOPIC, lambda member, words: {member: len(words)}) and a.ask("n1", TOPIC, ["a"])
     ),
     "resources": lambda a: a.resources.survey(),
-    "cluster_status": lambda a: a.cluster_status().addCallback(lambda it: (type(it), it.answered)),
+    "report_deploy cluster_status": lambda a: (
+        a.report_deploy("r", "j", "s") and a.cluster_status().addCallback(lambda it: it.deploys)
+    ),
     "install_key": lambda a: a.install_key(OTHER_KEY),
     "use_key": lambda a: a.use_key(OTHER_KEY),
     "remove_key": lambda a: a.remove_key(KEY),
