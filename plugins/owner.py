@@ -88,6 +88,11 @@ class Plugin:
                 needs.run(command, f"runs a program of {name}")
 
     @hookimpl
+    def first_tags(self) -> Mapping[str, str]:
+        """Be unfit for what has `requires`, until its checks have passed."""
+        return self._things.first_tags()
+
+    @hookimpl
     async def leaving(self) -> None:
         """Release everything; the others take it over afterwards."""
         await self._things.release()

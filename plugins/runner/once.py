@@ -21,6 +21,8 @@ PUNCTUAL: Final = 2.0
 """Seconds by which an occurrence may be late even without `catch_up`."""
 SLACK: Final = 0.1
 """Seconds more after which a standby is sure that an occurrence is that late."""
+UNHEARD_MAX: Final = 4.0
+"""Seconds after which a holder that no voter answers leaves the job to another member."""
 SKEW_MAX: Final = 300
 """A watermark that is more seconds in the future comes from a wrong clock."""
 WITNESSES_MAX: Final = 32
@@ -65,6 +67,10 @@ class OnceJob:
         """When the current run began, on the reactor's clock."""
         self._asked_at = -math.inf
         """When the voters were last asked whether an occurrence may begin."""
+        self._unheard_since = math.inf
+        """Since when this member has been waiting for votes on an occurrence."""
+        self._is_unfit = agent.tags.get(f"unfit-{name}") == "1"
+        """Whether this member leaves the job to others; a tags file keeps that over a crash."""
         self._seen_mark = 0
         self._saved_next = 0.0
         """The first occurrence after the watermark on disk."""
@@ -113,6 +119,7 @@ class OnceJob:
             # Nobody has left a watermark: begin where this member saw the job without a holder.
             began = min(now, max(self._served_at, self._date_of(self._lease.voting_since, now)))
             self._raise_mark(began, int(began))
+        self._review_fitness()
         self._report_unserved(now)
         if self._lease.is_held:
             self._wake_in(self._serve(now))
@@ -187,12 +194,35 @@ class OnceJob:
         lease = self._lease
         is_voter = lease.voting_since < math.inf
         has_owner = lease.holder if is_voter else self.owners.owner(self._name) is not None
-        if (has_owner and self._may_act()) or now < self._served_at:  # or the clock was set back
+        is_unheard = lease.is_held and self._is_unfit
+        if self._is_unfit:
+            why = "no other member answers over UDP, though one may have run it"
+        else:
+            why = "no member holds its lease"
+        is_served = has_owner and self._may_act() and not is_unheard
+        if is_served or now < self._served_at:  # or the clock was set back
             self._served_at = now
             return
         due, oldest = self._job.next_time(max(self._served_at, lease.mark)), self._oldest(now)
         if due < oldest:
-            self._skip(due, oldest, self._agent.trust.reason or "no member holds its lease")
+            self._skip(due, oldest, self._agent.trust.reason or why)
+
+    def _review_fitness(self) -> None:
+        """Without a quorum no lease expires, so a holder that gets no votes must step aside.
+
+        n1 holds, and a firewall drops the UDP that is sent to it. Over TCP it stays alive for all.
+        """
+        agent, lease = self._agent, self._lease
+        if not lease.is_held and (not self._is_unfit or lease.uptimes.keys() - {agent.name}):
+            self._unheard_since = math.inf
+        is_unfit = agent.reactor.seconds() >= self._unheard_since + UNHEARD_MAX
+        if is_unfit is not self._is_unfit:
+            self._is_unfit = is_unfit
+            self.owners.set_fit(self._name, is_fit=not is_unfit)
+            if is_unfit:
+                agent.logger.warning(
+                    "Job %r gets no votes over UDP; leaving it to another member", self._name
+                )
 
     def _may_act(self) -> bool:
         """A node that has lost the only peer it lists may know of others from before a restart."""
@@ -208,7 +238,9 @@ class OnceJob:
         if (now := self._agent.reactor.seconds()) > self._asked_at + PUNCTUAL:
             self._asked_at = now
             self._lease.withdraw_announcement()  # the voters may hear a holder that hears nothing
-        return self._lease.is_confirmed(self._asked_at)
+        is_confirmed = self._lease.is_confirmed(self._asked_at)
+        self._unheard_since = math.inf if is_confirmed else min(self._unheard_since, now)
+        return is_confirmed
 
     def _known_since(self, now: float) -> float:
         """Return the time from which every occurrence that has begun is in the watermark."""

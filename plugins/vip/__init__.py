@@ -68,6 +68,11 @@ class Plugin:
             address.announce()
 
     @hookimpl
+    def first_tags(self) -> Mapping[str, str]:
+        """Be unfit for what has `requires`, until its checks have passed."""
+        return self._addresses.first_tags()
+
+    @hookimpl
     async def leaving(self) -> None:
         """Release all addresses; the others take them afterwards."""
         await self._addresses.release()

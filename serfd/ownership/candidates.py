@@ -18,6 +18,8 @@ DRAINED = "drained"
 """The value of such a tag if the member is drained."""
 HEALTH = "health"
 """The tag that shows failed checks and maintenance."""
+AILING = ("critical", "maint")
+"""The values of that tag on a member that does not serve."""
 VOTERS = 5
 """The first so many members for a key vote on it; more if the quorum is a majority of more."""
 MEETING = 2.0
@@ -67,6 +69,8 @@ class Candidates:
         """Those of them that are candidates."""
         self._unwell: set[str] = set()
         self._failed: set[str] = set()
+        self._ailing: set[str] = set()
+        """Those whose health is `AILING`. A change matters for what the holder reports."""
         self._tagged: dict[str, frozenset[str]] = {}
         """The candidates that have tags about ownership, with the names of those tags."""
         self._joined: dict[str, float] = {}
@@ -270,7 +274,7 @@ class Candidates:
                 self._outdated()
 
     def _groups(self) -> Iterable[set[str]]:
-        return self._alive, self._unwell, self._failed
+        return self._alive, self._unwell, self._failed, self._ailing
 
     def _facts(self, name: str) -> object:
         groups = [name in group for group in self._groups()]
@@ -291,6 +295,8 @@ class Candidates:
         self._hashes[name] = hash_of(name)
         if not matches:
             self._unwell.add(name)
+        if member.tags.get(HEALTH) in AILING:
+            self._ailing.add(name)
         if member.status is Status.FAILED:
             self._failed.add(name)
         if matches and member.status is Status.ALIVE:

@@ -392,6 +392,13 @@ class OwnedThings(dict[str, T], Generic[S, T]):
         super().__init__({name: make(name, each) for name, each in settings.items()})
         self._make = make
 
+    def first_tags(self) -> Mapping[str, str]:
+        """For that hook: tell the other members which resources this node cannot serve yet."""
+        tags: dict[str, str] = {}
+        for thing in self.values():
+            tags |= thing.owners.first_tags(besides=tags)
+        return tags
+
     async def release(self) -> None:
         """Release everything; for the hooks `leaving` and `stop`."""
         await _release(list(self.values()))

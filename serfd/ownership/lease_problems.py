@@ -22,6 +22,7 @@ SHARED_SETTINGS = (
     "witnesses",
     "rank",
     "follows",
+    "wait_for_restart",
 )
 """Those in a digest, in its order; a later release may append further ones."""
 GRACE = 2.0
@@ -140,6 +141,9 @@ class LeaseProblems:
         elif not state.rivals and (unwilling := _unwilling(state, is_drained=self.is_drained)):
             why = f"no candidate takes it; drained or stopping: {', '.join(unwilling)}"
             remedy = "end the maintenance of one of them: serfctl maint -disable"
+        elif state.rivals and state.known.terms.awaits_restart:
+            why = f"{state.rivals[0]} may be restarting, or still be starting or stopping it"
+            remedy = "start serfd there; the wait ends after `wait_for_restart` or `timeout`"
         elif state.rivals:
             why = f"{state.rivals[0]} may still be starting or stopping it"
             remedy = f"look at the log of {state.rivals[0]}; the wait ends after `timeout`"

@@ -111,7 +111,10 @@ class LeaseReport:
         if self.excluded:
             return f"{me} {self.excluded}"
         if me in members.unfit:
-            why = "its interface is down, or its checks have not passed since a shutdown"
+            why = (
+                "its interface is down, a check that it requires fails, its start has failed, "
+                "or its checks have not passed since a shutdown"
+            )
             return f"{me} cannot serve it now, for example because {why}"
         if not members.may_begin:
             return f"{me} does not trust its list of members: see serfctl status there"

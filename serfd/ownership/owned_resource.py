@@ -15,23 +15,39 @@ from twisted.internet.interfaces import IDelayedCall
 
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.fitness import Fitness
 from serfd.ownership.groups import Groups, NoLeaderError
 from serfd.ownership.holder import RETRY_MAX, Holder, OwnedSettings, run_command
 from serfd.ownership.protocol.values import STEPS, View
+from serfd.ownership.restarts import RestartWait
 from serfd.ownership.scores import Scores
 from serfd.ownership.splits import Splits
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command
+from serfd.toolkit.common_settings import common_settings
 
 LEADER_GRACE = 1.0
 """Seconds for which a leader may be missing, as at a start or reload, before that is a problem."""
+RESTART_WAIT_MAX = 3600.0
+"""Seconds that `wait_for_restart` may be."""
 
 _OWN_KEYS = ("gained", "lost", "timeout", "follows", "repeat_gained")
 """The settings that a follower does not take from its leader."""
+_YIELDING_KEYS = ("requires", "give_up_after", "wait_for_restart")
+"""The settings whose names a plugin's subclass may use for something else."""
 
 
 class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     """The settings of an `OwnedResource`."""
+
+    requires: tuple[str, ...] = ()
+    """Checks or services of the node. If one fails, it moves to a candidate on which all pass."""
+
+    give_up_after: Seconds = Seconds(0.0)
+    """If its start has been failing for this long, it moves to another candidate; 0: never."""
+
+    wait_for_restart: Seconds = Seconds(0.0)
+    """When the owner's serfd stops in good order, the others wait this long for its return."""
 
     follows: str = ""
     """Another resource. This one runs on the same member, starts after it and stops before it."""
@@ -54,11 +70,28 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
             raise ValueError("repeat_gained is set, but gained is missing")
         if self.repeat_gained and self.quorum:
             raise ValueError("repeat_gained cannot be set together with quorum")
+        common = _common(self)
+        if not all(common.requires):
+            raise ValueError("requires has an empty name, expected those of checks or services")
+        if common.give_up_after < 0:
+            raise ValueError("give_up_after must not be negative")
+        if not 0 <= (wait := common.wait_for_restart) <= RESTART_WAIT_MAX:
+            raise ValueError(
+                f"wait_for_restart is {wait:g} s, expected 0 to {RESTART_WAIT_MAX:g} seconds"
+            )
         for key in ResourceSettings.__struct_fields__ if self.follows else ():
-            if key not in _OWN_KEYS and getattr(self, key) != getattr(ResourceSettings(), key):
+            if key not in _OWN_KEYS and getattr(common, key) != getattr(ResourceSettings(), key):
                 raise ValueError(
                     f"{key} cannot be set together with follows: the group has that of its leader"
                 )
+
+
+def _common(settings: ResourceSettings) -> ResourceSettings:
+    """Return the settings, with defaults for those whose names a subclass uses itself."""
+    if type(settings) is ResourceSettings:
+        return settings
+    shared = set(ResourceSettings.__struct_fields__).difference(_YIELDING_KEYS)
+    return common_settings(settings, ResourceSettings(), shared)
 
 
 class OwnedResource:
@@ -88,7 +121,7 @@ class OwnedResource:
         """
         self._agent, self._settings, self._changed = agent, settings, changed
         self.plugin, self.name, self.follows = agent.plugin, name, settings.follows
-        self._stop_time = stop_time
+        self._stop_time, common = stop_time, _common(settings)
         if not settings.follows:
             allowance = Seconds(stop_time + (settings.allowance if needs_allowance else 0.0))
             # With `rank`, a member that returns must not get the resource by its place alone.
@@ -99,6 +132,7 @@ class OwnedResource:
         self._lease = self.owners.group_lease(
             name, self._lease_changed, self._view_changed, start_max=start_max,
             is_ranked=bool(settings.rank), follows=settings.follows,
+            wait_for_restart=common.wait_for_restart,
         )  # fmt: skip
         if settings.follows:
             self._lease.set_leader(settings.follows)
@@ -122,6 +156,13 @@ class OwnedResource:
                 agent, name, self._lease, program=settings.rank, timeout=settings.rank_timeout,
                 decided=self._update,
             )  # fmt: skip
+        self._restart: RestartWait | None = None
+        if common.wait_for_restart:
+            self._restart = RestartWait(agent, self._lease, common.wait_for_restart)
+        self._fitness = Fitness(
+            agent, name, self._update, requires=common.requires, give_up_after=common.give_up_after
+        )
+        self._tell_fitness()
 
     def holder(
         self,
@@ -228,6 +269,7 @@ class OwnedResource:
         if self.owners.is_closed and self in resources:
             resources.remove(self)
             self._groups.stopping.append(self)
+            self._fitness.close()
             if self._scores is not None:
                 self._scores.close()
         elif not self.owners.is_closed and self not in resources:
@@ -254,11 +296,17 @@ class OwnedResource:
         if self.follows:
             self._find_followed()
             self._lease.update_members(self._view())
+        if self._restart is not None:
+            self._restart.update(
+                is_running=self._is_running(), has_failing_check=self._fitness.has_failing_check
+            )
         for follower in list(self._followers):
             follower._step()
         self._report()
         self._use_lease()
         self._plan_deadline()
+        if not (self.follows or self.owners.is_closed):
+            self._judge_fitness()
         self._tell_fitness()
         if self in self._groups.stopping and not self._is_running():
             self._groups.stopping.remove(self)
@@ -355,9 +403,21 @@ class OwnedResource:
             delay = max(0.0, self._waits_until() - reactor.seconds()) + 1e-6
             self._deadline = reactor.callLater(delay, self._update)
 
+    def _judge_fitness(self) -> None:
+        fitness, lease, parts = self._fitness, self._lease, self._parts()
+        fitness.note_start(
+            is_held=lease.is_held,
+            has_started=all(part._has_started() for part in parts),
+            has_failed=any(holder.error for part in parts for holder in part._holders),
+        )
+        fitness.report(lease.view, is_held=lease.is_held)
+        # A node that has given up must not take the resource from one on which it works.
+        self.owners.hold_back(self.name, is_held_back=fitness.has_given_up)
+
     def _tell_fitness(self) -> None:
         """The leader's tag speaks for the group."""
-        known = [part._is_fit for part in self._parts() if part._is_fit is not None]
+        verdicts = (self._fitness.is_fit, *(part._is_fit for part in self._parts()))
+        known = [is_fit for is_fit in verdicts if is_fit is not None]
         if known or self._has_told_fitness:
             self._has_told_fitness = True
             self.owners.set_fit(self.name, is_fit=bool(self.follows) or all(known))

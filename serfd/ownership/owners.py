@@ -15,7 +15,8 @@ from serfd.errors import CommandError, NotStored
 from serfd.events import Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.candidates import DRAINED, HEALTH, STICKY, UNFIT, Candidates, key_text
-from serfd.ownership.elected_keys import ElectedKeys
+from serfd.ownership.choices import Choices
+from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_problems import settings_digest
 from serfd.ownership.protocol.grants import MARGIN
@@ -79,12 +80,12 @@ class Owners:
         members = _voter_count(quorum)
         memory = MARGIN * lease + allowance
         self._agent = agent
-        self._terms = Terms(size, lease, allowance, 0.0, memory, members, sticky)
+        self._terms = Terms(size, lease, allowance, 0.0, memory, members, sticky, settle=settle)
         self._settings = {
             "tags": sorted(tags.items()), "quorum": (size, members), "prefer": list(prefer),
             "sticky": sticky, "settle": float(settle), "lease": float(lease),
             "allowance": float(allowance), "witnesses": sorted(set(witnesses)),
-            "rank": False, "follows": "",
+            "rank": False, "follows": "", "wait_for_restart": 0.0,
         }  # fmt: skip
         self._witnesses = frozenset(witnesses)
         self._alone_after = alone_after
@@ -105,6 +106,9 @@ class Owners:
         self._recorded: dict[str, str] = {}
         """For each leased key, the owner that the history names."""
         self._is_fit: dict[str, bool] = {}
+        self._held_back: set[str] = set()
+        """The keys for which this node replaces no holder that is fit."""
+        self._choices: Choices = agent.shared(Choices)
         self._sticky_keys: dict[str, None] = {}
         """The keys asked for so far, if they are sticky."""
         self._refused: set[str] = set()
@@ -171,6 +175,14 @@ class Owners:
             self._is_fit[key] = is_fit
             self._plan(0)
 
+    def first_tags(self, besides: Mapping[str, str] = {}) -> dict[str, str]:
+        """For that hook: say which keys this node cannot serve yet, as far as there is room.
+
+        Otherwise an unfit holder would let go for it. `besides`: other tags that need room.
+        """
+        tags = {UNFIT + key: "1" for key, is_fit in self._is_fit.items() if not is_fit}
+        return tags if self._agent.tags_room({**besides, **tags}) >= TAGS_SPARED else {}
+
     def on_change(self, function: Callable[[], object]) -> None:
         """Call a function whenever owners may have changed, and once after the plugin's start.
 
@@ -185,6 +197,7 @@ class Owners:
 
         Returns when the functions passed to `on_change` have ended.
         """
+        self._keep_choices()
         self._candidates.release()
         self._update_leases()
         await self._reports.run(lambda: self._agent.as_task(self._report()))
@@ -265,14 +278,23 @@ class Owners:
         start_max: float,
         is_ranked: bool,
         follows: str,
+        wait_for_restart: float = 0.0,
     ) -> Lease:
         """Like `lease`; `view_changed` is called when its voters or holder may have changed.
 
         If the key `follows` another, the caller tells the lease who votes and who may hold.
         """
         self._settings |= {"rank": is_ranked, "follows": follows}
+        self._settings["wait_for_restart"] = float(wait_for_restart)
+        self._terms = self._terms._replace(awaits_restart=bool(wait_for_restart))
         self._view_changed = view_changed
         return self._add_lease(key, "", changed, start_max)
+
+    def hold_back(self, key: str, *, is_held_back: bool) -> None:
+        """Say whether this node leaves a key with a holder that works, whatever its own rank."""
+        if is_held_back is not (key in self._held_back):
+            self._held_back ^= {key}
+            self._plan(0)
 
     @property
     def is_released(self) -> bool:
@@ -318,6 +340,14 @@ class Owners:
         self._plan(0)
         return self._leases[key]
 
+    def _keep_choices(self) -> None:
+        agent = self._agent
+        for key, lease in self._leases.items():
+            if lease.is_held and lease.is_chosen:
+                # In a reload, one hook lets go, and another may take as long to start.
+                seconds = 2 * agent.hook_timeout
+                self._choices.keep(agent.plugin, key, now=agent.reactor.seconds(), seconds=seconds)
+
     def _update_leases(self) -> None:
         # A node that acts alone is in the position of the survivor of two members.
         trust = Trust.ISOLATED if self.acts_alone else self._agent.trust
@@ -332,6 +362,9 @@ class Owners:
             if self._is_stopped:
                 lease.close()
                 continue
+            now = self._agent.reactor.seconds()
+            if not self.is_released and self._choices.take(self._agent.plugin, key, now=now):
+                lease.choose(lease.terms.memory)
             is_fit, last_owner = self._is_fit.get(key, True), self._last_owner.get(key, "")
             view = self._candidates.view(
                 key,
@@ -339,9 +372,12 @@ class Owners:
                 last_owner=last_owner,
                 chosen=lease.chosen,
             )
-            if self._is_booting:  # it comes last among the unfit too, so it replaces no holder
+            if self._is_booting:  # it comes last among the unfit too
                 order = sorted(view.order, key=lambda name: name == self._agent.name)
                 view = view._replace(order=tuple(order))
+            if key in self._held_back:
+                others = (name for name in view.order if name != self._agent.name)
+                view = view._replace(settled={name for name in others if name in view.settled})
             view = view._replace(has_joined=has_joined, may_begin=may_begin)
             if not self._settings["follows"]:
                 lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
@@ -368,6 +404,7 @@ class Owners:
 
     def _stop(self) -> None:
         self._is_stopped = True
+        self._keep_choices()
         self._unsubscribe()
         self._update_leases()
         self._elected.update({})

@@ -2,9 +2,7 @@
 
 Exclusion holds while the network is healthy. Progress: each side of a partition gets a holder.
 Reunion: of the holders on a side whose links all work, all but one stop.
-
-Stability is not promised. On a side with a broken link, a start counts as Progress even if its
-holder soon lets go, and a run in which that goes on ends after `STARTS_MAX` starts.
+Rest: after the last fault, no member starts the resource again and again.
 """
 
 from functools import cache
@@ -13,7 +11,8 @@ from tests.lease_search.bounds import FAIL_AFTER, NAMES, PROGRESS, START_MAX, TI
 from tests.lease_search.node import Deed
 from tests.lease_search.world import LINKS, Violation, World
 
-STARTS_MAX = 4
+STARTS_EACH = 2
+"""After a fault: the start that was under way, and one more when the fault is known."""
 HARMLESS = ("overtake", "crash", "die", "restart", "maintenance", "drain", "move")
 """The faults after which the network is still healthy."""
 
@@ -25,21 +24,18 @@ class WithoutQuorum(World):
         self.is_healthy = True
         self.has_stuck = False
         """Whether a stop has failed, for which the others wait."""
-        self.starts = 0
-        """How often the resource was started beside a broken link since the last fault."""
+        self.starts = ()
+        """The members that have started the resource since the last fault, once for each start."""
         self.behind = (0,) * len(NAMES)
         """For each node, the ticks for which it has listed a member that it cannot reach."""
         super().__init__(source, **options)
-
-    def fingerprint(self):
-        return super().fingerprint() if self.starts < STARTS_MAX else 0
 
     def _history(self):
         return self.is_healthy, self.has_stuck, self.behind, self.starts
 
     def inflict(self, fault, *arguments):
         self.is_healthy &= fault in HARMLESS
-        self.starts = 0
+        self.starts = ()
         super().inflict(fault, *arguments)
 
     def tick(self):
@@ -73,8 +69,10 @@ class WithoutQuorum(World):
 
     def _judge(self, name, deeds):
         super()._judge(name, deeds)
-        if Deed.STARTED in deeds and not self._is_whole(self._sides()[name]):
-            self.waiting, self.starts = 0, self.starts + 1
+        if Deed.STARTED in deeds:
+            self.starts = tuple(sorted((*self.starts, name)))
+            if self.starts.count(name) > STARTS_EACH:
+                raise Violation(f"Rest: {name} starts the resource again and again")
         self.has_stuck |= Deed.FAILED_TO_STOP in deeds
         if self.is_healthy:
             self._check_exclusion()

@@ -70,6 +70,8 @@ class Resources:
         self._changes = Wakeup(agent.reactor)
         """Is woken when `_reports` or `_given_up` has changed."""
         self._is_drained = False
+        self.is_stopping = False
+        """Whether the whole daemon is stopping, and not only a plugin."""
         self._given_up: set[int] = set()
         """The sessions that have held since this node was drained, and have no successor yet."""
         self._moves: BoundedMap[tuple[int, int], bool] = BoundedMap(MOVES_MAX)

@@ -52,6 +52,7 @@ class NodeChecks:
         self._announced = announced
         self._is_awaited = False
         """Whether the plugin is about to run its checks for the first time."""
+        self._is_expected = True
         self._plugin = plugin
         self._folder = folder
         self._owner = owner
@@ -101,7 +102,7 @@ class NodeChecks:
         """
         self._hold, self._tag_each = hold, tag_each
         self._running.run(plans)
-        self._is_awaited = False
+        self._is_awaited = self._is_expected = False
         self._announce()
 
     def stop(self) -> Deferred[str]:
@@ -109,7 +110,7 @@ class NodeChecks:
         if self._rounds is None:
             return succeed("")
         self._announcement.flush()
-        rounds, self._rounds = self._rounds, None
+        rounds, self._rounds, self._is_expected = self._rounds, None, True
         self._health.forget_results(self._plugin)
         return rounds.stop()
 
@@ -157,9 +158,14 @@ class NodeChecks:
         """Whether the plugin has been loaded, and has not started its checks yet."""
         return self._is_awaited
 
+    @property
+    def is_expected(self) -> bool:
+        """Whether the plugin is configured and its checks do not run, as during a reload."""
+        return self._is_expected
+
     def removed(self) -> None:
         """The plugin is no longer in the configuration."""
-        self._is_awaited = False
+        self._is_awaited = self._is_expected = False
 
     def reread_authorities(self) -> None:
         """Let the checks read their `ca_file` again."""

@@ -93,6 +93,7 @@ class Registry:
         self._published: Sequence[Service] = []
         self._published_withdrawals: Sequence[Withdrawal] = []
         self._listeners: list[Callable[[], object]] = []
+        self._check_listeners: list[Callable[[], object]] = []
         self._health_tag_users: list[object] = []
         self._statuses: dict[str, Health] = {}
         """That of each check, as it was published."""
@@ -237,7 +238,7 @@ class Registry:
             )
             self._node_checks[plugin] = NodeChecks(
                 plugin, self._path(plugin), owner, self._health, self._maintenance,
-                self._opened_last_health(), self._review_ending,
+                self._opened_last_health(), self._node_checked,
             )  # fmt: skip
         return self._node_checks[plugin]
 
@@ -327,6 +328,33 @@ class Registry:
         """Whether the node has started after a shutdown, and not all its checks have passed yet."""
         return self._maintenance.withdrawals.is_booting()
 
+    def passes(self, name: str) -> bool | None:
+        """Whether a check, or an instance of a service, is passing or has only a warning.
+
+        None while a plugin's check has no result. Raises LookupError if the name is unknown.
+        """
+        found = [each.health for each in self._published if name in (each.id, each.name)]
+        verdicts = (
+            [any(it not in (MAINTENANCE, Health.CRITICAL.text) for it in found)] if found else []
+        )
+        if name in self._statuses:
+            verdicts.append(self._statuses[name] is not Health.CRITICAL)
+        for checks in self._node_checks.values():
+            if checks.rounds is not None and (verdict := checks.rounds.verdicts.get(name)):
+                if verdict.health is None:
+                    return None
+                verdicts.append(verdict.health is not Health.CRITICAL)
+        if verdicts:
+            return all(verdicts)
+        if any(checks.is_expected for checks in self._node_checks.values()):
+            return None
+        raise LookupError(f"this node has no check or service {one_line(name)!r}")
+
+    def follow_checks(self, listener: Callable[[], object]) -> Callable[[], None]:
+        """Call `listener` whenever `passes` may have changed, until the result is called."""
+        self._check_listeners.append(listener)
+        return lambda: self._check_listeners.remove(listener)
+
     def need_health_tag(self) -> Callable[[], None]:
         """Note that a resource is not taken with health=maint, until the result is called."""
         self._health_tag_users.append(user := object())
@@ -350,7 +378,7 @@ class Registry:
         for plugin, checks in self._node_checks.items():
             if plugin not in plugins:
                 checks.removed()
-        self._review_ending()
+        self._node_checked()
 
     def start(self, tables: Mapping[str, ServiceSettings], state_dir: str) -> None:
         """Publish these instances, and those stored in `state_dir`. Raises ConfigError."""
@@ -527,6 +555,14 @@ class Registry:
         if self._status(check) is not self._statuses.get(check) or self._maintenance.ending():
             self._announcement.request()
 
+    def _node_checked(self) -> None:
+        self._review_ending()
+        self._tell_of_checks()
+
+    def _tell_of_checks(self) -> None:
+        for listener in tuple(self._check_listeners):
+            listener()
+
     def _review_ending(self) -> None:
         if self._maintenance.ending():
             self._announcement.request()
@@ -586,6 +622,7 @@ class Registry:
             self._published_withdrawals = withdrawals
             for listener in tuple(self._listeners):
                 listener()
+        self._tell_of_checks()
 
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {

@@ -93,7 +93,8 @@ class Knowledge:
 
     def rivals_in(self, vote: Vote) -> Sequence[str]:
         """Return the rivals in a vote for which this member must wait."""
-        if self.terms.quorum:
+        # A holder that restarts may be listed as failed, even for a moment after it holds again.
+        if self.terms.quorum or self.terms.awaits_restart:
             return vote.rivals
         # Without a quorum, two holders are better than none: nobody waits for a failed member.
         return [name for name in vote.rivals if name not in self.view.failed]

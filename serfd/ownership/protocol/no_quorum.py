@@ -72,6 +72,29 @@ class NoQuorum:
         is_patient = known.now < known.since + term / RENEWALS
         return bool(silent if is_patient else silent & self._likely_holders())
 
+    def could_succeed(self, holder: str) -> bool:
+        """Whether this member would wait for nobody if a holder gave the lease back.
+
+        Otherwise it must not ask. Say n2 cannot hear n1, which is drained. If n3 let go for n2,
+        n2 would wait for n1, and n3 would either wait for n2, or start only to be asked again.
+        """
+        if self._has_majority():
+            return True
+        known = self._known
+        answering = {name for name in known.votes if known.is_fresh(name)}
+        return self._likely_holders() <= {holder, *answering}
+
+    def deference(self) -> float:
+        """Return how much later this member bids, because a better one may be awaiting a vote.
+
+        Say n1 and n2 cannot hear each other, so n1 waits for n2 before it bids. n3 hears both and
+        waits for nobody, but should not win only to be asked for the resource.
+        """
+        known = self._known
+        if self._has_majority() or known.view.is_reserved or not self._succession.hears_better():
+            return 0.0
+        return known.terms.term / RENEWALS + known.terms.step
+
     def is_outvoted(self) -> bool:
         """Whether this holder must give way to another one that it has met after a partition.
 

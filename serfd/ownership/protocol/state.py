@@ -204,7 +204,7 @@ class LeaseState:
 
     def is_next(self) -> bool:
         """Whether the lease has been free for so long that no better candidate is going to bid."""
-        return self.known.now >= self._succession.bid_time()
+        return self.known.now >= self._bid_time()
 
     def is_free(self) -> bool:
         """Whether this member wants the resource, and the votes show that nobody else has it."""
@@ -278,13 +278,16 @@ class LeaseState:
             case Phase.HOLDING:
                 return self.expiry
             case Phase.LOOKING:
-                return known.own_until if known.own_rivals() else self._succession.bid_time()
+                return known.own_until if known.own_rivals() else self._bid_time()
             case Phase.STANDBY | Phase.ASKING:
                 return min(known.own_until, known.overdue_at)
             case Phase.STOPPING if known.now < self.stuck_until:
                 return self.stuck_until
             case _:
                 return math.inf
+
+    def _bid_time(self) -> float:
+        return self._succession.bid_time() + self._no_quorum.deference()
 
     def _is_candidate(self) -> bool:
         return self.known.name in self.known.view.order and not self.known.view.is_closed
@@ -355,7 +358,7 @@ class LeaseState:
 
     def _role(self) -> Role:
         known = self.known
-        is_asking = self.phase is Phase.ASKING
+        is_asking = self.phase is Phase.ASKING and self._no_quorum.could_succeed(self.holder)
         if is_asking and would_know_holder(known.answering, known.terms, known.left_ago):
             return Role.ASKING
         return Role.CANDIDATE if self._is_candidate() else Role.VOTER

@@ -4,6 +4,7 @@ A mistake here makes a failover slow. It cannot make two members hold.
 """
 
 import math
+from collections.abc import Sequence
 
 from serfd.limits import Backoff
 from serfd.ownership.protocol.knowledge import Knowledge
@@ -63,7 +64,7 @@ class Succession:
     def may_replace(self, name: str, holder: str) -> bool:
         """Whether a candidate may ask a holder for the resource; both of them check this."""
         view, is_sticky = self._known.view, self._known.terms.is_sticky
-        if name == holder:
+        if name == holder or name in view.unfit:
             return False
         if holder in view.unfit and name in view.order and name not in view.unfit:
             return True
@@ -128,6 +129,14 @@ class Succession:
             return max(at, self._able_since + terms.term)
         return at
 
+    def hears_better(self) -> bool:
+        """Whether a candidate that should bid before this one says that it wants the resource."""
+        known = self._known
+        is_free = self._free_since < math.inf
+        return is_free and any(
+            name in known.votes and known.is_fresh(name) for name in self._better()
+        )
+
     def has_overtaken_give_back(self) -> bool:
         """Whether a voter has refused this round's bid for a holder that has given the lease back.
 
@@ -141,12 +150,29 @@ class Succession:
 
     def _better(self) -> list[str]:
         """Return the candidates before this one, without those that seem to be out."""
-        votes = self._known.votes
+        votes, line = self._known.votes, self._line()
         return [
             name
-            for name in self._known.view.before(self._known.name)
+            for name in line[: line.index(self._known.name)]
             if (votes[name].role is not Role.VOTER if name in votes else name != self.last_holder)
         ]
+
+    def _line(self) -> Sequence[str]:
+        """Return the order in which the candidates bid: those that have just started come later.
+
+        The votes tell who that is, so all agree. Membership does not: to a member that has just
+        returned, all others are new. A member whose request has outlasted its restart keeps its
+        place, because nobody else can win.
+        """
+        known, view = self._known, self._known.view
+        new = {
+            name
+            for name, (vote, asked_at) in known.heard.items()
+            if vote.uptime is not None and vote.uptime + known.now - asked_at < known.terms.settle
+        } - {view.chosen}
+        if not new or any(vote.leftovers for vote in known.votes.values()):
+            return view.order
+        return sorted(view.order, key=lambda name: (name in view.unfit, name in new))
 
     def _is_outdated(self, vote: Vote) -> bool:
         known = self._known

@@ -67,6 +67,10 @@ class Terms(NamedTuple):
     """Of the settings on which all voters should agree."""
     survey: float = 15.0
     """How often a standby asks the other voters, to know their releases and settings."""
+    settle: float = 0.0
+    """A candidate whose daemon is younger lets the others bid first."""
+    awaits_restart: bool = False
+    """Whether a holder whose daemon stops in good order leaves its request standing."""
 
     @property
     def step(self) -> float:

@@ -1,0 +1,179 @@
+"""The holder is a member that works: `requires`, `give_up_after`, and `settle` at a failover."""
+
+import pytest
+
+from serfd.checks.verdict import Health
+from serfd.hooks import ConfigError, OwnedResource, ResourceSettings
+from tests.plugins.resources import MAJORITY, NODES, Programs, table
+
+pytestmark = pytest.mark.slow
+
+either_way = pytest.mark.parametrize(
+    "voting", [MAJORITY, {"prefer": NODES}], ids=["quorum", "none"]
+)
+CHECKS = {"proxy": {"ttl": "1h"}, "disk": {"ttl": "1h"}}
+
+
+def agent(cluster, node):
+    return cluster.plugin("owner", on=node).agent
+
+
+def report(cluster, status, *nodes, check="proxy"):
+    for node in nodes:
+        agent(cluster, node).registry.node_checks("health").report(check, Health[status.upper()])
+    cluster.run(3)
+
+
+def checked(serf_cluster, **settings):
+    """n1 holds, and all checks pass."""
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    cluster.load("health", on=NODES, checks=CHECKS, hold="0s")
+    programs.load("owner", {"ip": table("ip", **settings)})
+    for check in CHECKS:
+        report(cluster, "passing", *NODES, check=check)
+    cluster.run(45)
+    assert programs.running == {"ip@n1"}
+    programs.story()
+    return cluster, programs
+
+
+@either_way
+def test_it_moves_to_a_member_whose_check_passes_and_stays_if_there_is_none(serf_cluster, voting):
+    cluster, programs = checked(serf_cluster, requires=["proxy"], **voting)
+    report(cluster, "critical", "n1", check="disk")
+    report(cluster, "warning", "n1")
+    report(cluster, "critical", "n2")
+    assert programs.story() == ""
+    report(cluster, "critical", "n1")
+    assert programs.story() == "-ip@n1 +ip@n3"
+    report(cluster, "critical", "n3")
+    cluster.run(30)
+    assert programs.story() == ""
+    report(cluster, "passing", "n2")
+    assert programs.story() == "-ip@n3 +ip@n2"
+
+
+def test_a_failing_holder_does_not_let_go_for_a_member_that_is_starting(serf_cluster):
+    cluster, programs = checked(serf_cluster, requires=["proxy"], **MAJORITY)
+    report(cluster, "critical", "n3", "n2")
+    report(cluster, "critical", "n1")
+    cluster.leave("n2")
+    cluster.restart("n2")
+    assert cluster.plugin("owner", on="n2").first_tags() == {"unfit-ip": "1"}
+    cluster.run(20)
+    assert programs.story() == ""
+
+
+def test_a_check_keeps_its_result_while_its_plugin_is_reloaded(serf_cluster):
+    cluster, programs = checked(serf_cluster, requires=["proxy"], **MAJORITY)
+    cluster.reload("health", on="n1", checks=CHECKS, hold="1s", hook_timeout="20s")
+    cluster.run(5)
+    assert programs.story() == ""
+    cluster.unload("health", on="n1")
+    cluster.run(5)
+    assert programs.story() == "-ip@n1 +ip@n2"
+    assert programs.problems("owner", "n1") == [
+        "owner ip requires 'proxy', but n1 has no such check or service"
+    ]
+
+
+def test_a_required_service_needs_one_instance_that_serves(serf_cluster):
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    programs.load("owner", {"ip": table("ip", requires=["web"], **MAJORITY)})
+    for node, instance in ("n1", "a"), ("n1", "b"), ("n3", "a"):
+        agent(cluster, node).registry.register(instance, {"name": "web", "port": 80})
+    cluster.run(45)
+    for instance, holder in ("a", "n1"), ("b", "n3"):
+        agent(cluster, "n1").registry.set_maintenance(instance, enable=True)
+        cluster.run(3)
+        assert programs.running == {f"ip@{holder}"}
+
+
+def test_without_requires_a_critical_holder_warns_while_another_is_healthy(serf_cluster):
+    cluster, programs = checked(serf_cluster, **MAJORITY)
+    report(cluster, "critical", "n1", "n2")
+    assert programs.problems("owner", "n1") == [
+        "owner ip stays on n1, which is critical, although n3 is healthy"
+    ]
+    report(cluster, "critical", "n3")
+    assert (programs.problems("owner", "n1"), programs.story()) == ([], "")
+
+
+@pytest.mark.parametrize("step", ["+db@n1", "+ip@n1"])
+def test_a_group_whose_start_keeps_failing_moves_and_does_not_come_back(serf_cluster, step):
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    cluster.run(45)
+    things = {"db": table("db", give_up_after="20s", **MAJORITY), "ip": table("ip", follows="db")}
+    programs.failing.add(step)
+    with cluster.errors_allowed():
+        programs.load("owner", things)
+        cluster.run(18)
+        assert "db@n2" not in programs.running
+        cluster.run(5)
+    assert programs.running == {"db@n2", "ip@n2"}
+    programs.story()
+    cluster.run(200)
+    assert programs.story() == ""
+    programs.failing.clear()
+    agent(cluster, "n2").resources.move("db", "n1")
+    cluster.run(3)
+    assert programs.running == {"db@n1", "ip@n1"}
+
+
+@either_way
+@pytest.mark.parametrize(("back_for", "successor"), [(3, "n3"), (50, "n2")])
+def test_at_a_failover_a_settled_candidate_goes_first(serf_cluster, voting, back_for, successor):
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    programs.load("owner", {"db": table("db", settle="40s", **voting)})
+    cluster.run(80)
+    cluster.restart("n2")
+    cluster.run(back_for)
+    programs.story()
+    cluster.leave("n1")
+    cluster.run(12)
+    assert programs.story() == f"-db@n1 +db@{successor}"
+
+
+@pytest.mark.parametrize("host_keys", [{}, {"hook_timeout": "20s"}], ids=["hook", "replaced"])
+def test_a_reload_does_not_undo_a_move(serf_cluster, host_keys):
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    programs.load("owner", {"db": table("db", **MAJORITY)})
+    cluster.run(45)
+    agent(cluster, "n1").resources.move("db", "n3")
+    cluster.run(5)
+    things = {"db": table("db", **MAJORITY, rank_timeout="3s")}
+    cluster.reload("owner", on="n3", things=things, **host_keys)
+    cluster.run(60)
+    assert programs.running == {"db@n3"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"requires": [""]}, "requires has an empty name"),
+        ({"wait_for_restart": "2h"}, "wait_for_restart is 7200 s, expected 0 to 3600"),
+        ({"requires": ["proxy"], "follows": "db"}, "requires cannot be set together with follows"),
+    ],
+)
+def test_wrong_settings_are_refused(serf_cluster, settings, message):
+    with pytest.raises(ConfigError, match=message):
+        serf_cluster(1).load("owner", things={"ip": table("ip", **settings)})
+
+
+def test_a_plugin_keeps_its_own_setting_called_requires(serf_cluster):
+    class Plugin:
+        class Settings(ResourceSettings, frozen=True, kw_only=True):
+            requires: int = 0
+
+        def __init__(self, agent, settings):
+            self.resource = OwnedResource(agent, "it", settings, lambda: None, start_max=0)
+
+    cluster = serf_cluster(1)
+    plugin = cluster.load(Plugin, requires=3)
+    cluster.run(5)
+    assert plugin.resource.is_wanted

@@ -1,0 +1,62 @@
+"""`wait_for_restart`: a resource stays with its holder while that one's serfd restarts."""
+
+import pytest
+
+from tests.plugins.resources import MAJORITY, NODES, Programs, table
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=[MAJORITY, {"prefer": NODES}], ids=["quorum", "none"])
+def programs(request, serf_cluster):
+    """n1 holds a sticky group."""
+    programs = Programs(serf_cluster(3))
+    leader = table("db", wait_for_restart="30s", sticky=True, **request.param)
+    programs.load("owner", {"db": leader, "ip": table("ip", follows="db")})
+    programs.seconds["-db@n1"] = 2
+    programs.cluster.run(45)
+    assert programs.story() == "+db@n1 +ip@n1"
+    return programs
+
+
+@pytest.mark.parametrize("downtime", [0, 25])
+def test_it_stays_with_a_holder_that_returns_in_time(programs, downtime):
+    cluster = programs.cluster
+    cluster.stop("n1")
+    cluster.run(downtime)
+    cluster.restart("n1")
+    cluster.run(60)
+    assert programs.story() == "-ip@n1 -db@n1 +db@n1 +ip@n1"
+
+
+def test_another_member_takes_over_when_the_wait_has_passed(programs):
+    programs.cluster.stop("n1")
+    programs.cluster.run(28)
+    assert programs.story() == "-ip@n1 -db@n1"
+    programs.cluster.run(5)
+    assert programs.story() == "+db@n2 +ip@n2"
+
+
+@pytest.mark.parametrize("how", ["leave", "unload", "crash", "leave after a restart"])
+def test_nothing_else_is_waited_for(programs, how):
+    cluster = programs.cluster
+    if how == "leave after a restart":
+        cluster.restart("n1")
+        cluster.run(5)
+    if how == "unload":
+        cluster.unload("owner", on="n1")
+    elif how == "crash":
+        programs.crash("n1")
+        cluster.run(10)
+    else:
+        cluster.leave("n1")
+    cluster.run(3)
+    assert programs.running == {"db@n2", "ip@n2"}
+
+
+def test_a_holder_that_returns_drained_ends_the_wait(programs):
+    cluster = programs.cluster
+    cluster.restart("n1")
+    cluster.plugin("owner", on="n1").agent.resources.set_drained(is_drained=True)
+    cluster.run(8)
+    assert programs.running == {"db@n2", "ip@n2"}
