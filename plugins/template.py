@@ -561,6 +561,8 @@ class Words:
     def __init__(self) -> None:
         self._words: dict[Hashable, str] = {}
         self._taken: set[str] = set()
+        self._numbers: dict[str, int] = {}
+        """By word, the number up to which all its numbered forms are taken."""
         self._named_after: dict[str, str] = {}
         """By member, the id of the instance that has the member's own word."""
 
@@ -579,11 +581,11 @@ class Words:
         found = self._words.get(key)
         if found is None:
             found = plain = _NO_WORD.sub("_", value)[:WORD_MAX] or "_"
-            number = 1
+            number = self._numbers.get(plain, 1)
             while found in self._taken:
                 number += 1
                 found = f"{plain}_{number}"
-            self._words[key] = found
+            self._words[key], self._numbers[plain] = found, number
             self._taken.add(found)
         return found
 

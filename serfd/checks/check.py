@@ -18,7 +18,7 @@ from serfd.config.checks import CheckSettings
 from serfd.http.exchange import tls_context
 from serfd.http.fetch import Request, fetch
 from serfd.http.response import Response
-from serfd.net.dial import AnyStream, connected
+from serfd.net.dial import AnyStream, connected, dial
 from serfd.problems import Report
 from serfd.serf.patterns import matcher
 from serfd.subprocesses.command import argv_of
@@ -107,8 +107,7 @@ class Check:
         if settings.http:
             return await self._http(unfinished)
         if settings.tcp:
-            async with await self._connection(settings.tcp):
-                return Finding(Health.PASSING, "connected")
+            return await self._tcp()
         if settings.grpc:
             return await self._grpc()
         if settings.dns:
@@ -143,6 +142,18 @@ class Check:
         if self._expected and not self._expected(response.body.decode("utf-8", "replace")):
             return Finding(Health.CRITICAL, f"{note}, but the body is not as expected")
         return Finding(Health.PASSING, note)
+
+    async def _tcp(self) -> Finding:
+        if self._settings.tls:
+            async with await self._connection(self._settings.tcp):
+                pass
+        else:
+            (await dial(self._agent.reactor, *self._tcp_address)).close()
+        return Finding(Health.PASSING, "connected")
+
+    @cached_property
+    def _tcp_address(self) -> tuple[str, int]:
+        return parse_address("tcp", self._settings.tcp)
 
     async def _grpc(self) -> Finding:
         import_grpc()

@@ -200,10 +200,12 @@ class Rounds:
         self._changed(name)
 
     def _list_problem(self, name: str) -> None:
-        finding, problem = self.verdicts[name].latest, None
+        finding = self.verdicts[name].latest
         if finding.health is Health.CRITICAL:
             problem = NodeProblem("check", _described(name, finding), "repair what it checks")
-        self._problems.setdefault(name, ProblemSlot(self._agent.report_problem)).set(problem)
+            self._problems.setdefault(name, ProblemSlot(self._agent.report_problem)).set(problem)
+        elif name in self._problems:
+            self._problems.pop(name).set(None)
 
     # Reports.
 
