@@ -8,11 +8,9 @@ fetches: 1,000 simulated nodes, of which one registers an instance.
 
 import json
 import socket
-import socketserver
 import statistics
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -22,16 +20,11 @@ from pathlib import Path
 from changes import STALLS, get, is_idle
 from cluster import Agent, free_port, row, until
 from dns import SRV, query
+from stand_ins import Crowd, instances_of
 
 from serfd.client import commands
 from serfd.config.settings import Config
-from serfd.events import SERVICES_TAG, Service
-from serfd.wire import service_messages as wire
-from serfd.wire.envelope import Envelope
-from serfd.wire.serf_messages import encode_tags
-from serfd.wire.service_transfers import decode_request, encode_answer
-from serfd.wire.stream import StreamReader
-from serfd.wire.swim_messages import Ack, NodeState, encode, encode_push_pull, encode_user_stream
+from serfd.wire.swim_messages import Ack, encode
 
 ROUNDS = 21
 MEMBERS, INSTANCES = 5000, 10
@@ -83,48 +76,6 @@ def latency() -> None:
             row("the CPU time of all ten meanwhile", None, 1e3 * cpu, "ms", "")
 
 
-def instances_of(member: int, count: int) -> list[Service]:
-    return [
-        Service(
-            id=(own := f"app-{member}-{n}"), name=f"app{(member * count + n) % 500}", port=8000 + n,
-            tags=("primary", f"v{n}"), meta={"build": f"{member:08x}{n}"},
-            checks=(f"service:{own}",),
-        )
-        for n in range(count)
-    ]  # fmt: skip
-
-
-@contextmanager
-def crowd(count: int) -> Iterator[bytes]:
-    """Answer fetches for members with `count` instances each; yields their state."""
-    port, definitions, states = free_port(), {}, []
-    for member in range(MEMBERS):
-        tags = {"dc": "east"}
-        if services := instances_of(member, count):
-            data = wire.encode_definitions(services)
-            definitions[digest := wire.digest_of(data)] = data
-            tags[SERVICES_TAG] = wire.encode_tag(digest, services)
-        meta = encode_tags(tags, protocol=5)
-        states.append(NodeState(f"node-{member}", b"\x7f\0\0\1", port, meta, 1, 0, b"\1\5\2\2\5\5"))
-
-    def answer(peer: socket.socket, *_: object) -> None:
-        reader = StreamReader(Envelope(), accepting=True)
-        while not (items := reader.read()) and (data := peer.recv(65_536)):
-            reader.feed(data)
-        if items and (request := getattr(items[0], "fetch", None)):
-            peer.sendall(encode_user_stream(encode_answer(decode_request(request), definitions)))
-
-    address = "127.0.0.1", port
-    with (
-        socketserver.TCPServer(address, answer) as tcp,
-        socket.socket(type=socket.SOCK_DGRAM) as udp,
-    ):
-        udp.bind(address)
-        threading.Thread(target=tcp.serve_forever, daemon=True).start()
-        yield encode_push_pull(states, b"", join=True)
-        tcp.shutdown()
-
-
 def newcomer(count: int) -> tuple[float, ...]:
     """Return seconds and CPU time until it is ready, its MiB, longest stall and idle bytes."""
     http, dns = free_port(), free_port()
@@ -135,10 +86,12 @@ def newcomer(count: int) -> tuple[float, ...]:
         http.listen = ["127.0.0.1:{http}"]
         dns.listen = "127.0.0.1:{dns}"
     """
-    with crowd(count) as state, daemon("seed", UNPROBED) as seed, daemon("new", config) as new:
-        with socket.create_connection(("127.0.0.1", int(seed.addr.partition(":")[2]))) as stream:
-            stream.sendall(state)
-            stream.recv(1)
+    with (
+        Crowd(MEMBERS, count) as crowd,
+        daemon("seed", UNPROBED) as seed,
+        daemon("new", config) as new,
+    ):
+        crowd.introduce(seed.addr)
         until(lambda: seed.count() > MEMBERS and is_idle(seed), "the seed is at rest", limit=600)
 
         def read(path: str):
