@@ -1,11 +1,43 @@
-"""`/v1/cluster`: what `serfctl status -all` shows."""
+"""`/v1/cluster`: what `serfctl status -all` shows, and what `serfctl maint -node` does."""
 
-from serfd.hooks import Agent, ClusterStatus, HttpAnswer
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from serfd.hooks import (
+    Agent,
+    ClusterStatus,
+    CommandError,
+    HttpAnswer,
+    HttpStream,
+    LastInstance,
+    Struct,
+)
 
 from .access import Right
-from .encoding import answer_json
-from .events import Streams
+from .directory import member_named
+from .encoding import answer_json, json_of
+from .events import NDJSON, SSE, Streams, format_for
 from .router import Call, Route
+
+
+class UndrainBody(Struct, kw_only=True, forbid_unknown_fields=True):
+    """What is to return."""
+
+    member: str
+    instance: str = ""
+    """The id of an instance or the name of a service; empty: the whole member."""
+
+
+class DrainBody(UndrainBody, kw_only=True, forbid_unknown_fields=True):
+    """What is to be drained, and why."""
+
+    reason: str = ""
+    force: bool = False
+    """Drain even the last instance of a service."""
 
 
 class Cluster:
@@ -23,7 +55,52 @@ class Cluster:
                 "Ask all members for their problems, their maintenance, and deploys under way",
                 returns=ClusterStatus,
             ),
+            Route(
+                "POST", "/v1/cluster/drain", Right.ADMIN, self._drain,
+                "Drain any member or one of its instances, and return a stream of the progress",
+                body=DrainBody, media=(SSE, NDJSON),
+            ),
+            Route(
+                "POST", "/v1/cluster/undrain", Right.ADMIN, self._undrain,
+                "End maintenance on any member, and return a stream of the progress",
+                body=UndrainBody, media=(SSE, NDJSON),
+            ),
         ]  # fmt: skip
 
     async def _status(self, call: Call) -> HttpAnswer:
         return answer_json(await self._agent.cluster_status())
+
+    def _drain(self, call: Call) -> HttpAnswer:
+        wanted = call.body(DrainBody)
+        return self._follow(call, wanted, enable=True, reason=wanted.reason, force=wanted.force)
+
+    def _undrain(self, call: Call) -> HttpAnswer:
+        return self._follow(call, call.body(UndrainBody), enable=False)
+
+    def _follow(self, call: Call, target: UndrainBody, **order: Any) -> HttpAnswer:
+        """Return a stream of `progress` that ends with `done` or `error`."""
+        member, form = member_named(self._agent, target.member).name, format_for(call.request)
+        act = partial(
+            self._agent.change_maintenance, member, target.instance, by=call.caller.user, **order
+        )
+
+        async def report(stream: HttpStream) -> None:
+            def write(kind: str, value: object, **more: object) -> None:
+                stream.write(form.record(kind, json_of({kind: value, **more})))
+
+            await self._agent.sleep(0)  # a stream can only be closed after `begin` has returned
+            try:
+                write("done", await act(progress=partial(write, "progress")))
+            except (CommandError, ValueError) as error:
+                write("error", str(error), is_last_instance=isinstance(error, LastInstance))
+            finally:
+                stream.close()
+
+        def begin(stream: HttpStream) -> Callable[[], object]:
+            _ = Deferred.fromCoroutine(report(stream)).addErrback(self._log_failure)
+            return lambda: None  # a drain goes on without its client
+
+        return self._streams.answer(form, begin)
+
+    def _log_failure(self, why: Failure) -> None:
+        self._agent.logger.error("a drain or a return failed", extra={"details": why})

@@ -1,7 +1,9 @@
 """The dashboard in a real browser, Debian's Chromium, served by a real daemon."""
 
 import json
+import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import pytest
@@ -297,3 +299,177 @@ def test_an_event_can_be_sent_with_a_token(dashboard: Dashboard) -> None:
     expect(submit(page, "Event", name="deploy", payload="1.2")).to_have_text("Sent deploy.")
     page.goto(f"{dashboard.url}#events")
     expect(page.get_by_text("event deploy: 1.2")).to_be_visible()
+
+
+def log_in(page: Page, token: str) -> None:
+    page.get_by_role("button", name="Log in", exact=True).click()
+    submit(page, "Token", token=token)
+    expect(page.locator(".account")).to_contain_text(f"{token} ({token})")
+
+
+def agree(page: Page, verb: str) -> Any:
+    """Answer the open question; return where the progress and the outcome appear."""
+    page.locator(".question").get_by_role("button", name=verb, exact=True).click()
+    return page.locator(".question output")
+
+
+def test_it_opens_with_the_problems_of_all_members_if_there_are_any(
+    dashboard: Dashboard, agents: Agents
+) -> None:
+    other = agents.start("serfd", "web1", LOCAL)
+    dashboard.agent.join(other)
+    expect(dashboard.open()).to_have_url(f"{dashboard.url}#members")
+    with connect(other.rpc_addr) as client:
+        client.register("shop", check={"ttl": "1h"})
+        client.report("shop", "critical", HOSTILE)
+        page = dashboard.open()
+        expect(page).to_have_url(f"{dashboard.url}#problems")
+        expect(page.get_by_role("region", name="Problems")).to_contain_text(HOSTILE)
+        expect(page.get_by_role("region", name="Services")).to_contain_text("shop: 0 of 1 healthy")
+        client.report("shop", "passing")
+    expect(page.locator("h1")).to_have_text("No problems")
+
+
+def test_members_services_and_their_events_have_links(dashboard: Dashboard, agents: Agents) -> None:
+    name = "a?b=%#c"
+    dashboard.agent.join(agents.start("serfd", name, LOCAL, config={"services": {"shop": {}}}))
+    page = dashboard.open("members")
+    row(page, name).click()
+    page.reload()
+    expect(page.locator("dialog h2")).to_have_text(name)
+    page.get_by_role("link", name="shop").click()
+    expect(page).to_have_url(f"{dashboard.url}#services/shop")
+    page.reload()
+    expect(page.locator("service-list .row .host")).to_have_text([name])
+    page.go_back()
+    page.get_by_role("link", name="its events").click()
+    expect(page.locator(".events li").first).to_contain_text(name)
+    expect(page.locator(".events li", has_text="started")).to_have_count(0)
+    page.get_by_role("link", name="Show all").click()
+    page.get_by_label("Filter events").fill("LB1 started")
+    expect(page.locator(".events li")).to_have_count(1)
+    page.goto(f"{dashboard.url}#members/100%")
+    expect(page.locator("dialog[open]")).to_contain_text("knows no member")
+    page.keyboard.press("Escape")
+    expect(page).to_have_url(f"{dashboard.url}#members")
+
+
+@pytest.mark.long
+def test_only_an_admin_removes_a_failed_member_and_is_asked_first(
+    dashboard: Dashboard, agents: Agents
+) -> None:
+    other = agents.start("serfd", "web1", LOCAL)
+    dashboard.agent.join(other)
+    other.kill()
+    page = dashboard.open("problems")
+    log_in(page, "write")
+    failed = page.get_by_role("region", name="Failed members")
+    expect(failed).to_contain_text("web1 has failed")
+    expect(failed.get_by_role("button")).to_have_count(0)
+    page.get_by_role("button", name="Log out").click()
+    log_in(page, "admin")
+    failed.get_by_role("button", name="Mark as left").click()
+    page.keyboard.press("Enter")
+    expect(page.locator(".question")).to_have_count(0)
+    assert dashboard.agent.statuses()["web1"] == "failed"
+    failed.get_by_role("button", name="Mark as left").click()
+    expect(agree(page, "Mark as left")).to_have_text("web1 is marked as left.")
+    assert dashboard.agent.statuses()["web1"] == "left"
+    expect(failed).to_have_count(0)
+
+
+@pytest.mark.long
+def test_an_admin_moves_a_resource(dashboard: Dashboard, agents: Agents) -> None:
+    thing = {"gained": ["true"], "tags": {"role": "db"}}
+    config = {"tags": {"role": "db"}, "plugins": {"owner": {"things": {"backup": thing}}}}
+    for name in ("db1", "db2"):
+        dashboard.agent.join(agents.start("serfd", name, LOCAL, config=config))
+    page = dashboard.open("owners")
+    log_in(page, "admin")
+    expect(page.locator("owner-list .row .tag.passing")).to_have_count(2)
+    expect(page.locator("owner-list .row .state")).to_have_text("held")
+    page.locator("owner-list .row").click()
+    page.get_by_role("button", name="Move here").first.click()
+    to = page.locator(".question h2").inner_text().removesuffix("?").split()[-1]
+    expect(agree(page, "Move")).to_have_text(f"{to} holds backup.")
+    expect(page.locator("owner-list .row .host")).to_have_text(to)
+
+
+@pytest.mark.long
+def test_an_admin_drains_and_returns_another_member(dashboard: Dashboard, agents: Agents) -> None:
+    config = {"remote_maint": True, "services": {"shop": {}}}
+    dashboard.agent.join(agents.start("serfd", "web1", LOCAL, config=config))
+    page = dashboard.open("members")
+    log_in(page, "admin")
+    expect(row(page, "web1").locator(".state")).to_have_text("passing")
+    row(page, "web1").click()
+    page.get_by_role("button", name="Drain", exact=True).click()
+    page.get_by_label("reason").fill(HOSTILE)
+    expect(agree(page, "Drain")).to_contain_text("shop")
+    expect(page.locator(".question output")).to_have_class("error")
+    outcome = agree(page, "Drain anyway")
+    expect(outcome).to_contain_text("in flight")
+    page.get_by_role("button", name="Hide").click()
+    expect(outcome).to_have_text("shop on web1 is drained.")
+    page.keyboard.press("Escape")
+    page.goto(f"{dashboard.url}#problems")
+    drained = page.get_by_role("region", name="In maintenance")
+    expect(drained).to_contain_text(f"By admin on lb1: {HOSTILE}")
+    drained.get_by_role("button", name="Return").click()
+    expect(agree(page, "Return")).to_have_text("shop on web1 is back.")
+    expect(drained).to_have_count(0)
+
+
+class _OtherSite(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.send_header("Content-Type", "text/html")
+        self.end_headers()
+
+
+@pytest.fixture
+def other_site() -> Iterator[str]:
+    """An empty page at another port of the same host, for which the browser sends the cookie."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), _OtherSite) as server:
+        threading.Thread(target=server.serve_forever, args=[0.05]).start()
+        yield f"http://127.0.0.1:{server.server_port}/"
+        server.shutdown()
+
+
+def test_another_page_cannot_use_an_admins_login(dashboard: Dashboard, other_site: str) -> None:
+    page = dashboard.open("members")
+    log_in(page, "admin")
+    other, url = page.context.new_page(), f"{dashboard.url}v1/cluster/drain"
+    other.goto(other_site)
+    post = """([url, mode, type]) => fetch(url, {
+        method: "POST", mode, credentials: "include", headers: { "Content-Type": type },
+        body: '{"member": "lb1", "force": true}',
+    }).then((answer) => answer.text()).then(() => "sent", () => "blocked")"""
+    with other.expect_response(url) as simple:
+        other.evaluate(post, [url, "no-cors", "text/plain"])
+    assert simple.value.status == 403
+    assert other.evaluate(post, [url, "cors", "application/json"]) == "blocked"
+    with other.expect_console_message(lambda it: "frame-ancestors" in it.text):
+        other.set_content(f'<iframe src="{dashboard.url}#members/lb1"></iframe>')
+    health = row(page, "lb1").locator(".state")
+    expect(health).to_have_text("passing")
+    page.evaluate(post, [url, "cors", "application/json"])
+    expect(health).to_have_text("maint")
+
+
+def test_the_page_reads_only_the_instances_that_have_changed(
+    dashboard: Dashboard, agents: Agents
+) -> None:
+    other = agents.start("serfd", "web1", LOCAL, config={"services": {"shop": {}}})
+    dashboard.agent.join(other)
+    page = dashboard.open("services")
+    names = page.locator("service-list .row .name")
+    expect(names).to_have_text(["lb", "shop"])
+    with connect(other.rpc_addr) as client:
+        with page.expect_response(
+            lambda it: "v1/services" in it.url and it.json()["nodes"] == ["web1"]
+        ):
+            client.register("api")
+        expect(names).to_have_text(["api", "lb", "shop"])
+        client.deregister("api")
+    expect(names).to_have_text(["lb", "shop"])

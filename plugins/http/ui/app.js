@@ -2,19 +2,24 @@
 
 import { get } from "./api.js";
 import { followCatalog } from "./catalog.js";
-import { h } from "./dom.js";
+import { counted, h } from "./dom.js";
+import { askForLogin } from "./forms.js";
 import { follow } from "./live.js";
+import { login } from "./login.js";
+import { here } from "./place.js";
 import { Store } from "./store.js";
 import "./details.js";
 import "./map.js";
 import "./members.js";
 import "./node.js";
 import "./owners.js";
+import "./problems.js";
 import "./send.js";
 import "./services.js";
 import "./timeline.js";
 
 const VIEWS = {
+  problems: ["Problems", "cluster-problems"],
   members: ["Members", "member-list"], services: ["Services", "service-list"], owners: ["Owners", "owner-list"],
   events: ["Events", "event-timeline"], map: ["Map", "cluster-map"], node: ["Node", "node-view"], send: ["Send", "send-view"],
 };
@@ -31,20 +36,20 @@ const connection = h("span", { class: "connection", role: "status" });
 const alarm = h("a", { class: "alarm", href: "#services" });
 const notice = h("p", { class: "notice", role: "status" });
 const problemList = h("ul", { class: "problems", "aria-label": "Problems of this node" });
+const { account, panel } = login(store, () => reconnect());
 
 document.body.append(
-  h("header", {}, h("img", { src: "ui/icon.svg", alt: "" }), nodeName, connection, alarm, h("nav", {}, links)),
+  h("header", {}, h("img", { src: "ui/icon.svg", alt: "" }), nodeName, connection, alarm, h("nav", {}, links), account),
+  panel,
   notice,
   problemList,
   h("main", {}, Object.values(views)),
   details,
 );
-for (const view of [details, ...Object.values(views)]) {
-  view.setUp(store, (member, instance) => details.show(member, instance));
-}
+for (const view of [details, ...Object.values(views)]) view.setUp(store);
 store.addEventListener("catalog", () => {
   const count = store.instances.filter(({ health }) => health === "critical").length;
-  alarm.textContent = count ? `${count} critical instance${count > 1 ? "s" : ""}` : "";
+  alarm.textContent = count ? counted(count, "critical instance") : "";
 });
 store.addEventListener("change", () => {
   const text = store.catalogProblem ? `Services and their health are not current. ${store.catalogProblem}` : "";
@@ -53,7 +58,8 @@ store.addEventListener("change", () => {
 
 /** Show the view that the URL names, so that the back button and bookmarks work. */
 function choose() {
-  const chosen = location.hash.slice(1) in views ? location.hash.slice(1) : "members";
+  const chosen = Object.hasOwn(views, here().view) ? here().view : "problems";
+  problemList.hidden = chosen === "problems"; // which has this node's too
   for (const [name, view] of Object.entries(views)) view.hidden = name !== chosen;
   for (const link of links) {
     link.toggleAttribute("aria-current", link.getAttribute("href") === `#${chosen}`);
@@ -85,7 +91,7 @@ async function greet() {
 setInterval(() => document.hidden || greet().catch(() => {}), ROUND_TRIPS_INTERVAL);
 
 const catalogOutdated = followCatalog(store);
-follow(
+const reconnect = follow(
   (kind, data) => {
     store.happened(kind, data);
     if (data.members) catalogOutdated();
@@ -98,7 +104,7 @@ follow(
     greet().catch((error) => {
       if (error.status !== 401) return;
       connection.textContent = "log in with a token";
-      location.hash = "send";
+      askForLogin();
     });
   },
 );

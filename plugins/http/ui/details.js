@@ -1,62 +1,56 @@
 // Everything about one member, in a dialog.
 
-import { get, send } from "./api.js";
-import { clock, dot, h, tagList } from "./dom.js";
+import { drainButton, removeButton, returnButton } from "./actions.js";
+import { get } from "./api.js";
+import { LinkedDialog } from "./dialog.js";
+import { clock, dot, facts, h, tagList } from "./dom.js";
 import { roundTrip } from "./members.js";
+import { here, link } from "./place.js";
 import { instanceName, instanceTags } from "./services.js";
 
-export class MemberDetails extends HTMLElement {
-  setUp(store) {
-    this.store = store;
-    this.dialog = h("dialog", { onclick: (event) => event.target === this.dialog && this.dialog.close() });
-    this.append(this.dialog);
+export class MemberDetails extends LinkedDialog {
+  behind = () => ({ ...here(), member: "", instance: "" });
+
+  /** The member with all its instances, or only with the one whose id is `only`. */
+  subject() {
+    const { member: name, instance: only } = here();
+    if (!name || !this.store.members.size) return null;
+    const { status, state, since, address, tags } = this.store.members.get(name) ?? {};
+    const instances = (this.store.byNode.get(name) ?? []).filter(({ id }) => !only || id === only);
+    return { name, status, state, since, address, tags, only, instances };
   }
 
-  /** Show a member with all its instances, or only with the one whose id is `only`. */
-  show({ name }, only) {
-    const member = this.store.members.get(name);
-    if (!member) return;
-    const instances = (this.store.byNode.get(name) ?? []).filter(({ id }) => !only || id === only);
+  content({ name, status, state, since, address, tags, only, instances }) {
+    if (!status) return [h("h2", {}, name), h("p", {}, "This node knows no member of that name.")];
     const path = `v1/members/${encodeURIComponent(name)}`;
-    const rtt = h("span", {}, roundTrip(member.rtt_ms) || "unknown");
+    const rtt = h("span", {}, roundTrip(this.store.members.get(name).rtt_ms) || "unknown");
     // If it was forgotten meanwhile, what the list knows of it stays.
     get(path).then(({ rtt_ms }) => rtt.replaceChildren(roundTrip(rtt_ms) || "unknown"), () => {});
-    const output = h("output", {});
-    const facts = {
-      status: `${member.status}, ${clock(member.since)}`, address: member.address,
-      "round trip": rtt,
-    };
-    const leave = async (prune) => {
-      try {
-        await send("POST", `${path}/force-leave`, { prune });
-        this.dialog.close();
-      } catch (error) {
-        output.className = "error";
-        output.textContent = error.status === 401 ? "Log in under Send first." : error.message;
-      }
-    };
-    this.dialog.replaceChildren(
-      h("div", { class: "inside" },
-        h("h2", {}, dot(member.state), member.name),
-        h("dl", {}, Object.entries(facts).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
-        h("div", { class: "tags" }, tagList(member.tags)),
-        ["warning", "critical"].includes(member.state) && checkOutput(path, only),
-        instances.length > 0 && h("h3", {}, only ? "Instance" : "Instances"),
-        instances.map((each) =>
-          h("div", { class: `instance ${each.health}` },
-            h("span", { class: "name" }, dot(each.health), instanceName(each)),
-            h("span", { class: "address" }, each.endpoint),
-            h("span", { class: "state" }, each.health),
-            h("span", { class: "tags" }, instanceTags(each)))),
-        h("div", { class: "buttons" },
-          member.status === "failed" && h("button", { onclick: () => leave(false) }, "Mark as left"),
-          member.status !== "alive" && h("button", { onclick: () => leave(true) }, "Forget"),
-          h("button", { class: "action", onclick: () => this.dialog.close() }, "Close")),
-        output),
-    );
-    this.dialog.showModal();
-    this.dialog.scrollTop = 0;
+    const mayAct = this.store.isAdmin && status === "alive" && tags.health !== "maint";
+    return [
+      h("h2", {}, dot(state), name),
+      facts({
+        status: `${status}${tags.health === "maint" ? " and in maintenance" : ""}, ${clock(since)}`, address, "round trip": rtt,
+        history: link({ view: "events", name }, "its events"),
+      }),
+      h("div", { class: "tags" }, tagList(tags)),
+      ["warning", "critical"].includes(state) && checkOutput(path, only),
+      instances.length > 0 && h("h3", {}, only ? "Instance" : "Instances"),
+      instances.map((each) =>
+        h("div", { class: `instance ${each.health}` },
+          h("span", { class: "name" }, dot(each.health), link({ view: "services", name: each.name }, instanceName(each))),
+          h("span", { class: "address" }, each.endpoint),
+          h("span", { class: "state" }, each.health),
+          mayAct && (each.health === "maint" ? returnButton : drainButton)(name, each.id),
+          h("span", { class: "tags" }, instanceTags(each)))),
+    ];
   }
+
+  buttons = ({ name, status, tags }) => [
+    status === "alive" && (tags.health === "maint" ? returnButton(name) : drainButton(name)),
+    status === "failed" && removeButton(name, { prune: false }),
+    status && status !== "alive" && removeButton(name, { prune: true }),
+  ];
 }
 
 /** Return an element that fills with the output of a member's checks. */

@@ -31,6 +31,21 @@ export const dot = (state) => h("span", { class: `status ${state}`, title: state
 export const tagList = (tags) =>
   Object.entries(tags).map(([name, value]) => h("span", { class: "tag" }, h("b", {}, name), value));
 
+/** Return names with their values as a list. */
+export const facts = (values) =>
+  h("dl", {}, Object.entries(values).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+
+const NAMES_MAX = 8;
+
+/** Return the first names of a list, each as `shown` returns it, and how many follow. */
+export const some = (names, shown = String) => [
+  names.slice(0, NAMES_MAX).map((name, place) => [place ? ", " : "", shown(name)]),
+  names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : "",
+].flat(2);
+
+/** Return "1 error" or "2 errors". */
+export const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+
 /** Let an element have these children. Those that stay are not touched, so the browser keeps their layout. */
 export function setChildren(parent, children) {
   const wanted = new Set(children);

@@ -1,6 +1,7 @@
 // A list with a filter. Rows are added as it is scrolled, so that 5,000 are as quick as five.
 
 import { h, inNextFrame, setChildren } from "./dom.js";
+import { href } from "./place.js";
 
 const PAGE = 60;
 
@@ -12,11 +13,10 @@ export class FilteredList extends HTMLElement {
   /**
    * A subclass has `label`, `hint`, `headings` (by the class of their column), `statuses`, `shown`
    * (a set of them), `items()` (each with `status` and `words`), `cells(item)`, `look(item)` (the
-   * row's class), `signature(item)` (changes with the row), `choose(item)` and `reason()`.
+   * row's class), `signature(item)` (changes with the row), `place(item)` (where the row leads) and `reason()`.
    */
-  setUp(store, show) {
+  setUp(store) {
     this.store = store;
-    this.show = show;
     this.search = h("input", {
       type: "search", placeholder: this.hint, "aria-label": `Filter ${this.label}`,
       autocomplete: "off", spellcheck: "false", oninput: () => this.restart(),
@@ -69,7 +69,7 @@ export class FilteredList extends HTMLElement {
     this.empty.textContent = found.length ? "" : this.reason();
     this.view.setAttribute("aria-rowcount", found.length + 1);
     this.#drawn = new Map(found.slice(0, this.#limit).map((item) => {
-      const signature = JSON.stringify([this.look(item), this.signature(item)]);
+      const signature = JSON.stringify([this.look(item), this.place(item), this.signature(item)]);
       return [signature, this.#drawn.get(signature) ?? this.#row(item)];
     }));
     setChildren(this.rows, [...this.#drawn.values()]);
@@ -78,7 +78,7 @@ export class FilteredList extends HTMLElement {
 
   #row(item) {
     const cells = this.cells(item);
-    return h("button", { class: `row ${this.look(item)}`, role: "row", onclick: () => this.choose(item) },
+    return h("a", { class: `row ${this.look(item)}`, role: "row", href: href(this.place(item)) },
       Object.keys(this.headings).map((name) => h("span", { class: name, role: "cell" }, cells[name])));
   }
 }

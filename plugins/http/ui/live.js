@@ -8,12 +8,11 @@ const NAME = `serfd ${new URL(".", location.href).pathname}`;
 
 /**
  * Call `happened(kind, data)` for every event, first with a snapshot of the members, and
- * `connected(isConnected)` when the connection changes.
+ * `connected(isConnected)` when the connection changes. Return a function that connects again.
  */
 export function follow(happened, connected) {
   if (!navigator.locks || !window.BroadcastChannel) {
-    open(happened, connected); // without HTTPS a browser offers no locks to pages of other hosts
-    return;
+    return open(happened, connected); // without HTTPS a browser offers no locks to pages of other hosts
   }
   const channel = new BroadcastChannel(NAME);
   let isLeader = false;
@@ -35,19 +34,21 @@ export function follow(happened, connected) {
     );
     return new Promise(() => {}); // until the tab is closed
   });
+  return () => (isLeader ? leader.greet() : channel.postMessage({ asks: true }));
 }
 
 /** Open the connection; return a function that starts it again, with a new snapshot. */
 function open(happened, connected) {
-  let source;
+  let source, retry;
   const start = () => {
+    clearTimeout(retry);
     source?.close();
     source = new EventSource("v1/events?snapshot=1&history=200");
     source.onopen = () => connected(true);
     source.onerror = () => {
       connected(false);
       // A browser tries again by itself, but not after an answer that is an error.
-      if (source.readyState === EventSource.CLOSED) setTimeout(start, 5000);
+      if (source.readyState === EventSource.CLOSED) retry = setTimeout(start, 5000);
     };
     for (const kind of KINDS) {
       source.addEventListener(kind, ({ data, lastEventId }) =>

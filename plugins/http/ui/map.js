@@ -1,6 +1,7 @@
 // A map of the cluster: the closer two members are drawn, the shorter the round trip between them.
 
 import { h, inNextFrame, svg } from "./dom.js";
+import { go } from "./place.js";
 import { get } from "./api.js";
 import { roundTrip } from "./members.js";
 
@@ -10,13 +11,11 @@ const LABEL = { width: 90, height: 16 }; // a name is left out where it would co
 
 export class ClusterMap extends HTMLElement {
   #store;
-  #show;
   #places = new Map();
   #draw = inNextFrame(() => this.#drawNow());
 
-  setUp(store, show) {
+  setUp(store) {
     this.#store = store;
-    this.#show = show;
     this.picture = svg("svg", { role: "img", "aria-label": "Map" });
     this.note = h("p", { class: "empty" });
     this.append(this.note, this.picture);
@@ -54,7 +53,7 @@ export class ClusterMap extends HTMLElement {
       const [x, y] = [width / 2 + place[0] / reach, height / 2 + place[1] / reach];
       const text = `${name} ${roundTrip(member.rtt_ms)}`;
       drawn.push(
-        svg("g", { class: `node ${member.state}`, onclick: () => this.#show(member) },
+        svg("g", { class: `node ${member.state}`, onclick: () => go({ view: "map", member: name }) },
           svg("title", {}, text),
           svg("circle", { cx: x, cy: y, r: this.#places.size > 100 ? 5 : 8 }),
           ...(isFree(labels, x, y) ? [svg("text", { x, y: y - 13 }, name)] : [])),

@@ -14,7 +14,7 @@ export class MemberList extends FilteredList {
   items = () => this.store.sorted;
   look = (member) => `${member.state}${isFresh(member) ? " fresh" : ""}`;
   signature = (member) => [member, age(member.since)];
-  choose = (member) => this.show(member);
+  place = ({ name }) => ({ view: "members", member: name });
 
   cells = (member) => ({
     name: [dot(member.state), member.name], address: member.address, state: member.health,

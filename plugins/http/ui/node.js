@@ -1,7 +1,7 @@
 // This node itself: its health, what waits in its queues, its plugins, its log.
 
 import { get } from "./api.js";
-import { h } from "./dom.js";
+import { facts, h } from "./dom.js";
 
 const REFRESH = 5000;
 const LINES_MAX = 300;
@@ -76,7 +76,6 @@ export class NodeView extends HTMLElement {
 
 const card = (title, figures) =>
   h("section", { class: "card" }, h("h2", {}, title),
-    h("dl", {}, Object.entries(figures).map(([name, value]) =>
-      [h("dt", {}, name.replaceAll("_", " ")), h("dd", {}, String(value))])));
+    facts(Object.fromEntries(Object.entries(figures).map(([name, value]) => [name.replaceAll("_", " "), String(value)]))));
 
 customElements.define("node-view", NodeView);

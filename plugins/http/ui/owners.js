@@ -1,11 +1,13 @@
 // The resources of the cluster and who holds them, as `serfctl owner` lists them.
 
+import { moveButton } from "./actions.js";
 import { get } from "./api.js";
-import { age, clock, dot, h } from "./dom.js";
+import { LinkedDialog } from "./dialog.js";
+import { age, clock, dot, facts, h, some } from "./dom.js";
 import { FilteredList } from "./list.js";
+import { here, link } from "./place.js";
 
 const REFRESH = 2000;
-const NAMES_MAX = 8;
 const STATES = ["held", "taking", "releasing", "unheld"];
 
 export class OwnerList extends FilteredList {
@@ -18,10 +20,13 @@ export class OwnerList extends FilteredList {
   #error = "";
   #isReading = false;
 
-  setUp(store, show) {
-    super.setUp(store, show);
+  setUp(store) {
+    super.setUp(store);
     this.unasked = h("p", { class: "unasked" });
-    this.append(this.unasked);
+    const details = h("resource-details");
+    details.setUp(store, () => this.#resources);
+    this.append(this.unasked, details);
+    addEventListener("acted", () => this.refresh());
     setInterval(() => this.refresh(), REFRESH);
   }
 
@@ -35,8 +40,8 @@ export class OwnerList extends FilteredList {
         ({ ...each, status: each.state, words: [each.name, each.plugin, ...each.voters].join(" ").toLowerCase() }));
       this.#error = "";
       this.unasked.textContent = [
-        silent.length && `No answer from ${some(silent)}.`,
-        older.length && `Not listed: resources known only to members with Serf or serfd before 0.4.0 (${some(older)}).`,
+        silent.length && `No answer from ${some(silent).join("")}.`,
+        older.length && `Not listed: resources known only to members with Serf or serfd before 0.4.0 (${some(older).join("")}).`,
       ].filter(Boolean).join(" ");
     } catch (error) {
       [this.#resources, this.#error, this.unasked.textContent] = [[], error.message, ""];
@@ -46,9 +51,9 @@ export class OwnerList extends FilteredList {
   }
 
   items = () => this.#resources ?? [];
-  look = ({ state, problem }) => (state === "unheld" || problem ? "critical" : state);
+  look = lookOf;
   signature = (resource) => [{ ...resource, since: undefined }, age(resource.since)];
-  choose = ({ holder }) => holder && this.show({ name: holder });
+  place = (resource) => ({ view: "owners", name: fullName(resource) });
 
   cells = (resource) => ({
     name: [dot(this.look(resource)), resource.name, " ", h("small", {}, resource.plugin)],
@@ -66,6 +71,44 @@ export class OwnerList extends FilteredList {
   }
 }
 
+/** One resource, and the members to which it can be moved. */
+class ResourceDetails extends LinkedDialog {
+  behind = () => ({ view: "owners" });
+  buttons = () => [];
+
+  /** `resources` returns the latest list. */
+  setUp(store, resources) {
+    super.setUp(store);
+    this.resources = resources;
+  }
+
+  subject() {
+    const { view, name } = here();
+    if (view !== "owners" || !name || !this.resources()) return null;
+    const found = this.resources().find((each) => fullName(each) === name);
+    return found ? { ...found, since: undefined } : { name };
+  }
+
+  content(resource) {
+    const { name, plugin, state, holder, voters, witnesses, answering } = resource;
+    if (!plugin) return [h("h2", {}, name), h("p", {}, "No member reports a resource of that name.")];
+    const toMember = (member) => link({ view: "members", member }, member);
+    return [
+      h("h2", {}, dot(lookOf(resource)), name),
+      facts({ plugin, state, holder: holder ? toMember(holder) : "nobody" }),
+      notes(resource).map((note) => h("p", { class: "note" }, note)),
+      h("h3", {}, "Candidates"),
+      voters.filter((member) => !witnesses.includes(member)).map((member) =>
+        h("div", { class: "instance" },
+          h("span", { class: "name" }, dot(answering.includes(member) ? "passing" : "critical"), toMember(member)),
+          member === holder ? "holds it" : this.store.isAdmin && moveButton(resource, member))),
+    ];
+  }
+}
+
+const fullName = ({ plugin, name }) => `${plugin}:${name}`;
+const lookOf = ({ state, problem }) => (state === "unheld" || problem ? "critical" : state);
+
 const voters = ({ voters, answering, witnesses }) =>
   [...new Set([...voters, ...witnesses])].map((name) => {
     const answers = answering.includes(name);
@@ -77,7 +120,5 @@ const voters = ({ voters, answering, witnesses }) =>
 const notes = ({ problem, holder, returns_to: back }) =>
   [problem, back && `Moved here. It moves back to ${back} when ${holder} restarts, fails or gives it up.`].filter(Boolean);
 
-const some = (names) =>
-  names.slice(0, NAMES_MAX).join(", ") + (names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : "");
-
+customElements.define("resource-details", ResourceDetails);
 customElements.define("owner-list", OwnerList);

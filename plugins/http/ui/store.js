@@ -18,6 +18,18 @@ export class Store extends EventTarget {
   byService = new Map();
   byNode = new Map();
   catalogProblem; // why the instances may be outdated; undefined until they can be read
+  session; // the user and the right; undefined until they are read
+
+  get isAdmin() {
+    return this.session?.right === "admin";
+  }
+
+  setSession(session) {
+    if (JSON.stringify(session) === JSON.stringify(this.session)) return;
+    this.session = session;
+    this.dispatchEvent(new Event("session"));
+    this.#changed();
+  }
 
   setConnected(isConnected) {
     this.isConnected = isConnected;
@@ -121,3 +133,6 @@ function judged(member, instances = []) {
 
 /** Whether a member has changed so recently that it is highlighted. */
 export const isFresh = (member) => performance.now() - (member.changedAt ?? -FLASH) < FLASH;
+
+/** Whether clients should use an instance. */
+export const isHealthy = ({ health }) => health === "passing" || health === "warning";

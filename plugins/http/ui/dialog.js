@@ -1,0 +1,48 @@
+// A dialog that is open while the URL names its subject, and follows that subject's changes.
+
+import { h } from "./dom.js";
+import { askForLogin } from "./forms.js";
+import { go } from "./place.js";
+
+export class LinkedDialog extends HTMLElement {
+  #drawn;
+
+  /**
+   * A subclass has `subject()` (a value that changes whenever the content must; null closes the dialog),
+   * `content(subject)`, `buttons(subject)` and `behind()` (the place that remains after closing).
+   */
+  setUp(store) {
+    this.store = store;
+    const close = () => go(this.behind());
+    this.dialog = h("dialog", {
+      onclick: (event) => event.target === this.dialog && close(),
+      onclose: () => !this.dialog.open && this.subject() && close(),
+    });
+    this.closer = h("button", { class: "action", autofocus: true, onclick: close }, "Close");
+    this.append(this.dialog);
+    store.addEventListener("change", () => this.#draw());
+  }
+
+  #draw() {
+    const subject = this.subject();
+    const signature = JSON.stringify([subject, this.store.isAdmin]);
+    if (signature === this.#drawn) return;
+    this.#drawn = signature;
+    if (!subject) {
+      this.dialog.close();
+      this.dialog.replaceChildren();
+      return;
+    }
+    const logIn = () => {
+      go(this.behind());
+      askForLogin();
+    };
+    this.dialog.replaceChildren(h("div", { class: "inside" },
+      this.content(subject),
+      h("div", { class: "buttons" },
+        this.store.isAdmin ? this.buttons(subject) : h("button", { onclick: logIn }, "Log in as admin to act"),
+        this.closer)));
+    if (!this.dialog.open) this.dialog.showModal();
+    this.dialog.scrollTop = 0;
+  }
+}

@@ -1,0 +1,57 @@
+// Who is logged in: a part of the heading, and the form below it.
+
+import { get, send } from "./api.js";
+import { h } from "./dom.js";
+import { field, form } from "./forms.js";
+
+const SUCCESS_SHOWN = 2000; // milliseconds
+const INTERVAL = 15_000; // a session ends without notice, and other tabs log in and out
+
+/** Return the elements for the heading and for the form. `loggedIn` is called after each success. */
+export function login(store, loggedIn) {
+  const account = h("span", { class: "account" });
+  const panel = h("div", { class: "login", hidden: true });
+  const read = () => get("v1/session").then((session) => store.setSession(session), () => {});
+
+  async function logIn({ token }) {
+    store.setSession(await send("POST", "v1/session", { token }).catch((error) => {
+      throw error.status === 401 ? new Error("This token is not valid.") : error;
+    }));
+    setTimeout(() => (panel.hidden = true), SUCCESS_SHOWN);
+    loggedIn();
+    return "Logged in.";
+  }
+
+  function open() {
+    if (!panel.hidden) return;
+    panel.replaceChildren(form(
+      "Token", "serfctl token new makes one. The browser stays logged in for 12 hours, or until serfd restarts.",
+      [field("token", { type: "password", autocomplete: "current-password", required: true })], "Log in", logIn));
+    panel.hidden = false;
+    panel.querySelector("input").focus();
+  }
+
+  async function logOut() {
+    try {
+      await send("DELETE", "v1/session");
+      location.reload(); // forgets what only this user may read
+    } catch (error) {
+      account.firstChild.textContent = `Still logged in. ${error.message}`;
+    }
+  }
+
+  store.addEventListener("session", () => {
+    const { user, right } = store.session;
+    account.replaceChildren(...(user
+      ? [h("span", {}, `${user} (${right})`), h("button", { onclick: logOut }, "Log out")]
+      : [h("button", { onclick: () => (panel.hidden ? open() : (panel.hidden = true)) }, "Log in")]));
+  });
+  addEventListener("needs-login", () => {
+    open();
+    read();
+  });
+  document.addEventListener("visibilitychange", read);
+  setInterval(() => document.hidden || read(), INTERVAL);
+  read();
+  return { account, panel };
+}
