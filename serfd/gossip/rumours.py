@@ -266,6 +266,8 @@ class Rumours:
                     self.conflicts.forget(peer.name)
                     self._listener.member_joined(peer)
                 elif before is not None:
+                    # A change of tags or of health is frequent, and its sender needs no copy.
+                    self._outbox.rumours.is_copy(encode(rumour), source)
                     self._listener.member_updated(peer, before)
             case Ignored():
                 pass

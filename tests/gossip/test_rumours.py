@@ -196,3 +196,13 @@ def test_the_verdict_of_a_member_that_has_failed_is_only_a_suspicion(pause):
     assert state(one, "n2") is State.SUSPECT
     one.hear(Dead(1, "n2", "n4"))
     assert state(one, "n2") is State.DEAD
+
+
+def test_a_change_of_tags_is_not_gossiped_back_to_its_sender() -> None:
+    one = OneNode("n2", "n3")
+    one.run_until(5.0, answering=["n2", "n3"])
+    one.sent.clear()
+    update = OneNode.alive("n2")._replace(incarnation=9, meta=b"\xff\x81\xa1a\xa1b")
+    one.hear(update, source="n2")
+    one.run_until(10.0, answering=["n2", "n3"])
+    assert {to for to, message in one.sent if message == update} == {"n3"}
