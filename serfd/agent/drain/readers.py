@@ -14,7 +14,7 @@ from serfd.agent.services.node_health import MAINTENANCE, TAG
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.watches import Watches
 from serfd.checks.verdict import one_line
-from serfd.events import Member, Status, Trust
+from serfd.events import Member, Service, Status, Trust
 from serfd.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
 
 REQUESTS_MAX = 1024
@@ -39,6 +39,7 @@ class _Job:
     """The work of one reader for one request."""
 
     number: int
+    request: "_Request"
     outcome: Outcome = Outcome.PENDING
     why: str = "applying the change"
 
@@ -51,6 +52,16 @@ class _Request:
     asked_at: float = 0.0
     told: Progress | None = None
     jobs: dict[_Reader, _Job] = field(default_factory=dict)
+
+
+class _Index:
+    """A member's instances, as each of the requests about them looks them up."""
+
+    def __init__(self, services: tuple[Service, ...]) -> None:
+        self.services = services
+        self.by_id = {each.id: each for each in services}
+        self.not_withdrawn = {each.name.lower() for each in services if each.health != MAINTENANCE}
+        """The services that have an instance outside maintenance."""
 
 
 class Readers:
@@ -68,6 +79,10 @@ class Readers:
         self._jobs: dict[int, _Job] = {}
         self._numbers = count()
         self._timer: Any = None
+        self._reported: dict[_Request, None] = {}
+        """The requests whose jobs have reported since they were reviewed."""
+        self._report_timer: Any = None
+        self._last_index = _Index(())
 
     # For the plugins' host, and for RPC.
 
@@ -95,7 +110,9 @@ class Readers:
         """Take a listener's progress with a job."""
         if (found := self._jobs.get(job)) is not None:
             found.outcome, found.why = outcome, one_line(why)
-            self._review_soon(0)
+            if not self._reported:
+                self._report_timer = self._node.reactor.callLater(0, self._review_reported)
+            self._reported[found.request] = None
 
     def read_for_clients(self, service: str) -> None:
         """A client follows a service: from now on, drains wait until this node has their change."""
@@ -115,14 +132,15 @@ class Readers:
             request = self._requests[member, apply] = _Request(member, apply, tell)
         request.asked_at = self._node.reactor.seconds()
         request.told = self._progress(request)
-        self._review_soon(REVIEW_INTERVAL)
+        self._review_soon()
         return request.told
 
     def stop(self) -> None:
         """End all work."""
         self._requests.clear()
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        for timer in self._timer, self._report_timer:
+            if timer is not None and timer.active():
+                timer.cancel()
 
     # Steps.
 
@@ -134,22 +152,30 @@ class Readers:
         services = self._for_clients.union(*self._declared.values())
         self._node.announce_readers((self._announced(services), READS_ALL))
 
-    def _review_soon(self, delay: float) -> None:
+    def _review_soon(self) -> None:
         if self._timer is None or not self._timer.active():
-            self._timer = self._node.reactor.callLater(delay, self._review)
-        elif delay == 0:
-            self._timer.reset(0)
+            self._timer = self._node.reactor.callLater(REVIEW_INTERVAL, self._review_all)
 
-    def _review(self) -> None:
+    def _review_all(self) -> None:
         now = self._node.reactor.seconds()
         for key, request in tuple(self._requests.items()):
             if now - request.asked_at > SILENCE_MAX:
                 self._end_jobs(self._requests.pop(key), request.jobs)
-            elif (progress := self._progress(request)) != request.told:
-                request.told = progress
-                request.tell(progress)
+            else:
+                self._review(request)
         if self._requests:
-            self._review_soon(REVIEW_INTERVAL)
+            self._review_soon()
+
+    def _review_reported(self) -> None:
+        reported, self._reported = self._reported, {}
+        for request in reported:
+            if self._requests.get((request.member, request.apply)) is request:
+                self._review(request)
+
+    def _review(self, request: _Request) -> None:
+        if (progress := self._progress(request)) != request.told:
+            request.told = progress
+            request.tell(progress)
 
     def _end_jobs(self, request: _Request, readers: Collection[_Reader]) -> None:
         for reader in tuple(readers):
@@ -192,24 +218,29 @@ class Readers:
             return member.status is Status.ALIVE and not self._node.lacks_services(member.name)
         if not apply.instance:
             return member.tags.get(TAG) == MAINTENANCE
-        return all(
-            each.health == MAINTENANCE
-            for each in member.services
-            if each.id == apply.instance or each.name.lower() == apply.service
-        )
+        index = self._index_of(member)
+        instance = index.by_id.get(apply.instance)
+        is_withdrawn = instance is None or instance.health == MAINTENANCE
+        return is_withdrawn and apply.service not in index.not_withdrawn
 
     def _affected(self, member: Member, apply: Apply) -> set[str]:
         """Return the names by which readers are affected, the empty one among them."""
         if apply.instance:
-            names = (each.name.lower() for each in member.services if each.id == apply.instance)
-            return {"", apply.service, *names}
+            instance = self._index_of(member).by_id.get(apply.instance)
+            return {"", apply.service, "" if instance is None else instance.name.lower()}
         return {"", *Catalog(self._watches.rules).names_of(member)}
+
+    def _index_of(self, member: Member) -> _Index:
+        """The last one is kept: the drain of a service sends a request for each instance."""
+        if member.services is not self._last_index.services:
+            self._last_index = _Index(member.services)
+        return self._last_index
 
     def _start_jobs(self, request: _Request, services: set[str]) -> None:
         self._end_jobs(request, request.jobs.keys() - self._attached.keys())
         for reader in tuple(self._attached):
             if reader.service in services and reader not in request.jobs:
-                job = request.jobs[reader] = _Job(next(self._numbers))
+                job = request.jobs[reader] = _Job(next(self._numbers), request)
                 self._jobs[job.number] = job
                 self._watches.update()  # so that a plugin's own process hears of it first
                 reader.listener(job.number, request.member, request.apply)
