@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -12,15 +13,22 @@ from serfd.wire import service_messages as wire
 from serfd.wire.service_messages import DEFINITIONS_MAX, EXCERPT_ROWS_MAX, INSTANCES_MAX, WHOLE_MAX
 
 
+class _Row(NamedTuple):
+    given: Service
+    """As the caller has it, but passing; a caller that passes the same object saves comparing."""
+    decoded: Service
+    encoded: bytes
+
+
 class OwnDefinitions:
     """Immutable, valid, and within the limits."""
 
-    def __init__(self, services: Sequence[Service] = (), rows: Sequence[bytes] = ()) -> None:
-        self.services = services
+    def __init__(self, rows: Sequence[_Row] = ()) -> None:
+        self._given = [row.given for row in rows]
+        self._rows = {row.given.id: row for row in rows}
+        self.services = [row.decoded for row in rows]
         """As peers will read them, and all as passing."""
-        self._rows = rows
-        self._positions = {each.id: position for position, each in enumerate(services)}
-        self.encoded = wire.joined(rows)
+        self.encoded = wire.joined([row.encoded for row in rows])
 
     @cached_property
     def digest(self) -> bytes:
@@ -34,27 +42,25 @@ class OwnDefinitions:
         wanted = [
             it if it.health == "passing" else replace(it, health="passing") for it in services
         ]
-        if wanted == self.services:
+        if wanted == self._given:
             return self
         rows = []
         for position, each in enumerate(wanted):
-            before = self._positions.get(each.id)
-            if before is not None and self.services[before] == each:
-                wanted[position], row = self.services[before], self._rows[before]
-            else:
-                wanted[position], row = _encoded(each, position)
+            row = self._rows.get(each.id)
+            if row is None or not (row.given is each or row.given == each):
+                row = _row_of(each, position)
             rows.append(row)
-        changed = OwnDefinitions(wanted, rows)
+        changed = OwnDefinitions(rows)
         changed._check()
         return changed
 
     def _check(self) -> None:
-        if len(self._positions) < len(self.services):
+        if len(self._rows) < len(self.services):
             [(twice, _)] = Counter(each.id for each in self.services).most_common(1)
             raise CommandError(f"two instances have the same id, {twice[:40]!r}")
         if (size := len(self.encoded)) <= DEFINITIONS_MAX:
             return
-        if (largest := max(map(len, self._rows))) > EXCERPT_ROWS_MAX:
+        if (largest := max(len(row.encoded) for row in self._rows.values())) > EXCERPT_ROWS_MAX:
             raise CommandError(
                 f"the services of this node would take {size:,} bytes, and one instance "
                 f"{largest:,}, at most {EXCERPT_ROWS_MAX:,} are possible for one: shorten their "
@@ -67,9 +73,9 @@ class OwnDefinitions:
             )
 
 
-def _encoded(service: Service, position: int) -> tuple[Service, bytes]:
+def _row_of(service: Service, position: int) -> _Row:
     try:
         row = wire.encode_row(service)
-        return wire.decode_row(row, position), row
+        return _Row(service, wire.decode_row(row, position), row)
     except (UnicodeError, WireError) as error:
         raise CommandError(str(error)) from None

@@ -4,7 +4,8 @@ docs/spec/services.md describes the formats.
 """
 
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
+from functools import lru_cache
 from typing import Annotated, NamedTuple, TypeAlias
 
 from msgspec import Meta, msgpack
@@ -82,9 +83,9 @@ def encode_answer(request: Request, known: Mapping[bytes, bytes]) -> bytes:
         if request.is_plain or len(data) <= PLAIN_MAX:
             entries.append(data)
         elif base in known:
-            entries.append((base, _difference(pieces_of(data), pieces_of(known[base]))))
+            entries.append((base, _difference(data, known[base])))
         else:
-            entries.append((NO_BASE, _difference([data], [])))
+            entries.append((NO_BASE, _difference(data, None)))
     return msgpack.encode(entries)
 
 
@@ -108,9 +109,12 @@ def decode_answer(answer: bytes, bases: Mapping[bytes, bytes]) -> dict[bytes, by
     return found
 
 
-def _difference(pieces: Iterable[bytes], base: Iterable[bytes]) -> bytes:
-    positions = {piece: position for position, piece in enumerate(base)}
-    return zlib.compress(msgpack.encode([positions.get(piece, piece) for piece in pieces]))
+@lru_cache(maxsize=4)  # After a change, all members ask for the same.
+def _difference(definitions: bytes, base: bytes | None) -> bytes:
+    if base is None:
+        return zlib.compress(msgpack.encode([definitions]))
+    positions = {piece: position for position, piece in enumerate(pieces_of(base))}
+    return zlib.compress(msgpack.encode([positions.get(it, it) for it in pieces_of(definitions)]))
 
 
 def _applied(difference: bytes, base: bytes | None) -> list[bytes]:

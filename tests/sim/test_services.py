@@ -13,7 +13,6 @@ from serfd.serf import service_fetches, service_store
 from serfd.serf.services import WAIT_MAX
 from serfd.sim.cluster import Cluster
 from serfd.wire import service_messages as wire
-from serfd.wire.own_definitions import OwnDefinitions
 from serfd.wire.swim_messages import Ack, encode
 from tests.sim.clusters import make
 
@@ -356,12 +355,10 @@ def test_damaged_answers_are_never_shown(monkeypatch):
 
 def test_an_invalid_instance_is_fetched_once_and_hides_no_other(monkeypatch, caplog):
     cluster = make(2, 1)
-    services = cluster.processes["n0"].node.layer.services
-    monkeypatch.setattr(
-        services, "check", lambda it: OwnDefinitions(it, list(map(wire.encode_row, it)))
-    )
     critical = replace(API, health="critical")
-    publish(cluster, "n0", replace(WEB, name="web\nserver other"), critical)
+    with monkeypatch.context() as only_for_n0:
+        only_for_n0.setattr(wire, "decode_row", lambda *_: WEB)
+        publish(cluster, "n0", replace(WEB, name="web\nserver other"), critical)
     cluster.pass_time(10)
     assert (seen(cluster, "n0", "n1"), served(cluster)) == ((critical,), [1, 0])
     assert "not printable" in caplog.text
