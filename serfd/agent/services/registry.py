@@ -23,6 +23,7 @@ from serfd.agent.services.last_health import LastHealth
 from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_checks import NodeChecks
 from serfd.agent.services.node_health import MAINTENANCE, TAG, NodeHealth
+from serfd.agent.services.own_instances import OwnInstances
 from serfd.agent.services.provisions import ProvidedInstance, Provisions
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, requested
 from serfd.checks.verdict import Health, one_line
@@ -84,6 +85,8 @@ class Registry:
         self._node_checks: dict[str, NodeChecks] = {}
         """By plugin."""
         self._configured = self._registered = self._all = Definitions()
+        self._instances = OwnInstances(self._all)
+        self._converted = services_file.Converted()
         self._provisions = Provisions(self._check_room)
         self._state_dir: Path | None = None
         self._last_provisions = self._opened_last_provisions()
@@ -451,7 +454,8 @@ class Registry:
 
     def _stored(self) -> Any:
         plugins = self._provisions.owners(self._maintenance.withdrawals.by_instance())
-        return services_file.as_json(self._registered, self._maintenance.stored(), plugins)
+        maintenance = self._maintenance.stored()
+        return services_file.as_json(self._registered, maintenance, plugins, self._converted)
 
     def _instances_in_service(self) -> list[str]:
         """Return the ids of all instances but those that stay away."""
@@ -463,10 +467,9 @@ class Registry:
             yield from self._own_checks(each)
 
     def _own_checks(self, instance: str) -> Iterator[tuple["Rounds", str]]:
-        for check, each in self._all.checks.items():
-            if each.instance == instance:
-                assert self._rounds is not None
-                yield self._rounds, check
+        for check in self._instances.checks.get(instance, ()):
+            assert self._rounds is not None
+            yield self._rounds, check
         for checks in self._node_checks.values() if instance == NODE else ():
             if (rounds := checks.rounds) is not None:
                 yield from ((rounds, check) for check in rounds.verdicts)
@@ -483,8 +486,7 @@ class Registry:
         return ""
 
     def _check_room(self, wanted: Definitions) -> None:
-        statuses = dict.fromkeys(wanted.checks, Health.CRITICAL)
-        self._node.check_services(_services(wanted, statuses, ()))
+        self._node.check_services([*OwnInstances(wanted, self._instances).passing.values()])
 
     def _declare(self, configured: Definitions) -> None:
         if self._rounds is not None:
@@ -520,6 +522,7 @@ class Registry:
             _log.info("instance %r is %s", instance, what)
         self._configured, self._registered = configured, registered
         self._all = self._provisions.admit(registered.together_with(configured))
+        self._instances = OwnInstances(self._all, self._instances)
         self._maintenance.withdrawals.follow(
             {instance: each.name for instance, each in self._all.instances.items()},
             awaited=self._provisions.awaited,
@@ -609,12 +612,16 @@ class Registry:
         checks = self._all.checks
         self._statuses = statuses = {check: self._status(check) for check in checks}
         if self._last_health is not None:
-            self._last_health.note_checks(statuses)
-        of_node = [statuses[check] for check, each in checks.items() if each.instance == NODE]
+            # Those with a `ttl` outlast a restart by their stored reports.
+            run = (check for check, each in checks.items() if each.settings.ttl is None)
+            self._last_health.note_checks({check: statuses[check] for check in run})
+        of_node = [statuses[check] for check in self._instances.checks.get(NODE, ())]
         self._health.set_registered(max(of_node, default=None))
         self._plan_removals()
         self._end_due_maintenance()
-        services = _services(self._all, statuses, self._maintenance.withdrawals.by_instance())
+        services = self._instances.with_health(
+            statuses, self._maintenance.withdrawals.by_instance()
+        )
         if services != self._published:
             self._published = services
             self._node.publish_services(services)
@@ -660,27 +667,6 @@ class Registry:
             has_plugin = any(checks.is_running for checks in self._node_checks.values())
             self._maintenance.follow_tag(remember=has_plugin)
             self._health.tags_changed()
-
-
-def _services(
-    defined: Definitions, statuses: Mapping[str, Health], in_maintenance: Container[str]
-) -> list[Service]:
-    """Return the instances as the catalog has them, sorted so that equal hosts are equal."""
-    checks: dict[str, list[str]] = {}
-    for check in sorted(defined.checks):
-        checks.setdefault(defined.checks[check].instance, []).append(check)
-    services = []
-    for instance, each in sorted(defined.instances.items()):
-        own = tuple(checks.get(instance, ()))
-        worst = max([statuses[check] for check in own], default=Health.PASSING)
-        services.append(
-            Service(
-                id=instance, name=each.name, port=each.port, address=each.address, tags=each.tags,
-                meta=each.meta, weight=each.weight, warning_weight=each.warning_weight, checks=own,
-                health=MAINTENANCE if instance in in_maintenance else worst.text,
-            )
-        )  # fmt: skip
-    return services
 
 
 def _without(values: Mapping[str, T], key: str) -> dict[str, T]:

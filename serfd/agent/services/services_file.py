@@ -5,18 +5,20 @@ are stored twice: whole, and as one reason for each instance that they cover (sp
 """
 
 import re
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from serfd.agent.services.definitions import Definitions, duration_text
+from serfd.agent.services.definitions import DefinedCheck, Definitions, duration_text
 from serfd.agent.services.withdrawals import Withdrawal, WithdrawalSet
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.wire.portable_text import escaped, unescaped
 from serfd.wire.service_messages import pack_warning_weight, unpack_warning_weight
+
+T = TypeVar("T")
 
 FILE = "services.json"
 
@@ -63,26 +65,55 @@ class _Stored(msgspec.Struct, omit_defaults=True):
     """`_StoredWithdrawals`, unless it has another version. 0.4.0 drops it at its first write."""
 
 
+class _Table(Generic[T]):
+    def __init__(self, stored_form: Callable[[T], object]) -> None:
+        self._stored_form = stored_form
+        self._entries: dict[str, tuple[T, str, Any]] = {}
+        """By key: the value, the escaped key, and the value as it is stored."""
+
+    def of(self, values: Mapping[str, T]) -> dict[str, Any]:
+        before, self._entries = self._entries, {}
+        for key, value in values.items():
+            entry = before.get(key)
+            if entry is None or entry[0] is not value:
+                plain = msgspec.to_builtins(self._stored_form(value), enc_hook=duration_text)
+                entry = value, escaped(key), plain
+            self._entries[key] = entry
+        return {key: plain for _, key, plain in self._entries.values()}
+
+
+class Converted:
+    """The instances and checks as `as_json` last converted them."""
+
+    def __init__(self) -> None:
+        self.instances = _Table(_stored_instance)
+        self.checks = _Table(_stored_check)
+
+
 def as_json(
-    registered: Definitions, maintenance: StoredMaintenance, plugins: Mapping[str, str] = {}
+    registered: Definitions,
+    maintenance: StoredMaintenance,
+    plugins: Mapping[str, str] = {},
+    converted: Converted | None = None,
 ) -> Any:
-    """Return plain values."""
+    """Return plain values. With `converted`, only what has changed since is converted again."""
+    converted = converted or Converted()
     withdrawals, services, is_drained = maintenance
     whole = _StoredWithdrawals(_WITHDRAWALS_VERSION, withdrawals, services)
     covered = WithdrawalSet(withdrawals, services).by_instance()
     stored = _Stored(
-        {escaped(k): _stored_instance(v) for k, v in registered.instances.items()},
-        {
-            escaped(check): _stored_check(each.instance, each.settings)
-            for check, each in registered.checks.items()
-        },
+        {},
+        {},
         {escaped(k): each.reason for k, each in covered.items() if each.is_lasting},
         {escaped(instance): plugin for instance, plugin in plugins.items()},
         {escaped(k): each.reason for k, each in covered.items() if not each.is_lasting},
         is_drained,
         escaped(msgspec.to_builtins(whole)) if withdrawals else None,
     )
-    return msgspec.to_builtins(stored, enc_hook=duration_text)
+    return msgspec.to_builtins(stored) | {
+        "instances": converted.instances.of(registered.instances),
+        "checks": converted.checks.of(registered.checks),
+    }
 
 
 def from_json(value: Any) -> tuple[Definitions, StoredMaintenance, dict[str, str]]:
@@ -122,8 +153,9 @@ def _temporary(reason: str) -> Withdrawal:
     return Withdrawal(author="shutdown", reason=reason)
 
 
-def _stored_check(instance: str, check: ServiceCheck) -> _StoredCheck:
+def _stored_check(defined: DefinedCheck) -> _StoredCheck:
     """The nearest that 0.3.0 has to a check with gRPC or TLS is one that only connects."""
+    instance, check, _ = defined
     older = replace(check, complete_body=True)
     if check.grpc or check.tls:
         server = check.tcp or check.grpc.partition("/")[0]

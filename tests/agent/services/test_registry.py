@@ -200,3 +200,31 @@ def test_an_oversized_configuration_is_refused_with_linear_work(serf_cluster, ch
 
     work(257)  # imports
     assert work(1024) < 5 * work(257)
+
+
+def test_a_change_keeps_the_other_instances_and_stores_the_changed_one(cluster, tmp_path):
+    agent = agent_in(cluster)
+    for instance in "ab":
+        agent.registry.register(instance, {"port": 80, "check": {**TTL, "status": "passing"}})
+    before = agent.me.services
+    agent.registry.register("b", {"port": 81, "check": {"ttl": "2h", "status": "passing"}})
+    agent.registry.register_check("b", {"id": "more", **TTL})
+    cluster.run(1)
+    assert agent.me.services[0] is before[0]
+    changed = agent.me.services[1]
+    assert (changed.port, changed.checks, changed.health) == (81, ("more", "service:b"), "critical")
+    stored = json.loads((tmp_path / "services.json").read_text())["state"]
+    assert stored["instances"]["b"]["port"] == 81
+    assert stored["checks"]["service:b"]["check"]["ttl"] == "7200.000000s"
+
+
+def test_a_report_is_stored_in_one_file(cluster, tmp_path):
+    registry = agent_in(cluster).registry
+    registry.register("a", {"check": TTL})
+    registry.report("a")
+    cluster.run(1)
+    assert [
+        it.name
+        for it in tmp_path.glob("*.json")
+        if "service:a" in it.read_text() and it.name != "services.json"
+    ] == ["service-reports.json"]
