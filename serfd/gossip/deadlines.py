@@ -29,6 +29,8 @@ class Due(Enum):
     """Tell this node's watchers that it is alive."""
     RECAP = auto()
     """Repeat the verdicts of a wave of failures."""
+    BALLOTS = auto()
+    """Send the ballots that have been collected for each voter."""
 
     __hash__ = object.__hash__  # Enum's own is written in Python
 

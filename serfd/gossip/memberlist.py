@@ -216,6 +216,7 @@ class Memberlist:
             sender=self._sender,
             dropped=self._dropped,
             listed=delegate.listed_member,
+            message_max=self.outbox.message_max,
         )
         self.questions = Questions(
             context, table, acks=acks, prober=self._prober, sender=self._sender
@@ -307,6 +308,8 @@ class Memberlist:
                     self.contact.probe_due()
                 case Due.GOSSIP:
                     self._gossip()
+                case Due.BALLOTS:
+                    self.votes.send_bundles()
                 case AckOverdue(seq):
                     self._prober.ask_others(seq)
                 case ProbeOverdue(seq):

@@ -123,6 +123,7 @@ class Node(NodeView):
         """The process is about to end on purpose."""
         self._time.now = now
         self._memberlist.heartbeats.stop()
+        self._memberlist.votes.send_bundles()
 
     def wake(self, now: float) -> None:
         """Time passed."""

@@ -2,9 +2,11 @@
 
 A ballot travels in an extra field of a ping, and the vote in its ack. Both are arrays, and a reader
 ignores elements beyond those that it knows, so a later release may only append optional fields.
+A *bundle* is a ballot that carries further ones, and is answered by a list of votes.
 """
 
 import math
+from collections.abc import Sequence
 from enum import Enum, IntEnum, auto
 from typing import Annotated, Final, TypeVar
 
@@ -15,11 +17,17 @@ from serfd.wire.gomsgpack import as_bytes
 
 RIVALS_MAX = 3
 """Rivals that a vote names."""
+BUNDLE_MAX = 128
+"""Ballots in a bundle."""
+PART_OVERHEAD = 3
+"""Bytes that a ballot in a bundle, or a vote in its answer, needs besides its own."""
 ANY_MARK: Final = 2**53
 """As `Ballot.mark_max`: no watermark is too high."""
 
 _VERSION = b"\xc1\x01"
 """Begins ballots and votes. The coordinate in an ordinary ack begins with 1."""
+_VOTES = b"\xc1\x02"
+"""Begins the answer to a bundle."""
 _Number = Annotated[int, Meta(ge=0, le=ANY_MARK)]
 T = TypeVar("T")
 
@@ -180,16 +188,42 @@ class _WireBallot(Struct, array_like=True):
     ended: Annotated[tuple[Ended, ...], Meta(max_length=RIVALS_MAX)] = ()
     waits_for: bytes = b""
     announced: _Number = 0
+    further: Annotated[tuple[bytes, ...], Meta(max_length=BUNDLE_MAX - 1)] | None = None
 
 
-def encode_ballot(ballot: Ballot) -> bytes:
-    """Return the content of a ping's field."""
-    return _VERSION + msgpack.encode(_WireBallot(*structs.astuple(ballot)[:-1]))
+def encode_ballot(ballot: Ballot, further: tuple[bytes, ...] | None = None) -> bytes:
+    """Return the content of a ping's field; a bundle, if `further` has a list of encoded ballots.
+
+    Releases up to 0.4.0 ignore that list, and answer only the first ballot.
+    """
+    *fields, _ = structs.astuple(ballot)
+    return _VERSION + msgpack.encode((*fields, further))
 
 
 def decode_ballot(content: bytes) -> Ballot:
-    """Raises WireError."""
-    return Ballot(*structs.astuple(_decode(content, _WireBallot)))
+    """Return the first ballot in a ping's field. Raises WireError."""
+    return _ballot(_decode(content, _WireBallot))
+
+
+def decode_bundle(content: bytes) -> tuple[list[Ballot], bool]:
+    """Return all ballots in a ping's field, and whether they are a bundle. Raises WireError."""
+    wire = _decode(content, _WireBallot)
+    return [_ballot(wire), *map(decode_ballot, wire.further or ())], wire.further is not None
+
+
+def encode_votes(votes: Sequence[bytes]) -> bytes:
+    """Return the answer to a bundle: encoded votes in its order, empty for an ignored ballot."""
+    return _VOTES + msgpack.encode(votes)
+
+
+def decode_votes(payload: bytes) -> tuple[bytes, ...] | None:
+    """Return what `encode_votes` was given; None if the ack is another one. Raises WireError."""
+    if not payload.startswith(_VOTES):
+        return None
+    votes = _decode(payload, tuple[bytes, ...], _VOTES)
+    if not votes:
+        raise WireError("an empty list of votes")
+    return votes
 
 
 def encode_vote(vote: Vote) -> bytes:
@@ -222,14 +256,18 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     )  # fmt: skip
 
 
+def _ballot(wire: _WireBallot) -> Ballot:
+    return Ballot(*structs.astuple(wire)[:-1])
+
+
 def _name(encoded: bytes) -> str:
     return encoded.decode("utf-8", "surrogateescape")
 
 
-def _decode(content: bytes, kind: type[T]) -> T:
-    if not content.startswith(_VERSION):
+def _decode(content: bytes, kind: type[T], version: bytes = _VERSION) -> T:
+    if not content.startswith(version):
         raise WireError("a ballot or vote of an unknown version")
     try:
-        return msgpack.decode(content[len(_VERSION) :], type=kind)
+        return msgpack.decode(content[len(version) :], type=kind)
     except (MsgspecError, RecursionError, UnicodeDecodeError) as error:
         raise WireError(f"an invalid ballot or vote: {error}") from None

@@ -1,13 +1,13 @@
 """`Votes`: every node votes on leases, whether or not it runs the plugin that wants one."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from serfd.bounded import BoundedMap
 from serfd.effects import Address, Notify
 from serfd.gossip.acks import AwaitedAcks
-from serfd.gossip.deadlines import GossipContext
+from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.leases.voter import KEYS_MAX, Memory, TableFullError, Voter
 from serfd.gossip.member_table import MemberTable
@@ -15,31 +15,54 @@ from serfd.gossip.peer import Peer
 from serfd.gossip.prober import Prober
 from serfd.gossip.sender import Sender
 from serfd.wire.ballots import (
+    BUNDLE_MAX,
+    PART_OVERHEAD,
     Ballot,
     Vote,
-    decode_ballot,
+    decode_bundle,
     decode_vote,
+    decode_votes,
     encode_ballot,
     encode_vote,
+    encode_votes,
 )
 from serfd.wire.swim_messages import Ack, Ping, encode
 
 __all__ = ["Ballot", "Vote", "Votes"]
 
 ASKED_MAX = 4096
-"""Votes that a node waits for; beyond that, it forgets the oldest question."""
+"""Pings with one ballot whose acks a node waits for; beyond that, it forgets the oldest."""
+BUNDLES_MAX = 512
+"""The same for pings with several ballots."""
+BUNDLING_MAX = 1024
+"""Voters of which a node remembers that they read bundles."""
+_FIELD_OVERHEAD = 40
+"""Bytes for the sequence number, and around the ballots in a ping or the votes in an ack."""
 
 Voted = Callable[[Vote], None]
 
 
 class _Question(NamedTuple):
-    voter: str
     ballot: Ballot
     voted: Voted
 
 
+class _Bundle:
+    """The ballots that one ping takes to a voter."""
+
+    def __init__(self, peer: Peer, room: int) -> None:
+        self.peer = peer
+        self.room = room
+        """Bytes that are left in the packet."""
+        self.questions: list[_Question] = []
+        self.encoded: list[bytes] = []
+
+
 class Votes:
-    """Sends this node's ballots, and answers those of other members."""
+    """Sends this node's ballots, and answers those of other members.
+
+    The ballots of one moment go to a voter together, once it has shown that it reads bundles.
+    """
 
     def __init__(
         self,
@@ -51,17 +74,28 @@ class Votes:
         sender: Sender,
         dropped: DroppedInput,
         listed: Callable[[str], Peer | None],
+        message_max: int,
     ) -> None:
-        """`listed` finds a member that gossip has forgotten: its packets may get through again."""
+        """`listed` finds a member that gossip has forgotten: its packets may get through again.
+
+        `message_max`: the bytes of the longest message that fits in a packet.
+        """
         self._context = context
         self._table = table
         self._prober = prober
         self._sender = sender
         self._dropped = dropped
         self._listed = listed
+        self._room = message_max - _FIELD_OVERHEAD
         self.voter = Voter(table.local.name, context.time.now)
         context.sizes.add("leases", self.voter, KEYS_MAX)
         self._asked = acks.open_pings("ballots", ASKED_MAX, self._acked)
+        self._bundles = acks.open_pings("bundles of ballots", BUNDLES_MAX, self._acked)
+        self._bundling: BoundedMap[str, None] = context.sizes.mapping(
+            "voters that read bundles", BUNDLING_MAX
+        )
+        self._unsent: dict[str, _Bundle] = {}
+        """By voter; each is sent when it is full, or at `Due.BALLOTS`."""
         self._listeners: BoundedMap[bytes, Voted] = context.sizes.mapping("own leases", KEYS_MAX)
         """By key, who gets the votes that this node's voter sends unasked."""
         self._is_stopped = False
@@ -69,7 +103,7 @@ class Votes:
     def ask(self, voters: Iterable[str], ballot: Ballot, voted: Voted) -> None:
         """Send a ballot once; a `Notify` calls `voted` for each vote that arrives."""
         ballot = self.voter.vetted(self._context.time.now, ballot)
-        encoded = encode_ballot(ballot)
+        encoded = b""
         for name in voters:
             peer = self._table.get(name) or self._listed(name)
             if peer is self._table.local:
@@ -77,17 +111,25 @@ class Votes:
                 if vote := self._vote(peer, ballot):
                     self._context.effects.append(Notify(partial(voted, vote)))
             elif peer is not None:
-                seq = self._asked.open(_Question(name, ballot, voted))
-                ping = self._prober.ping_message(seq, name)
-                self._sender.send((encode(ping._replace(ballot=encoded)),), peer.address)
+                encoded = encoded or encode_ballot(ballot)
+                self._add(peer, _Question(ballot, voted), encoded)
+
+    def send_bundles(self) -> None:
+        """Send the ballots that have been waiting for others."""
+        for name in list(self._unsent):
+            self._send(name)
 
     def answer(self, ping: Ping, source: Address) -> None:
-        """Vote on a member's ballot. Raises WireError."""
+        """Vote on a member's ballots. Raises WireError."""
         peer = self._prober.member_to_answer(ping, source, self._listed(ping.source_node))
         if peer is None:
             return
-        if vote := self._vote(peer, decode_ballot(ping.ballot)):
-            self._sender.send((encode(Ack(ping.seq, encode_vote(vote))),), peer.address)
+        ballots, is_bundle = decode_bundle(ping.ballot)
+        votes = self._votes_for_one_ack(peer, ballots)
+        # An ack without a vote tells the asker only that the other ballots need another ping.
+        if any(votes) or len(votes) < len(ballots):
+            payload = encode_votes(votes) if is_bundle else votes[0]
+            self._sender.send((encode(Ack(ping.seq, payload)),), peer.address)
 
     def stop(self, now: float) -> Memory:
         """Vote no more, so that the result is all that this node has promised."""
@@ -113,8 +155,59 @@ class Votes:
             self._context.effects.extend(Notify(partial(voted, each)) for each in news)
         return vote
 
-    def _acked(self, question: _Question, ack: Ack) -> None:
-        """Pass on the vote in an ack. Raises WireError."""
+    def _votes_for_one_ack(self, member: Peer, ballots: Sequence[Ballot]) -> list[bytes]:
+        """Return the encoded votes on the first ballots: as many as fit, and at least one."""
+        votes: list[bytes] = []
+        room = self._room
+        for ballot in ballots:
+            vote = self._vote(member, ballot)
+            encoded = b"" if vote is None else encode_vote(vote)
+            room -= len(encoded) + PART_OVERHEAD
+            if votes and room < 0:
+                break
+            votes.append(encoded)
+        return votes
+
+    def _add(self, peer: Peer, question: _Question, encoded: bytes) -> None:
+        name, size = peer.name, len(encoded) + PART_OVERHEAD
+        if name in self._unsent and self._unsent[name].room < size:
+            self._send(name)
+        if (bundle := self._unsent.get(name)) is None:
+            head = encode(self._prober.ping_message(0, name))
+            bundle = self._unsent[name] = _Bundle(peer, self._room - len(head))
+        bundle.questions.append(question)
+        bundle.encoded.append(encoded)
+        bundle.room -= size
+        if name not in self._bundling or len(bundle.questions) == BUNDLE_MAX:
+            self._send(name)
+        elif Due.BALLOTS not in self._context.timers:
+            self._context.timers.set(Due.BALLOTS, self._context.time.now)
+
+    def _send(self, name: str) -> None:
+        bundle = self._unsent.pop(name)
+        further = tuple(bundle.encoded[1:])
+        seq = (self._bundles if further else self._asked).open(bundle)
+        content = encode_ballot(bundle.questions[0].ballot, further)
+        ping = self._prober.ping_message(seq, name)._replace(ballot=content)
+        self._sender.send((encode(ping),), bundle.peer.address)
+
+    def _acked(self, bundle: _Bundle, ack: Ack) -> None:
+        """Pass on the votes in an ack, and repeat the ballots beyond them. Raises WireError."""
         self._asked.close(ack.seq)
-        vote = decode_vote(question.voter, question.ballot, ack.payload)
+        self._bundles.close(ack.seq)
+        name, questions = bundle.peer.name, bundle.questions
+        if (payloads := decode_votes(ack.payload)) is None:
+            self._bundling.pop(name, None)
+            self._pass_on(name, questions[0], ack.payload)
+        else:
+            self._bundling.renew(name, None)
+            for question, payload in zip(questions, payloads, strict=False):
+                if payload:
+                    self._pass_on(name, question, payload)
+        # The voter had no room for more votes, or has gone back to a release without bundles.
+        for index in range(len(payloads) if payloads else 1, len(questions)):
+            self._add(bundle.peer, questions[index], bundle.encoded[index])
+
+    def _pass_on(self, voter: str, question: _Question, payload: bytes) -> None:
+        vote = decode_vote(voter, question.ballot, payload)
         self._context.effects.append(Notify(partial(question.voted, vote)))

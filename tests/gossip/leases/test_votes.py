@@ -4,7 +4,9 @@ from math import inf
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
+from serfd.errors import WireError
 from serfd.gossip.leases.voter import KEYS_MAX, REQUESTS_MAX, TableFullError, Voter
 from serfd.sim.cluster import Cluster
 from serfd.wire.ballots import (
@@ -16,6 +18,7 @@ from serfd.wire.ballots import (
     Role,
     decode_ballot,
     decode_vote,
+    decode_votes,
     encode_ballot,
     encode_vote,
 )
@@ -211,3 +214,88 @@ def test_an_invalid_ballot_is_dropped(content):
     voter.packet_received(cluster.now, encode(ping), own.address)
     assert voter.take_effects() == []
     assert voter.layer.memberlist.dropped == 1
+
+
+class Asker:
+    """Sends ballots from n0 to n1, and keeps the sizes of the packets that carry them or votes."""
+
+    def __init__(self):
+        self.cluster, self.sizes = Cluster(2, 1), []
+        self._process = self.cluster.processes["n0"]
+        self.voter = self.cluster.processes["n1"].node.memberlist.votes
+        for votes in self.voter, self._process.node.memberlist.votes:
+            votes._sender = self._Tap(votes._sender, self.sizes)
+
+    class _Tap:
+        def __init__(self, sender, sizes):
+            self._sender, self._sizes = sender, sizes
+
+        def send(self, parts, to):
+            self._sizes.append(len(parts[0]))
+            self._sender.send(parts, to)
+
+    def ask(self, ballots):
+        """Return the votes."""
+        votes, cluster = [], self.cluster
+        self.sizes.clear()
+        for each in ballots:
+            asked = self._process.node.ask_votes(cluster.now, ["n1"], each, votes.append)
+            cluster.issue(self._process, asked)
+        cluster.run(0.1)
+        return votes
+
+
+def ballots(number, count):
+    return [ballot(number, key=b"%8d" % key) for key in range(count)]
+
+
+def keys(votes):
+    return sorted(int(vote.ballot.key) for vote in votes)
+
+
+def test_ballots_travel_together_once_the_voter_has_shown_that_it_reads_bundles():
+    asker = Asker()
+    assert (keys(asker.ask(ballots(1, 10))), len(asker.sizes)) == ([*range(10)], 20)
+    assert (keys(asker.ask(ballots(2, 10))), len(asker.sizes)) == ([*range(10)], 2)
+
+
+def test_each_ballot_of_a_bundle_gets_its_own_vote_unless_it_is_outdated():
+    asker = Asker()
+    asker.ask([ballot(5, key=b"%8d" % 0)])
+    asker.voter.voter.vote(asker.cluster.now, "rival", ballot(1, key=b"%8d" % 2))
+    votes = asker.ask(ballots(1, 4))
+    assert [(int(it.ballot.key), it.rivals) for it in votes] == [(1, ()), (2, ("rival",)), (3, ())]
+
+
+@pytest.mark.parametrize("rival", ["r", "r" * 128], ids=["short votes", "long votes"])
+def test_neither_ballots_nor_votes_outgrow_a_packet(rival):
+    asker = Asker()
+    for each in ballots(1, 200):
+        asker.voter.voter.vote(asker.cluster.now, rival, replace(each, is_holding=True))
+    asker.ask(ballots(1, 1))
+    assert keys(asker.ask(ballots(2, 200))) == [*range(200)]
+    assert 1200 < max(asker.sizes) <= 1400
+
+
+def test_a_voter_that_has_gone_back_to_an_older_release_gets_each_ballot_alone():
+    asker = Asker()
+    asker.ask(ballots(1, 1))
+    asker.voter.answer = asker.voter._prober.answer_ping  # a plain ack, as from 0.2.0
+    assert (keys(asker.ask(ballots(2, 5))), len(asker.sizes)) == ([*range(5)], 1 + 4)
+    assert (keys(asker.ask(ballots(3, 5))), len(asker.sizes)) == ([*range(5)], 5)
+
+
+def test_a_node_that_stops_sends_the_ballots_that_wait_for_others():
+    asker = Asker()
+    asker.ask(ballots(1, 1))
+    node = asker.cluster.processes["n0"].node
+    node.ask_votes(asker.cluster.now, ["n1"], ballot(2, 0), print)
+    assert len(asker.sizes) == 2
+    node.stopping(asker.cluster.now)
+    assert len(asker.sizes) == 3
+
+
+@pytest.mark.parametrize("payload", [b"\xc1\x02", b"\xc1\x02\x90", b"\xc1\x02\x91\x01"])
+def test_an_invalid_list_of_votes_is_refused(payload):
+    with pytest.raises(WireError):
+        decode_votes(payload)
