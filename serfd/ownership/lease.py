@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable, Collection, Mapping
 from hashlib import sha256
 
+from msgspec.structs import replace
 from twisted.internet.interfaces import IDelayedCall
 
 from serfd.agent.resources.resources import Order
@@ -19,8 +20,13 @@ from serfd.ownership.protocol.grants import MARGIN
 from serfd.ownership.protocol.knowledge import Heard
 from serfd.ownership.protocol.older_releases import Unleased
 from serfd.ownership.protocol.session import Change, Session
-from serfd.ownership.protocol.values import Phase, Terms, View
-from serfd.wire.ballots import Release, Vote
+from serfd.ownership.protocol.values import RENEWALS, Phase, Terms, View
+from serfd.ownership.routine import Routine
+from serfd.wire.ballots import Ballot, Release, Vote
+
+
+class _Holding(dict["Lease", None]):
+    """The leases that are held in this process. They are renewed together, to share packets."""
 
 
 class Lease:
@@ -51,6 +57,11 @@ class Lease:
         self._number = agent.random.getrandbits(48)
         self._session = Session(agent.name, key, self._number, terms, witnesses)
         self._state, self._known = self._session.state, self._session.state.known
+        self._routine = Routine(self._session)
+        self._holding = agent.shared(_Holding)
+        self._fail_after = math.inf
+        """As it was at the last full step."""
+        self._report_due = math.inf
         self._problems = LeaseProblems(agent, name, witnesses)
         self._listing = LeaseReport(agent, name, key, self._session)
         self._departures = Departures(agent.member)
@@ -300,6 +311,12 @@ class Lease:
         return now
 
     def _voted(self, vote: Vote) -> None:
+        due = self._state.due
+        if self._routine.absorbs(self._now(), vote):
+            if self._state.due != due:
+                self.granted_until = max(self.granted_until, self._state.expiry)
+                self._set_timer()
+            return
         if vote.voter in self._session.witnesses:
             self._problems.note_witness(vote.voter, can_vote=vote.release is not Release.V0_2)
         mark = self.mark
@@ -315,13 +332,16 @@ class Lease:
         if order.chosen_for:
             self.choose(order.chosen_for)
 
-    def _step(self) -> None:
+    def _step(self, *, is_timed: bool = False) -> None:
         """Take a step; after the one in progress if a user or this node's voter answers at once."""
         self._must_step = True
         if self._is_stepping or not self._has_members:
             return
         self._is_stepping = True
         try:
+            if is_timed:
+                self._must_step = False
+                self._timed_step_once()
             while self._must_step:
                 self._must_step = False
                 self._step_once()
@@ -330,22 +350,58 @@ class Lease:
 
     def _step_once(self) -> None:
         session = self._session
-        session.advance(self._now(), self._agent.fail_after or math.inf)
+        self._routine.end()
+        self._fail_after = self._agent.fail_after or math.inf
+        session.advance(self._now(), self._fail_after)
         self._note_holder()
         if (change := session.take_change(self._now())) is not None:
             self._tell_users(change)
         ballots = session.ballots(self._now())
-        due = min(self._state.due, self._report(has_asked_others=len(ballots) > 1))
-        self._set_timer(due)
-        if ballots and self._unsubscribe is None:
-            self._unsubscribe = self._agent.follow_votes(self._number, self._voted)
-        for voters, ballot in ballots:
-            self._agent.ask_votes(voters, ballot)
-        if self.view.is_closed and due == math.inf:
+        self._report(has_asked_others=len(ballots) > 1)
+        if self._state.phase is Phase.HOLDING:
+            self._holding[self] = None
+        else:
+            self._holding.pop(self, None)
+        if not self._must_step:
+            self._routine.begin(self._report_due)
+        self._send(ballots)
+        if self.view.is_closed and min(self._state.due, self._report_due) == math.inf:
             self._listing.close()
             if self._unsubscribe is not None:
                 self._unsubscribe()
             self._unsubscribe = None
+
+    def _time_passed(self) -> None:
+        now = self._now()
+        if self._routine.renews_at > now:
+            self._step(is_timed=True)
+            return
+        # An early renewal only prolongs a lease. Half of the pause is enough for all leases with
+        # one term to fall into step, and a short term at most doubles the renewals of a long one.
+        for lease in list(self._holding):
+            if lease._routine.renews_at - lease.terms.term / RENEWALS / 2 <= now:
+                lease._session.is_urgent = True
+                lease._step(is_timed=True)
+
+    def _timed_step_once(self) -> None:
+        """Take a step in which only time has passed, on the short path if that is possible."""
+        now, is_same_term = self._now(), (self._agent.fail_after or math.inf) == self._fail_after
+        if not is_same_term or (ballots := self._routine.ballots(now)) is None:
+            self._step_once()
+            return
+        if len(ballots) > 1:
+            self._listing.asked_at = now
+            (own, ballot), (others, sent) = ballots
+            if replace(ballot, local_role=None) == sent:  # one command is cheaper than two
+                ballots = [(own + others, ballot)]
+        self._send(ballots)
+
+    def _send(self, ballots: list[tuple[list[str], Ballot]]) -> None:
+        self._set_timer()
+        if ballots and self._unsubscribe is None:
+            self._unsubscribe = self._agent.follow_votes(self._number, self._voted)
+        for voters, ballot in ballots:
+            self._agent.ask_votes(voters, ballot)
 
     def _note_holder(self) -> None:
         if self.terms.quorum:  # a follower has none until it has found its leader
@@ -372,19 +428,21 @@ class Lease:
             log.error("%s: %s", self._name, error, extra={"details": error})
             self._agent.failed(f"{self._name}: {error}")
 
-    def _report(self, *, has_asked_others: bool) -> float:
-        """Update `serfctl status` and `serfctl owner`; return when to do so again."""
+    def _report(self, *, has_asked_others: bool) -> None:
+        """Update `serfctl status` and `serfctl owner`, and note when to do so again."""
         now = self._now()
         due = self._problems.update(now, self._state)
         if has_asked_others:
             self._listing.asked_at = now
         error = "; ".join(filter(None, self._errors.values()))
-        return min(due, self._listing.update(now, error=error, outage=self._problems.outage))
+        listing_due = self._listing.update(now, error=error, outage=self._problems.outage)
+        self._report_due = min(due, listing_due)
 
-    def _set_timer(self, due: float) -> None:
+    def _set_timer(self) -> None:
+        due = min(self._state.due, self._report_due)
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if due < math.inf:
             # A little later, so that rounding cannot make the timer early.
             delay = max(0.0, due - self._now()) + 1e-6
-            self._timer = self._agent.reactor.callLater(delay, self._step)
+            self._timer = self._agent.reactor.callLater(delay, self._time_passed)

@@ -67,6 +67,18 @@ class _Discarded(NamedTuple):
     at: float
 
 
+class _Renewal(NamedTuple):
+    """A holder's ballot and what came of it. The next one is most likely the same."""
+
+    member: str
+    ballot: Ballot
+    vote: Vote
+    news: list[Vote]
+    at: float
+    until: float
+    """When the role of a lease on this node expires, which changes the votes."""
+
+
 class _Entry(Struct):
     requests: dict[tuple[str, int], _Request] = {}
     """By member and session, oldest first; also those that have ended, for their numbers."""
@@ -78,6 +90,8 @@ class _Entry(Struct):
     knows_holder: bool = False
     given_back_at: float = -math.inf
     """When this node gave the lease back, unless somebody has held it since."""
+    renewal: _Renewal | None = None
+    """Only while no other ballot has followed it."""
 
 
 class RememberedRequest(Struct):
@@ -129,6 +143,8 @@ class Voter:
         before = self._last_request(now, entry, member, ballot.session)
         if ballot.number < before.number:
             return None, []
+        if (last := entry.renewal) and _repeats(now, member, ballot, last) and before.until > now:
+            return self._renew(now, entry, ballot, last)
         has_held = before.has_held and before.until > now
         self._catch_up(now, entry, ballot)
         self._record(now, entry, member, ballot, before)
@@ -162,7 +178,12 @@ class Voter:
                 for session, local in entry.local.items()
                 if local.until > now
             ]
-        return self._answer(now, entry, member, ballot), news
+        vote = self._answer(now, entry, member, ballot)
+        entry.renewal = None
+        if has_held and _is_undisputed(now, entry, ballot) and not (news and member == self._name):
+            ends = [it.until for it in entry.local.values() if it.until > now]
+            entry.renewal = _Renewal(member, ballot, vote, news, now, min(ends, default=math.inf))
+        return vote, news
 
     def vetted(self, now: float, ballot: Ballot) -> Ballot:
         """Return a ballot of this node as it may be sent: it ends no session that is still alive.
@@ -225,7 +246,7 @@ class Voter:
             if any(request.until > now for request in entry.requests.values()):
                 entries[oldest] = entry  # the next ballot tries another one
                 raise TableFullError(f"this node votes on {KEYS_MAX} leases already")
-        entries[key] = entries.pop(key, _Entry())
+        entries[key] = entries.pop(key) if key in entries else _Entry()
         return entries[key]
 
     def _last_request(self, now: float, entry: _Entry, member: str, session: int) -> _Request:
@@ -237,6 +258,27 @@ class Voter:
                 raise TableFullError(f"its lease has {REQUESTS_MAX} requests already")
             del requests[first]
         return requests.get((member, session), _Request(0, -math.inf))
+
+    def _renew(
+        self, now: float, entry: _Entry, ballot: Ballot, last: _Renewal
+    ) -> tuple[Vote, list[Vote]]:
+        """Do what `vote` would do with a ballot that `_repeats`: only times and numbers change."""
+        entry.requests[last.member, ballot.session] = _Request(
+            ballot.number, now + min(ballot.duration, DURATION_MAX), is_holding=True, has_held=True,
+            arrived_at=now, announced=ballot.announced,
+        )  # fmt: skip
+        if last.member == self._name and (role := ballot.local_role) is not None:
+            entry.local[ballot.session] = _Local(ballot, role, now + role.lasts)
+        news = [self._later(now, each, each.ballot, now - last.at) for each in last.news]
+        return self._later(now, last.vote, ballot, now - last.at), news
+
+    def _later(self, now: float, vote: Vote, ballot: Ballot, seconds: float) -> Vote:
+        """Return a vote as it is given again after so many seconds."""
+        if (local := vote.local).questions:
+            questions = [(name, age + seconds) for name, age in local.questions]
+            local = replace(local, questions=tuple(questions))
+        uptime, memory = now - self._started, now - self._remembers_since
+        return replace(vote, ballot=ballot, uptime=uptime, memory=memory, local=local)
 
     def _record(
         self, now: float, entry: _Entry, member: str, ballot: Ballot, before: _Request
@@ -375,6 +417,24 @@ class Voter:
         if member == self._name:
             return ended
         return tuple(each for each in ended if each[0] == ballot.waits_for)[-RIVALS_MAX:]
+
+
+def _is_undisputed(now: float, entry: _Entry, ballot: Ballot) -> bool:
+    """Whether a ballot that has just been recorded is a holder's, and nothing else is going on."""
+    if not (ballot.is_holding and ballot.duration) or ballot.ended or entry.discarded:
+        return False
+    requests = entry.requests.values()
+    is_moved = any(it.chosen_until > now for it in requests)
+    return not is_moved and sum(it.until > now for it in requests) == 1
+
+
+def _repeats(now: float, member: str, ballot: Ballot, last: _Renewal) -> bool:
+    """Whether a ballot asks what the last one did. A job's `mark_max` grows with the clock."""
+    before = last.ballot
+    if member != last.member or now >= last.until or ballot.mark_max < before.mark_max:
+        return False
+    is_kept = before.mark <= before.mark_max
+    return is_kept and before == replace(ballot, number=before.number, mark_max=before.mark_max)
 
 
 def _is_in_charge(now: float, entry: _Entry, session: int) -> bool:

@@ -72,6 +72,12 @@ class Session:
         """Whether this member holds, and the voters have granted a ballot sent since then."""
         return self.is_held(now) and self.state.is_confirmed(since)
 
+    def is_at_rest(self, now: float) -> bool:
+        """Whether no user, move or drain is waiting for anything."""
+        overrides = self.overrides
+        is_overridden = overrides.is_drained or overrides.is_chosen(now) or overrides.chosen(now)
+        return not (self.is_undecided or self._doubted_at < math.inf or is_overridden)
+
     # Inputs.
 
     def use(

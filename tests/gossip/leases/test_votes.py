@@ -1,5 +1,6 @@
 """What a voter remembers, and ballots on the wire."""
 
+import random
 from math import inf
 
 import pytest
@@ -299,3 +300,27 @@ def test_a_node_that_stops_sends_the_ballots_that_wait_for_others():
 def test_an_invalid_list_of_votes_is_refused(payload):
     with pytest.raises(WireError):
         decode_votes(payload)
+
+
+def test_the_short_path_of_a_renewal_gives_the_votes_of_the_long_one():
+    rng, now, short_paths = random.Random(1), 0, 0
+    short, long = Voter("v", 0), Voter("v", 0)
+    choices = {
+        "duration": [0, 2.0, 5.0, 5.0], "session": [1, 1, 2], "mark": [0, 0, 5, 9],
+        "mark_max": [7, 100, 200], "is_holding": [False, True, True], "announced": [0, 0, 20],
+        "chosen_for": [0, 0, 0, 0, 3.0], "ended": [(), (), (), ((b"a", 1, 2**40),)],
+    }  # fmt: skip
+    roles = [LocalRole(Role.VOTER, b"", 2), LocalRole(Role.CANDIDATE, b"", 9, is_in_charge=True)]
+    for number in range(0, 6000, 6):
+        member, key = rng.choice("vab"), b"%d" % (number // 60)
+        drawn = {name: rng.choice(values) for name, values in choices.items()}
+        role = rng.choice(roles) if member == "v" else None
+        for repeat in range(rng.randrange(6)):
+            now += rng.choice([0.5, 1, 1, 1, 3])
+            drawn["mark_max"] = rng.choice([drawn["mark_max"]] * 4 + choices["mark_max"])
+            sent = ballot(number + repeat, key=key, local_role=role, **drawn)
+            before = key in short._entries and short._entries[key].renewal
+            assert short.vote(now, member, sent) == long.vote(now, member, sent)
+            short_paths += bool(before) and before is short._entries[key].renewal
+            long._entries[key].renewal = None
+    assert short_paths > 20

@@ -1,0 +1,124 @@
+"""`Routine`: the short path of a lease while its holder only renews it.
+
+A full step looks at every transition, problem and report. While all votes say what they said
+before, it would find nothing, so only their arrival is recorded. Whatever else happens takes a full
+step, and so does the first timer after `Terms.survey`. `Grants` counts the votes on both paths.
+"""
+
+import math
+from operator import attrgetter
+
+from serfd.ownership.protocol.knowledge import Heard
+from serfd.ownership.protocol.session import Session
+from serfd.ownership.protocol.values import RENEWALS, Phase
+from serfd.wire.ballots import Ballot, Release, Role, Vote
+
+_HOLDING, _STANDBY = Phase.HOLDING, Phase.STANDBY  # Python 3.11 is slow to look these up
+_content = attrgetter(
+    "rivals", "mark", "knows_holder", "mark_since", "role", "holder", "settings", "leftovers",
+    "announced", "local.given_back_by", "local.chosen", "local.is_superseded",
+)  # fmt: skip
+"""All of a vote but its times, and `ended`, which only the next ballot passes on."""
+
+
+class Routine:
+    """Call `end` before each full step of the session, and `begin` after it."""
+
+    def __init__(self, session: Session) -> None:
+        self._session, self._state, self._known = session, session.state, session.state.known
+        self._until = -math.inf
+        """When the next full step is due."""
+        self._answering: tuple[str, ...] = ()
+        """The voters whose votes were fresh at the last full step."""
+
+    def end(self) -> None:
+        """Take no short path any more."""
+        self._until = -math.inf
+
+    def begin(self, until: float) -> None:
+        """Take short paths if the lease is at rest. `until`: when the caller needs a full step."""
+        known = self._known
+        if self._is_settled():
+            self._until = min(until, known.now + known.terms.survey)
+            self._answering = tuple(name for name in known.votes if known.is_fresh(name))
+
+    @property
+    def renews_at(self) -> float:
+        """When a holder whose last ballot is granted sends the next one; otherwise infinity."""
+        at = self._known.sent_at + self._known.terms.term / RENEWALS
+        return at if self._state.phase is _HOLDING and self._state.due >= at else math.inf
+
+    def absorbs(self, now: float, vote: Vote) -> bool:
+        """Record a vote if it changes nothing but times; return whether it did. Sets `due`."""
+        state, known = self._state, self._known
+        heard = known.heard.get(vote.voter)
+        if now >= self._until or now >= state.due or heard is None:
+            return False
+        is_own, is_holding = vote.voter == known.name, state.phase is _HOLDING
+        before = known.own if is_own and known.own is not None else heard.vote
+        if vote.ballot.number != known.number or _content(vote) != _content(before):
+            return False
+        if state.watermark.mark < vote.mark <= state.watermark.limit:
+            return False
+        if is_holding and vote.voter not in self._answering:
+            return False
+        # A standby's `due` stays, so it must not be late: the request is shorter after a start.
+        if is_own and not is_holding and now + vote.local.remaining < known.own_until:
+            return False
+        known.now = now
+        if heard.vote.ballot.number < known.number:
+            known.heard[vote.voter] = Heard(vote, known.sent_at)
+        if is_own:
+            known.note_own_vote(vote)
+            state.older.note_vote(vote)
+        if is_holding:
+            self._count_grants()
+        return True
+
+    def ballots(self, now: float) -> list[tuple[list[str], Ballot]] | None:
+        """Take a step in which only time has passed; None if that needs a full step."""
+        state, known = self._state, self._known
+        if now >= self._until:
+            return None
+        if state.phase is _HOLDING:
+            if now >= state.expiry or self._answers() < len(self._answering):
+                return None
+        elif now >= min(known.own_until, known.overdue_at):
+            return None
+        known.now = now
+        ballots = self._session.ballots(now)
+        if ballots and state.phase is _STANDBY:  # a full step then reports who has answered
+            self._until = min(self._until, now + known.terms.term / 2)
+        return ballots
+
+    def _is_settled(self) -> bool:
+        """Whether time alone changes nothing, as long as the holder's renewals are granted."""
+        session, known = self._session, self._known
+        if not self._is_quiet_standby() and self.renews_at == math.inf:
+            return False
+        if not known.terms.quorum or not session.is_at_rest(known.now):
+            return False
+        # What older releases and askers want depends on the age of their last vote.
+        return all(
+            vote.release is Release.V0_4
+            and vote.role is not Role.ASKING
+            and not (vote.rivals and self._state.phase is _HOLDING)
+            for vote, _ in known.heard.values()
+        )
+
+    def _is_quiet_standby(self) -> bool:
+        """Whether a standby awaits no votes, and is not about to repeat a ballot."""
+        state, known, term = self._state, self._known, self._known.terms.term
+        return state.phase is _STANDBY and known.sent_at + term / 2 <= known.now < state.due - term
+
+    def _answers(self) -> int:
+        """Return how many of the voters that used to answer have answered the last ballot."""
+        heard, number = self._known.heard, self._known.number
+        return [heard[name].vote.ballot.number for name in self._answering].count(number)
+
+    def _count_grants(self) -> None:
+        state, known = self._state, self._known
+        if self.renews_at == math.inf and self._answers() >= known.terms.quorum:
+            state.grants.count(known.counted(known.votes.values()), known.terms.quorum)
+            if state.grants.last.at >= known.sent_at:
+                state.due = known.sent_at + known.terms.term / RENEWALS

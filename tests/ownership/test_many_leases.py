@@ -1,0 +1,82 @@
+"""Many leases on one node share packets, and take a short path while nothing happens."""
+
+from functools import partial
+
+import pytest
+
+from serfd.hooks import Owners
+from serfd.ownership.lease import Lease
+from serfd.ownership.routine import Routine
+
+pytestmark = pytest.mark.slow
+
+NAMES = ["n1", "n2", "n3"]
+
+
+class Keys:
+    """Notes when it gains and loses each of its leases."""
+
+    def __init__(self, agent):
+        self.agent, self.leases, self.changes = agent, {}, []
+        self._owners = Owners(agent, quorum="majority of 3", prefer=NAMES)
+
+    def add(self, key):
+        self.leases[key] = self._owners.lease(key, partial(self._changed, key))
+
+    def _changed(self, key):
+        self.changes.append((round(self.agent.uptime, 3), key, self.leases[key].is_held))
+
+
+def with_keys(cluster, count):
+    """The leases begin at different times within a second."""
+    plugins = cluster.load(Keys, on=NAMES)
+    for key in range(count):
+        for plugin in plugins:
+            plugin.add(str(key))
+        cluster.run(1 / count)
+    cluster.run(12)
+    assert all(lease.is_held for lease in plugins[0].leases.values())
+    return plugins
+
+
+def test_ten_leases_need_hardly_more_packets_than_one(serf_cluster):
+    def packets(count):
+        with_keys(cluster := serf_cluster(3), count)
+        before = cluster.simulation.packets
+        cluster.run(2)
+        return cluster.simulation.packets - before
+
+    assert packets(10) <= packets(1) + 4
+
+
+def test_renewals_that_change_nothing_take_no_full_step(serf_cluster, monkeypatch):
+    plugins, steps = with_keys(cluster := serf_cluster(3), 1), []
+    step = Lease._step_once
+    monkeypatch.setattr(Lease, "_step_once", lambda lease: (steps.append(lease), step(lease)))
+    cluster.run(30)
+    assert [plugin.leases["0"].holder for plugin in plugins] == ["n1"] * 3
+    assert len(steps) < 20  # of 180
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        lambda cluster: cluster.partition("n1"),
+        lambda cluster: cluster.partition("n3"),
+        lambda cluster: cluster.simulation.cut(["n2", "n3"], ["n1"]),
+        lambda cluster: cluster.simulation.lossy(0.4),
+        lambda cluster: cluster.simulation.slow("n1", 0.4),
+    ],
+    ids=["holder cut off", "standby cut off", "votes lost", "loss", "lag"],
+)
+def test_the_short_path_changes_nothing_that_a_plugin_sees(serf_cluster, monkeypatch, fault):
+    def changes():
+        plugins = with_keys(cluster := serf_cluster(3), 1)
+        with fault(cluster):
+            cluster.run(12)
+        cluster.run(15)
+        return [plugin.changes for plugin in plugins], cluster.simulation.packets
+
+    with_short_path = changes()
+    monkeypatch.setattr(Routine, "begin", lambda *_: None)
+    assert changes() == with_short_path
