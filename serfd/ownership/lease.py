@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IDelayedCall
 from serfd.agent.resources.resources import Order
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.departures import Departures
+from serfd.ownership.lateness import Lateness
 from serfd.ownership.lease_problems import LeaseProblems
 from serfd.ownership.lease_report import LeaseReport
 from serfd.ownership.protocol.grants import MARGIN
@@ -58,6 +59,7 @@ class Lease:
         self._session = Session(agent.name, key, self._number, terms, witnesses)
         self._state, self._known = self._session.state, self._session.state.known
         self._routine = Routine(self._session)
+        self._lateness = Lateness(self._state)
         self._holding = agent.shared(_Holding)
         self._fail_after = math.inf
         """As it was at the last full step."""
@@ -311,8 +313,9 @@ class Lease:
         return now
 
     def _voted(self, vote: Vote) -> None:
-        due = self._state.due
-        if self._routine.absorbs(self._now(), vote):
+        now, due = self._now(), self._state.due
+        self._lateness.note_vote(now, vote)
+        if self._routine.absorbs(now, vote):
             if self._state.due != due:
                 self.granted_until = max(self.granted_until, self._state.expiry)
                 self._set_timer()
@@ -351,6 +354,7 @@ class Lease:
     def _step_once(self) -> None:
         session = self._session
         self._routine.end()
+        self._state.set_patience(patience := self._lateness.patience(self._now()))
         self._fail_after = self._agent.fail_after or math.inf
         session.advance(self._now(), self._fail_after)
         self._note_holder()
@@ -362,7 +366,7 @@ class Lease:
             self._holding[self] = None
         else:
             self._holding.pop(self, None)
-        if not self._must_step:
+        if not (self._must_step or patience):
             self._routine.begin(self._report_due)
         self._send(ballots)
         if self.view.is_closed and min(self._state.due, self._report_due) == math.inf:

@@ -45,8 +45,10 @@ class Routine:
     @property
     def renews_at(self) -> float:
         """When a holder whose last ballot is granted sends the next one; otherwise infinity."""
-        at = self._known.sent_at + self._known.terms.term / RENEWALS
-        return at if self._state.phase is _HOLDING and self._state.due >= at else math.inf
+        state, sent_at = self._state, self._known.sent_at
+        at = sent_at + self._known.terms.term / RENEWALS
+        is_calm = state.phase is _HOLDING and state.due >= at and state.grants.last.at >= sent_at
+        return at if is_calm else math.inf
 
     def absorbs(self, now: float, vote: Vote) -> bool:
         """Record a vote if it changes nothing but times; return whether it did. Sets `due`."""
@@ -81,13 +83,15 @@ class Routine:
         if now >= self._until:
             return None
         if state.phase is _HOLDING:
-            if now >= state.expiry or self._answers() < len(self._answering):
+            is_granted = self.renews_at < math.inf and now < state.expiry
+            if not is_granted or self._answers() < len(self._answering):
                 return None
-        elif now >= min(known.own_until, known.overdue_at):
+            known.now, self._session.is_urgent = now, False
+            return state.renewal()
+        if now >= min(known.own_until, known.overdue_at):
             return None
         known.now = now
-        ballots = self._session.ballots(now)
-        if ballots and state.phase is _STANDBY:  # a full step then reports who has answered
+        if ballots := self._session.ballots(now):  # a full step then reports who has answered
             self._until = min(self._until, now + known.terms.term / 2)
         return ballots
 

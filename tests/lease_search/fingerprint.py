@@ -22,7 +22,7 @@ FIELDS = {
     "Succession": "_known last_holder given_back_at _able_since _free_since _collisions "
     "_collided_with",
     "NoQuorum": "_known _succession woke_at",
-    "Schedule": "_known requested _surveyed_at _surveyed",
+    "Schedule": "_known requested patience _surveyed_at _surveyed",
     "Overrides": "_state drained_at has_leader _wanted_until _holds_by_choice _chosen "
     "_chosen_until",
     "HolderState": "_timeout _backoff is_wanted is_held is_busy is_taking was_taken has_acted "

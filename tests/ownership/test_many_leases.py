@@ -58,6 +58,23 @@ def test_renewals_that_change_nothing_take_no_full_step(serf_cluster, monkeypatc
     assert len(steps) < 20  # of 180
 
 
+def test_ballots_are_repeated_less_often_while_votes_are_late_but_not_while_they_are_lost(
+    serf_cluster,
+):
+    def ballots(fault):
+        plugin, *_ = with_keys(cluster := serf_cluster(3), 1)
+        known = plugin.leases["0"]._known
+        with fault(cluster.simulation):
+            cluster.run(1.5)
+            before = known.number
+            cluster.run(1.4)
+        assert [is_held for *_, is_held in plugin.changes][-1:] == [True]
+        return known.number - before
+
+    assert ballots(lambda simulation: simulation.slow("n1", 0.2)) <= 2
+    assert ballots(lambda simulation: simulation.cut(["n2", "n3"], ["n1"])) >= 5
+
+
 @pytest.mark.parametrize(
     "fault",
     [

@@ -17,6 +17,8 @@ class Schedule:
         self._known = known
         self.requested: dict[str, float] = {}
         """The other voters that may keep a request of this session, and until when."""
+        self.patience = 0.0
+        """An input: for how long to wait for votes, if that is longer than usual."""
         self._surveyed_at = -math.inf
         """When a ballot last went to all voters."""
         self._surveyed: tuple[str, ...] = ()
@@ -53,10 +55,16 @@ class Schedule:
         """Return when a ballot is due if nothing changes. A calm holder renews less often."""
         known, terms = self._known, self._known.terms
         if phase is Phase.HOLDING:
-            return known.sent_at + terms.term / (RENEWALS if is_calm else STEPS)
+            return self._after(terms.term / (RENEWALS if is_calm else STEPS), phase)
         if phase is Phase.STANDBY and not self.requested:
             return self._surveyed_at + terms.survey
         if phase is Phase.IDLE and not self.requested:
             return math.inf
         is_slow = known.sent_at > known.since + terms.term
-        return known.sent_at + (SLOW_STEPS * terms.step if is_slow else terms.step)
+        return self._after(SLOW_STEPS * terms.step if is_slow else terms.step, phase)
+
+    def _after(self, pause: float, phase: Phase) -> float:
+        """Return when a pause ends. Patience lets neither a request nor a round lapse."""
+        term = self._known.terms.term
+        longest = term - term / RENEWALS if phase is Phase.LOOKING else term / RENEWALS
+        return self._known.sent_at + max(pause, min(self.patience, longest))

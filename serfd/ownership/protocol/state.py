@@ -86,6 +86,10 @@ class LeaseState:
             if vote.voter in known.view.voters:
                 known.heard[vote.voter] = Heard(vote, sent.at)
 
+    def set_patience(self, seconds: float) -> None:
+        """Wait so long for votes before a ballot is repeated, as far as the phase allows."""
+        self._schedule.patience = seconds
+
     def advance(self, now: float) -> None:
         """Make the transitions that are due."""
         self.known.now = now
@@ -109,6 +113,12 @@ class LeaseState:
             self._occasion = occasion
             ballots = self._new_ballots()
         self.due = min(self._next_ballot(), self._next_transition())
+        return ballots
+
+    def renewal(self) -> list[tuple[list[str], Ballot]]:
+        """Like an urgent `ballots`, for a holder for which nothing but the time has changed."""
+        ballots = self._new_ballots()
+        self.due = min(self._schedule.next_ballot(self.phase, is_calm=False), self.expiry)
         return ballots
 
     # Conclusions.
