@@ -39,6 +39,8 @@ class Waited(Struct, omit_defaults=True):
     """The members that may be readers but cannot confirm, each with the reason."""
     kept: Sequence[str] | None = None
     """A sentence for each resource that the node could not hand over."""
+    warnings: Sequence[str] | None = None
+    """If there are any: a sentence for each resource that has no quorum without the node."""
 
 
 class Maintenance:
@@ -87,7 +89,9 @@ class Maintenance:
             raise Refused(409, str(error), hint="force=1 drains it anyway") from None
         except DrainIncomplete as error:
             raise Refused(504, str(error)) from None
-        return answer_json(Waited(state.confirmed, state.unconfirmed, state.kept))
+        return answer_json(
+            Waited(state.confirmed, state.unconfirmed, state.kept, state.warnings or None)
+        )
 
     async def _wait(self, call: Call, instance: str, reason: str, times: Any) -> DrainState:
         if call.request.method != "PUT":

@@ -81,7 +81,7 @@ class Instance(Value):
 class Drain(Value):
     """How far `drain` or `undrain` has come."""
 
-    __slots__ = ("confirmed", "kept", "stage", "text", "unconfirmed", "waiting")
+    __slots__ = ("confirmed", "kept", "stage", "text", "unconfirmed", "waiting", "warnings")
 
     def __init__(self, fields: Mapping[str, Any]) -> None:
         """Read a state of spec/draining 6."""
@@ -97,6 +97,8 @@ class Drain(Value):
         """A sentence for each resource that the node could not hand over."""
         self.text: str = fields["text"]
         """One line for people."""
+        self.warnings: list[str] = fields.get("warnings", [])
+        """A sentence for each resource that loses its quorum when serfd stops on the node."""
 
 
 class MemberEvent(Value):

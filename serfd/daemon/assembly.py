@@ -162,7 +162,8 @@ class Daemon:
         what they change must still be stored.
         """
         self._joining.stop()
-        self.agent.resources.is_stopping = True
+        if "resources" in vars(self.agent):  # a daemon that has none does not load them to stop
+            self.agent.resources.is_stopping = True
         await self.host.stop()
         await self._voter_file.see_off()
         if end_clients is not None:

@@ -9,6 +9,7 @@ from serfd.events import Event, Member, MemberEvent, MemberEventKind, Status
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.protocol.values import View
 from serfd.ownership.rendezvous import Rank, hash_of, rank
+from serfd.serf.patterns import matcher
 
 STICKY = "own-"
 """With `sticky`, an owner has a tag of this and the key."""
@@ -57,6 +58,8 @@ class Candidates:
             statuses=[Status.ALIVE, Status.LEAVING, Status.FAILED],
             tags={tag: pattern for tag, pattern in tags.items() if tag != HEALTH},
         )
+        self.minds_maintenance = HEALTH in tags and not matcher(tags[HEALTH], whole=True)("maint")
+        """Whether the tags exclude a member that is in maintenance."""
         self._matches_witness = Selection(statuses=[Status.ALIVE, Status.LEAVING, Status.FAILED])
         self._witness_names = frozenset(witnesses)
         self._witnesses: dict[str, Status] = {}
@@ -151,8 +154,10 @@ class Candidates:
 
     # With a lease, it only says who votes and who goes first.
 
-    def view(self, key: str, *, is_fit: bool, last_owner: str, chosen: str = "") -> View:
-        """Return the voters and candidates for a key. `is_fit` is about this node."""
+    def view(
+        self, key: str, *, is_fit: bool, last_owner: str, chosen: str = "", is_held: bool = False
+    ) -> View:
+        """Return the voters and candidates for a key. The two flags are about this node."""
         me, elected = self._agent.name, self.elected(key)
         order = rank(key, self._prefer, self._hashes)
         voters = self._voters(order)
@@ -165,6 +170,10 @@ class Candidates:
         if self._quorum < 2 and chosen in self._alive:
             voters.add(chosen)
         candidates = voters & self._alive
+        # A drained holder lets go when it has a successor, and not because of its tag `health`.
+        if is_held and me in self._unwell and self._agent.resources.is_drained:
+            voters.add(me)
+            candidates.add(me)
         unfit = self._with_tag(UNFIT + key) - {me}
         if not is_fit:
             unfit.add(me)
@@ -186,6 +195,7 @@ class Candidates:
             unwell=self._unwell,
             failed=self._failed.union(failed) if failed else self._failed,
             elected=elected,
+            minds_maintenance=self.minds_maintenance,
         )
 
     def why_excluded(self, voters: Collection[str]) -> str:

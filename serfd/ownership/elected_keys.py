@@ -29,6 +29,7 @@ class ElectedKeys:
         self._agent, self._scope, self._changed = agent, scope, changed
         self._keys: dict[str, _Key] = {}
         self._is_drained = False
+        self.minds_maintenance = False
 
     def update(self, owners: Mapping[str, str] | None = None) -> None:
         """Report the keys that the plugin has dealt with, and their owners; by default the same."""
@@ -52,7 +53,7 @@ class ElectedKeys:
             is_mine = key.owner == agent.name
             report = Report(
                 agent.plugin, name, self._scope, HELD if is_mine else RELEASED, key.owner,
-                key.since, hindrance=_NO_LEASE,
+                key.since, hindrance=_NO_LEASE, minds_maintenance=self.minds_maintenance,
                 kept_because=self._why_kept(name, tags) if is_mine and self._is_drained else "",
             )  # fmt: skip
             agent.resources.report(key.session, report)

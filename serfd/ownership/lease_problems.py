@@ -1,4 +1,4 @@
-"""What `serfctl status` says about a resource: no holder, quorum or witness; other settings."""
+"""What `serfctl status` says about a resource: no holder, too few or many voters, settings."""
 
 import math
 from collections.abc import Collection, Mapping
@@ -49,10 +49,12 @@ class LeaseProblems:
         self._outage = ProblemSlot(agent.report_problem)
         self._settings = ProblemSlot(agent.report_problem)
         self._witness = ProblemSlot(agent.report_problem)
+        self._spare = ProblemSlot(agent.report_problem)
+        self._surplus = ProblemSlot(agent.report_problem)
         self._witnesses = sorted(witnesses)
         self._too_old: set[str] = set()
         """The witnesses that know no ballots."""
-        self._unheld_since = self._unwitnessed_since = math.inf
+        self._unheld_since = self._unwitnessed_since = self._scarce_since = math.inf
         self.outage = ""
         """Why the resource has no holder, once that is a problem."""
         self.is_drained = False
@@ -62,7 +64,9 @@ class LeaseProblems:
     def update(self, now: float, state: LeaseState) -> float:
         """Look at the state; return when to do so again even if nothing happens."""
         self._set(self._settings, self._differing_settings(state))
-        return min(self._update_outage(now, state), self._update_witness(now, state))
+        self._set(self._surplus, self._too_many_voters(state))
+        due = min(self._update_outage(now, state), self._update_witness(now, state))
+        return min(due, self._update_spare(now, state))
 
     def note_witness(self, name: str, *, can_vote: bool) -> None:
         """A witness has answered."""
@@ -106,6 +110,45 @@ class LeaseProblems:
         cause = f"{self._agent.plugin} {self._name}: the witness {silent[0]} {why}"
         self._set(self._witness, NodeProblem("quorum", cause, remedy))
         return math.inf
+
+    def _update_spare(self, now: float, state: LeaseState) -> float:
+        """The holder warns if it has just a quorum, unless it warns of a witness already."""
+        known, terms = state.known, state.known.terms
+        is_judged = state.phase is Phase.HOLDING and 1 < terms.quorum < terms.members
+        if not is_judged or self.leader or len(answering := known.answering) != terms.quorum:
+            self._scarce_since = math.inf
+            self._set(self._spare, None)
+            return math.inf
+        self._scarce_since = min(self._scarce_since, now)
+        if now < (due := self._scarce_since + terms.term + GRACE):
+            return due
+        names = ", ".join(sorted(vote.voter for vote in answering))
+        cause = (
+            f"{self._agent.plugin} {self._name}: no voter can be spared: its quorum is "
+            f"{terms.quorum}, and only {names} answer"
+        )
+        problem = NodeProblem("quorum", cause, "stop none of them until another voter is back")
+        self._set(self._spare, problem if self._unwitnessed_since == math.inf else None)
+        return math.inf
+
+    def _too_many_voters(self, state: LeaseState) -> NodeProblem | None:
+        """Members that only their health or maintenance excludes go on voting."""
+        known, view, quorum = state.known, state.known.view, state.known.terms.quorum
+        if self.leader or not view.population or not state.is_involved():
+            return None
+        unwell = [
+            known.heard[name].vote
+            for name in view.voters
+            if name in view.unwell and name not in view.failed and name in known.heard
+        ]
+        if (size := view.population + len(known.counted(unwell))) < 2 * quorum:
+            return None
+        cause = (
+            f"{self._agent.plugin} {self._name}: quorum: {quorum} is no majority of {size} voters, "
+            "so a partition can have two holders"
+        )
+        remedy = "raise `quorum`, or let a member leave: one in maintenance still votes"
+        return NodeProblem("quorum", cause, remedy)
 
     def _is_held_by_stranger(self, state: LeaseState) -> bool:
         """Two pairs have a resource of the same name, and the same witness, which grants one."""

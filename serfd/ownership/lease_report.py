@@ -74,6 +74,7 @@ class LeaseReport:
             returns_to=first if returns else "",
             kept_because=self._why_kept() if now >= kept_at else "",
             leader=self.leader,
+            minds_maintenance=members.minds_maintenance,
         )  # fmt: skip
         if report != self._last and self._unsubscribe is not None:
             self._last = report

@@ -17,7 +17,7 @@ from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.fitness import Fitness
 from serfd.ownership.groups import Groups, NoLeaderError
-from serfd.ownership.holder import RETRY_MAX, Holder, OwnedSettings, run_command
+from serfd.ownership.holder import RETRY_MAX, Holder, OwnedSettings
 from serfd.ownership.protocol.values import STEPS, View
 from serfd.ownership.restarts import RestartWait
 from serfd.ownership.scores import Scores
@@ -386,8 +386,11 @@ class OwnedResource:
         """Keep the lease while the candidates are compared, and while a follower may run."""
         is_about_to_start = self._lease.is_held and not self._reported
         followers = [holder for part in self._parts()[1:] for holder in part._holders]
+        is_following = any(part._reported for part in self._parts()[1:]) or any(
+            holder.keeps_lease for holder in followers
+        )
         self._lease.use(
-            self, is_running=self._has_running_follower(), is_starting=is_about_to_start,
+            self, is_running=is_following, is_starting=is_about_to_start,
             stuck_for=max((holder.stuck_for for holder in followers), default=0.0),
         )  # fmt: skip
         has_acted = bool(self._holders) and all(holder.has_acted for holder in followers)
@@ -430,8 +433,8 @@ class OwnedResource:
             agent.reactor.seconds(), self._lease.view.voters, self._lease.heard, term
         ):
             agent.logger.info("%s: another member may have had it; repeating gained", self.name)
-            gained = partial(run_command, agent, self.name, settings.gained, settings.timeout)
-            self._holders[-1].repeat(gained)
+            holder = self._holders[-1]
+            holder.repeat(partial(holder.run, settings.gained))
         agent.later(term / STEPS, self._look_for_split, splits)
 
 

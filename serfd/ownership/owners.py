@@ -91,7 +91,8 @@ class Owners:
         self._alone_after = alone_after
         self._scope = ascii((sorted(tags.items()), list(prefer)))
         """Keeps apart the keys of two `Owners` in one plugin."""
-        self._candidates_max = 2 * size - 1 if isinstance(quorum, str) else math.inf
+        self._is_majority = isinstance(quorum, str)
+        self._candidates_max = 2 * size - 1 if self._is_majority else math.inf
         """With more candidates, the quorum is not the majority that it is meant to be."""
         self._leases: dict[str, Lease] = {}
         self._declared_leases: list[Lease] = []
@@ -126,6 +127,7 @@ class Owners:
             agent, self._members_changed, tags=tags, settle=settle, quorum=size, members=members,
             prefer=prefer, is_sticky=sticky, witnesses=witnesses,
         )  # fmt: skip
+        self._elected.minds_maintenance = self._candidates.minds_maintenance
         self._is_booting = agent.registry.is_booting
         """After a shutdown, this node is unfit for all keys until all its checks have passed."""
         self._subscriptions = [agent.registry.follow_withdrawals(self._withdrawals_changed)]
@@ -358,6 +360,7 @@ class Owners:
             # The list of members says who is gone, so it must be right. The survivor of two members
             # is isolated, and has to take over all the same.
             may_begin = trust in (Trust.TRUSTED, Trust.ISOLATED)
+        population = self._candidates.count if self._is_majority else 0
         for key, lease in list(self._leases.items()):
             if self._is_stopped:
                 lease.close()
@@ -371,6 +374,7 @@ class Owners:
                 is_fit=is_fit and not self._is_booting,
                 last_owner=last_owner,
                 chosen=lease.chosen,
+                is_held=lease.is_held,
             )
             if self._is_booting:  # it comes last among the unfit too
                 order = sorted(view.order, key=lambda name: name == self._agent.name)
@@ -378,7 +382,7 @@ class Owners:
             if key in self._held_back:
                 others = (name for name in view.order if name != self._agent.name)
                 view = view._replace(settled={name for name in others if name in view.settled})
-            view = view._replace(has_joined=has_joined, may_begin=may_begin)
+            view = view._replace(has_joined=has_joined, may_begin=may_begin, population=population)
             if not self._settings["follows"]:
                 lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
             owner = self.owner(key)
@@ -454,7 +458,8 @@ class Owners:
             self._plan(max(0.0, settled_at - self._agent.reactor.seconds()) + 1e-6)
         if self._agent.awaits_others and (wait := self._alone_after - self._agent.uptime) > 0:
             self._plan(wait + 1e-6)
-        if (size := self._candidates.count) > self._candidates_max:
+        # A lease reports that itself, for as long as it lasts.
+        if not self._leases and (size := self._candidates.count) > self._candidates_max:
             self._candidates_max = math.inf
             self._agent.logger.warning(
                 "quorum: %d is no majority of %d %s, so a partition can have two owners",

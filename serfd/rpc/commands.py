@@ -271,10 +271,13 @@ def plugins(session: Session) -> Body:
 def problems(session: Session) -> Body:
     """List what is wrong with this node now, and what is in maintenance there."""
     agent = session.agent
+    maintenance = dict(agent.registry.maintenance())
+    kept = agent.resources.kept_in_maintenance() if "" in maintenance else []
     return {
         "Problems": msgspec.to_builtins(agent.problems()),
-        "Maintenance": dict(agent.registry.maintenance()),
+        "Maintenance": maintenance,
         "Withdrawals": msgspec.to_builtins(agent.registry.withdrawals()),
+        **({"Kept": kept} if kept else {}),
     }
 
 

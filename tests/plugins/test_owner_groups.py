@@ -286,3 +286,20 @@ def test_a_leave_keeps_the_order_while_the_daemon_can_wait(cluster, programs):
         cluster.leave("n1")
     cluster.run(1)
     assert programs.story() == "-address@n1 -role@n1 +role@n2 +address@n2"
+
+
+def test_repetitions_of_hanging_stops_do_not_keep_the_successor_waiting(cluster):
+    programs = Programs(cluster)
+    follower = table("address", follows="role", timeout="10s")
+    programs.load("roles", {"role": table("role", timeout="9s", **MAJORITY), "address": follower})
+    cluster.run(15)
+    programs.seconds, programs.ended = {"-role@n1": 99, "-address@n1": 99}, []
+    programs.failing = set(programs.seconds)
+    with cluster.errors_allowed():
+        cluster.plugin("roles", on="n1").agent.resources.set_drained(is_drained=True)
+        cluster.run(18.5)
+        assert programs.story() == ""
+        cluster.run(1.5)
+        assert programs.story() == "+role@n2 +address@n2"
+        programs.seconds, programs.failing = {}, set()
+        cluster.run(30)

@@ -9,6 +9,7 @@ from twisted.internet.defer import CancelledError
 from serfd.errors import CommandError
 from serfd.sim.faults import Kind
 from serfd.sim.truth import Spell
+from tests.sweep.audits import Span
 
 LINK = "loses all that it sends to"
 PACKETS = "loses all UDP"
@@ -31,6 +32,8 @@ class Mishap:
     until: float = inf
     about: object = None
     """The machines that it cannot reach; the program and what it does; or the clock's error."""
+    is_in_rush: bool = False
+    """Whether it is one of the concurrent drains of `drain_all`."""
 
     def spells(self):
         """Return what the mishap is to the audits that know only the simulator's faults."""
@@ -58,6 +61,8 @@ class Mishaps:
     def __init__(self, fleet):
         self._fleet = fleet
         self.all = []
+        self.rushes = []
+        """The times from the first of concurrent drains to the end of their maintenance."""
 
     def current(self, kind, key):
         """Return the mishap of this kind that a machine has now, if any."""
@@ -111,9 +116,49 @@ class Mishaps:
     def drain(self, seconds, key):
         self.maintain(seconds, key, DRAINED)
 
+    def drain_all(self, seconds, apart, *keys):
+        """Let several operators drain a machine each, without force, so many seconds apart."""
+        fleet = self._fleet
+        self.rushes.append(rush := Span("", "drains", fleet.now, fleet.now + seconds))
+        for place, key in enumerate(keys):
+            fleet.after(place * apart, self._drain_with_care, key, rush.until)
+
     def maintain(self, seconds, key, about=None):
         machine = self._fleet.machines[key]
+        if machine.takes_orders and not self.current(MAINTENANCE, key):
+            mishap = self._note(MAINTENANCE, key, seconds, about)
+            agent = machine.daemon.agent
+            if about == DRAINED:
+                beginning = _drain(agent, force=True, timeout=30.0)
+            else:
+                beginning = agent.registry.set_maintenance("", enable=True)
+            beginning.addErrback(self._failed, key)
+            self._plan_end(machine, mishap, seconds)
 
+    def _drain_with_care(self, key, until):
+        """Such a drain may wait before it changes anything, and only then is it a mishap."""
+        fleet, machine = self._fleet, self._fleet.machines[key]
+
+        def ordered(order):
+            if order.is_drained and not self.current(MAINTENANCE, key):
+                seconds = max(0.0, until - fleet.now)
+                mishap = self._note(MAINTENANCE, key, seconds, DRAINED)
+                mishap.is_in_rush = True
+                self._plan_end(machine, mishap, seconds)
+
+        if machine.takes_orders and not self.current(MAINTENANCE, key):
+            fleet.record.note(key, "is to be drained")
+            agent = machine.daemon.agent
+            unfollow = agent.resources.follow(-len(self.rushes), ordered)
+            draining = _drain(agent, force=False, timeout=until - fleet.now)
+            draining.addErrback(self._failed, key).addCallback(lambda _: unfollow())
+
+    def _failed(self, failure, key):
+        if not failure.check(CommandError, CancelledError):
+            self._fleet.after(0, failure.raiseException)
+        self._fleet.record.note(key, "cannot finish the command:", failure.getErrorMessage())
+
+    def _plan_end(self, machine, mishap, seconds):
         def finish():
             if mishap.until < inf:
                 return
@@ -123,25 +168,9 @@ class Mishaps:
             self._end_maintenance(machine)
             self._end(mishap)
 
-        def failed(failure):
-            if not failure.check(CommandError, CancelledError):
-                self._fleet.after(0, failure.raiseException)
-            self._fleet.record.note(key, "cannot finish the command:", failure.getErrorMessage())
-
-        if machine.takes_orders and not self.current(MAINTENANCE, key):
-            mishap = self._note(MAINTENANCE, key, seconds, about)
-            agent = machine.daemon.agent
-            if about == DRAINED:
-                beginning = agent.drains.drain(
-                    "", reason="", keep=0, force=True, until_restart=False, timeout=30.0, delay=0.0,
-                    progress=None,
-                )  # fmt: skip
-            else:
-                beginning = agent.registry.set_maintenance("", enable=True)
-            beginning.addErrback(failed)
-            if self.current(DISK, key):
-                self._end_when_forgotten(machine, mishap)
-            self._fleet.after(seconds, finish)
+        if self.current(DISK, machine.name):
+            self._end_when_forgotten(machine, mishap)
+        self._fleet.after(seconds, finish)
 
     # On a full disk a change of maintenance holds, but the command fails, and says that a restart
     # would undo it.
@@ -181,3 +210,10 @@ class Mishaps:
     def _end(self, mishap):
         mishap.until = self._fleet.now
         self._fleet.record.note(mishap.who, f"no longer {mishap.kind}")
+
+
+def _drain(agent, *, force, timeout):
+    return agent.drains.drain(
+        "", reason="", keep=0, force=force, until_restart=False, timeout=timeout, delay=0.0,
+        progress=None,
+    )  # fmt: skip

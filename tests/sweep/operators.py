@@ -1,8 +1,13 @@
 """Audits what operators are promised, with or without a quorum: moves, drains, groups, programs."""
 
 from serfd.sim.faults import Kind
-from tests.sweep.audits import REACTION, Complaint
+from tests.sweep.audits import REACTION, Complaint, without
 from tests.sweep.mishaps import DRAINED
+
+CALM = 10.0
+"""Seconds after a fault from which concurrent drains are judged."""
+GAP_MAX = 3.0
+"""Seconds between two holders in a handover, which may wait for a silent `rank`."""
 
 _RESOURCE_OF = {"gained": "db", "lost": "db", "up": "ip", "down": "ip"}
 
@@ -13,6 +18,8 @@ def complaints(fleet, truth):
             yield Complaint(move.until, f"false success: {move.who} does not hold after a move")
     for drain in (one for one in fleet.mishaps.all if one.about == DRAINED):
         yield from _drain(drain, fleet, truth)
+    for rush in fleet.mishaps.rushes:
+        yield from _rush(rush, fleet, truth)
     for follower in fleet.followings:
         yield from _order(follower, fleet, truth)
     yield from _one_program_at_a_time(fleet)
@@ -24,6 +31,20 @@ def _drain(drain, fleet, truth):
         is_during = held.who == drain.who and drain.since + REACTION < held.since < drain.until
         if is_during and drain.who not in truth.ailing(drain.since, held.since, {Kind.CRASH}):
             yield Complaint(held.since, f"drained holder: {held.who} starts the thing")
+
+
+def _rush(rush, fleet, truth):
+    """Drains that are not forced leave no gap but handovers, until anything else happens."""
+    others = [
+        one
+        for one in (*truth.spells, *fleet.mishaps.all)
+        if one.until > rush.since - CALM and not getattr(one, "is_in_rush", False)
+    ]
+    until = min([rush.until, fleet.now, *(one.since for one in others)])
+    held = [(one.since, one.until) for one in fleet.holdings]
+    for since, end in without((rush.since, until), held):
+        if since > rush.since and end - since > GAP_MAX:
+            yield Complaint(since, f"drained away: nobody holds for {end - since:.2f} s")
 
 
 def _order(follower, fleet, truth):

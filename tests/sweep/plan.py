@@ -215,6 +215,10 @@ class Plan:
         if not (self.half or self.is_gentle or self.loses_power) and rng.random() < 0.3:
             arguments = rng.choice(("gained", "lost")), rng.uniform(0.2, 3)
             self.steps.append(Action(rng.uniform(0, self.seconds / 2), "crash_during", arguments))
+        if not self.half and rng.random() < (0.5 if self.is_gentle else 0.1):
+            keys = [key for key in self.candidates if key != self.witness]
+            arguments = 20.0, rng.choice((0.0, 0.03, 0.5, 2.0)), *rng.sample(keys, len(keys))
+            self.steps.append(Action(rng.uniform(0, 10), "drain_all", arguments))
 
     def _add_deploys(self, rng):
         if self.half or rng.random() >= 0.4:

@@ -10,13 +10,13 @@ from tests.sweep.audits import Span
 from tests.sweep.mishaps import DRAINED, MAINTENANCE, Mishap
 
 
-def complaints(mishaps=(), programs=(), **records):
+def complaints(mishaps=(), programs=(), rushes=(), **records):
     """a holds from 10 to 51; `gained` takes its first second, and `lost` its last."""
     fleet = SimpleNamespace(
         now=100,
         holdings=[Span("a", "db", 10, 51)],
         programs=[Span("a", "gained", 10, 11), Span("a", "lost", 50, 51), *programs],
-        mishaps=SimpleNamespace(all=mishaps),
+        mishaps=SimpleNamespace(all=mishaps, rushes=rushes),
         **{"moved": [], "followings": []} | records,
     )
     return [what.partition(":")[0] for _, what in operators.complaints(fleet, Truth([]))]
@@ -49,3 +49,12 @@ def test_a_follower_runs_only_while_its_leader_has_started(who, since, until, is
 def test_the_programs_of_a_resource_follow_each_other(who, what, since, is_wrong):
     found = complaints(programs=[Span(who, what, since, 60)])
     assert found == (["two programs"] if is_wrong else [])
+
+
+@pytest.mark.parametrize(
+    ("until", "is_in_rush", "is_wrong"), [(53, True, False), (70, True, True), (70, False, False)]
+)
+def test_concurrent_drains_leave_a_holder_unless_one_is_forced(until, is_in_rush, is_wrong):
+    drain = Mishap(MAINTENANCE, "b", 50, about=DRAINED, is_in_rush=is_in_rush)
+    found = complaints([drain], rushes=[Span("", "drains", 49, until)])
+    assert found == (["drained away"] if is_wrong else [])

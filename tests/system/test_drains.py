@@ -126,3 +126,15 @@ def test_0_3_0_is_named_and_opens_what_a_drain_until_restart_has_stored(
     with client.connect(a.rpc_addr) as serf:
         found = {each.id: each.health for each in serf.services(stale=True)}
     assert found == {"web": "passing", "db": "maint"}
+
+
+def test_maintenance_without_a_drain_names_the_resources_that_stay(agents, capsys):
+    config = {"plugins": {"owner": {"things": {"backup": {"gained": "true"}}}}}
+    a = agents.start("serfd", "a", LOCAL, config=config)
+    with client.connect(a.rpc_addr) as serf:
+        until_is("backup", lambda: [it.state for it in serf.resources().resources], ["held"])
+    for where in [], ["-node=a"]:
+        assert serfctl(["maint", "-enable", *where, f"-rpc-addr={a.rpc_addr}"]) == 0
+        said = capsys.readouterr()
+        assert said.out.endswith("has begun\n")
+        assert "Warning: owner backup stays on a: only a drain hands it over" in said.err

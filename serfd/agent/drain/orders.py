@@ -6,7 +6,7 @@ restart, not on another node, and whatever the clocks say. docs/spec/questions.m
 """
 
 import logging
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -20,6 +20,9 @@ from serfd.agent.surveys import Asker
 from serfd.bounded import BoundedMap
 from serfd.errors import CommandError
 from serfd.problems import printable
+
+if TYPE_CHECKING:
+    from serfd.agent.resources.resources import Resources
 
 TICKET_TIME = 10.0
 """Seconds for which a ticket can begin an order."""
@@ -46,6 +49,9 @@ class _Agent(Asker, Protocol):
 
     @property
     def drains(self) -> Drains: ...
+
+    @property
+    def resources(self) -> "Resources": ...
 
     def record(self, kind: str, text: str, member: str = "") -> None: ...
 
@@ -105,13 +111,16 @@ class Orders:
                 order.instance, healthy_for=None, timeout=order.timeout, delay=order.delay,
                 progress=progress,
             )  # fmt: skip
+        kept: list[str] = []
         if order.enable:
+            kept = [] if order.instance else self._agent.resources.kept_in_maintenance()
             scope = registry.scope_of(order.instance)
             asked = requested(scope, order.reason, until_restart=order.until_restart, by=by)
             stored = registry.withdraw(asked)
         else:
             stored = registry.set_maintenance(order.instance, enable=False)
-        return stored.addCallback(lambda _: DrainState("done", {}, (), {}, (), "not waited for"))
+        state = DrainState("done", {}, (), {}, tuple(kept), "not waited for")
+        return stored.addCallback(lambda _: state)
 
 
 class _Begun:

@@ -29,6 +29,8 @@ class DrainState(Struct, frozen=True):
     """A sentence for each resource that the node could not hand over."""
     text: str
     """One line for people."""
+    warnings: tuple[str, ...] = ()
+    """A sentence for each resource that loses its quorum when serfd stops on the drained node."""
 
 
 ShowProgress: TypeAlias = Callable[[DrainState], object]

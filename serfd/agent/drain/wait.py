@@ -58,6 +58,7 @@ class DrainWait:
         """One round for each instance of the change that the readers are asked about."""
         self._kept: list[str] | None = []
         """None while the node hands over its resources."""
+        self._warnings: list[str] = []
         self._handover_delay = "handing over what it holds"
         self._is_handing_over = False
         """The handover has the same deadline, and only then says what it lacks."""
@@ -73,16 +74,20 @@ class DrainWait:
         # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
         # it would only hold up the repair.
         target = self._target
-        is_broken = target.is_broken()
+        is_broken, is_node = target.is_broken(), target.scope == WHOLE_NODE
         try:
+            if is_node and not force:
+                await self._claim_resources()
             self._context.claims[self.number] = target.scope
             await self._count_peers(keep)
             stored = target.withdraw(reason, by=by, until_restart=until_restart)
         finally:
-            del self._context.claims[self.number]
+            self._context.claims.pop(self.number, None)
+            if is_node:
+                self._context.parts.resources.deciding.discard(self.number)
             self._end_questions()
         storing = self._outcome_of(stored)
-        handover = self._hand_over() if target.scope == WHOLE_NODE else None
+        handover = self._hand_over() if is_node else None
         try:
             await self._await_readers(is_withdrawn=True, is_forced=force or is_broken)
         finally:
@@ -90,6 +95,10 @@ class DrainWait:
                 handover.cancel()
         if self._kept and not force:
             raise DrainIncomplete("; ".join(self._kept) + target.consequence())
+        if is_node:
+            self._warnings = await self._context.parts.resources.needed_votes()
+            for warning in self._warnings:
+                _log.warning("%s", one_line(warning))
         return await self._finish(storing, is_withdrawn=True)
 
     async def undrain(self, healthy_for: float | None) -> DrainState:
@@ -149,6 +158,17 @@ class DrainWait:
             self._questions.pop().cancel()
 
     # The peers.
+
+    async def _claim_resources(self) -> None:
+        """Return when no member counts on this node as its successor, and none can begin to."""
+        resources = self._context.parts.resources
+        while True:
+            resources.deciding.add(self.number)
+            if not (obstacles := await resources.drain_obstacles()):
+                return
+            if not all(each.keeps_claim for each in obstacles):
+                resources.deciding.discard(self.number)
+            await self._pause("peers", {each.member: each.why for each in obstacles})
 
     async def _count_peers(self, keep: int) -> None:
         """Return when `keep` other instances are sure to stay. Raises LastInstance."""
@@ -361,7 +381,9 @@ class DrainWait:
             if unconfirmed:
                 text += f"; {_named(unconfirmed)} cannot confirm"
         kept = tuple(self._kept or ())
-        return DrainState(stage, dict(waiting), tuple(confirmed), unconfirmed, kept, text)
+        return DrainState(
+            stage, dict(waiting), tuple(confirmed), unconfirmed, kept, text, tuple(self._warnings)
+        )
 
 
 def _named(members: Collection[str]) -> str:

@@ -11,6 +11,10 @@ HELD: Final = "held"
 RELEASING: Final = "releasing"
 UNHELD: Final = "unheld"
 
+DECIDING: Final = "deciding"
+HANDING_OVER: Final = "handing-over"
+DRAINED: Final = "drained"
+
 _STATES = (HELD, TAKING, RELEASING)
 """Those of a member that may be running the resource, the one that says most first."""
 
@@ -43,6 +47,11 @@ class Report(Struct, frozen=True, array_like=True):
     """Why the member holds although it is drained."""
     leader: str = ""
     """The name of its group's leader, if it follows another resource."""
+    drain: str = ""
+    """How far a drain of the member has come: `deciding`; `handing-over` until another member has
+    started what this one held; `drained`."""
+    minds_maintenance: bool = False
+    """Whether the resource's `tags` exclude a member that is in maintenance."""
 
 
 class Resource(Struct, frozen=True):

@@ -11,8 +11,12 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from serfd.agent.resources.drain_rules import Obstacle, needed_vote, obstacles
 from serfd.agent.resources.questions import Ask, ResourceQuestions
 from serfd.agent.resources.reports import (
+    DECIDING,
+    DRAINED,
+    HANDING_OVER,
     HELD,
     RELEASED,
     RELEASING,
@@ -74,6 +78,8 @@ class Resources:
         """Whether the whole daemon is stopping, and not only a plugin."""
         self._given_up: set[int] = set()
         """The sessions that have held since this node was drained, and have no successor yet."""
+        self.deciding: set[int] = set()
+        """The drains that are about to give up this node's resources: no other may count on it."""
         self._moves: BoundedMap[tuple[int, int], bool] = BoundedMap(MOVES_MAX)
         """By session and move, whether the move has made this node the holder."""
         self._idle: dict[str, bool] = {}
@@ -119,6 +125,24 @@ class Resources:
         """
         return Deferred.fromCoroutine(self._handed_over(timeout))
 
+    async def drain_obstacles(self) -> list[Obstacle]:
+        """Return the members that a drain of this node must wait for, because they count on it."""
+        found, answering = await self._look_at_own()
+        return [it for reports in found for it in obstacles(self._agent.name, reports, answering)]
+
+    async def needed_votes(self) -> list[str]:
+        """Return a warning for each resource that loses its quorum if this daemon stops."""
+        found, answering = await self._look_at_own()
+        return list(filter(None, (needed_vote(self._agent.name, it, answering) for it in found)))
+
+    def kept_in_maintenance(self) -> list[str]:
+        """Return a sentence for each resource that maintenance without a drain leaves here."""
+        return sorted(
+            f"{it.plugin} {it.name} stays on {self._agent.name}: only a drain hands it over"
+            for it in self._reports.values()
+            if it.state in (HELD, TAKING) and not (it.minds_maintenance or self._is_drained)
+        )
+
     # For the leases.
 
     def follow(self, session: int, listener: Callable[[Order], None]) -> Callable[[], None]:
@@ -151,9 +175,14 @@ class Resources:
             or (report.plugin, report.name) == (ask.plugin, ask.name)
         ]
         is_move = bool(ask.name and ask.chosen_for)
-        found = (self._choose(it, ask) if is_move else self._reports[it] for it in sessions)
-        reports = filter(None, found)
+        found = {it: self._choose(it, ask) if is_move else self._reports[it] for it in sessions}
+        reports = (replace(it, drain=self._drain_of(each)) for each, it in found.items() if it)
         return [it if it.since is None else replace(it, since=now - it.since) for it in reports]
+
+    def _drain_of(self, session: int) -> str:
+        if self._is_drained:
+            return HANDING_OVER if session in self._given_up else DRAINED
+        return DECIDING if self.deciding else ""
 
     def _choose(self, session: int, ask: Ask) -> Report | None:
         """Pass a move on to a lease, and return its report.
@@ -262,6 +291,15 @@ class Resources:
         return named[0]
 
     # Draining.
+
+    async def _look_at_own(self) -> tuple[list[Reports], set[str]]:
+        """Ask the voters of this node's leases; return their reports, and who has answered."""
+        me = self._agent.name
+        if not (voters := {name for it in self._reports.values() for name in it.voters}):
+            return [], set()
+        found = await self._questions.survey(sorted({me, *voters} & {*self._living()}), Ask())
+        own = [it for it in by_resource(found.reports) if me in it and not it[me].leader]
+        return own, {*found.reports, *found.older}
 
     async def _handed_over(self, timeout: float) -> list[str]:
         deadline = self._agent.reactor.seconds() + timeout

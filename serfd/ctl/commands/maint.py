@@ -35,6 +35,8 @@ def maint(given: Parsed) -> str:
                 instance, enable=enable, reason=given.text("reason"),
                 until_restart=given.flag("until-restart"),
             )  # fmt: skip
+            if enable and not instance:
+                state = {"kept": client.call("problems").get("Kept")}
     result: dict[str, Any] = {"service": instance, "enabled": enable}
     if node:
         result["node"] = node
@@ -45,11 +47,11 @@ def maint(given: Parsed) -> str:
     what = " on ".join(filter(None, (instance, node)))
     if not given.flag("wait"):
         text = f"Maintenance of {what or 'the node'} has {'begun' if enable else 'ended'}\n"
-        return json_text(result) if as_json else text
-    if not as_json:
+        say(json_text(result) if as_json else text)
+    elif not as_json:
         outcome = f"{escape_line(what) or 'The node'} is {'drained' if enable else 'back'}"
         say(render(lambda done: f"{outcome}: {escape_line(done['text'])}\n", state))
-    for sentence in state.get("kept") or ():
+    for sentence in (*(state.get("kept") or ()), *state.get("warnings", ())):
         complain(f"Warning: {escape_line(str(sentence))}")
     return ""
 

@@ -106,6 +106,10 @@ class View(NamedTuple):
     """The candidate that a move has put first. Neither `settle` nor `sticky` holds it back."""
     is_reserved: bool = False
     """Whether a lease that this one replaces in a reload still keeps the others from bidding."""
+    population: int = 0
+    """The candidates and witnesses, voters or not, if the quorum is meant to be a majority."""
+    minds_maintenance: bool = False
+    """Whether the resource's `tags` exclude a member that is in maintenance."""
 
     def before(self, name: str) -> tuple[str, ...]:
         """Return the candidates that come before a candidate."""

@@ -4,7 +4,14 @@ import pytest
 
 from serfd.hooks import DrainIncomplete
 from tests.agent.drain.conftest import Operator, Site
-from tests.agent.resources.test_owner_commands import FAILING, RUNNING, lamps
+from tests.agent.resources.test_owner_commands import (
+    FAILING,
+    MAJORITY,
+    RUNNING,
+    lamps,
+    problems,
+    starts,
+)
 
 __all__ = ["lamps"]
 pytestmark = pytest.mark.slow
@@ -49,6 +56,107 @@ def test_a_successor_that_cannot_start_is_named_at_the_timeout(lit):
     with site.cluster.errors_allowed(), pytest.raises(DrainIncomplete, match="lamp"):
         site.drain("n1", "", timeout=1, force=True).result()
     FAILING.clear()
+
+
+# A drain causes no outage.
+
+
+@pytest.fixture
+def operated(lamps, tmp_path):
+    """n1 holds the lamp, and any node can be drained."""
+
+    def make(candidates, **settings):
+        cluster = lamps(candidates, **settings)
+        cluster.load(Operator, on=cluster.names)
+        return Site(cluster, [], tmp_path)
+
+    return make
+
+
+HEALTHY = {"tags": {"role": "lamp", "health": "(|passing)"}}
+
+
+@pytest.mark.parametrize("settings", [{}, MAJORITY, {"own_process": True}])
+def test_the_last_candidate_keeps_a_resource_with_health_in_its_tags(operated, settings):
+    site = operated(3, **HEALTHY, **settings)
+    for name in "n2", "n3":
+        site.drain(name, "").result()
+    with pytest.raises(DrainIncomplete, match="lamp stays on n1"):
+        site.drain("n1", "", keep=0).result()
+    site.cluster.run(20)
+    site.undrain("n1", "").result()
+    site.cluster.run(5)
+    assert (RUNNING, starts()) == ({"n1"}, [])
+    site.drain("n1", "", force=True).result()
+    site.undrain("n3", "").result()
+    site.cluster.run(5)
+    assert (RUNNING, starts()) == ({"n3"}, ["n3"])
+
+
+@pytest.mark.parametrize("apart", [0, 0.001, 0.1, 0.4])
+@pytest.mark.parametrize("order", ["n1 n2", "n2 n1", "n1 n2 n3", "n3 n2 n1"])
+def test_of_drains_of_all_candidates_one_fails_and_keeps_the_resource(operated, order, apart):
+    names, drains = order.split(), {}
+    site = operated(len(names), **(HEALTHY | MAJORITY if names[2:] else {}))
+    for name in names:
+        drains[name] = site.drain(name, "", keep=0, timeout=10)
+        site.cluster.run(apart)
+    site.cluster.run(12)
+    (holder,) = RUNNING
+    with pytest.raises(DrainIncomplete, match=f"lamp stays on {holder}"):
+        drains.pop(holder).result()
+    assert [each.result().kept for each in drains.values()] == [()] * len(drains)
+
+
+def test_a_successor_whose_drain_times_out_has_changed_nothing(operated):
+    site = operated(2)
+    site.drain("n1", "")
+    site.cluster.run(0.1)
+    with pytest.raises(DrainIncomplete, match=r"n1 \(it is handing lamp lamp over.*not begun"):
+        site.drain("n2", "", timeout=0.05).result()
+    site.cluster.run(2)
+    assert (RUNNING, site.maintenance("n2")) == ({"n2"}, {})
+
+
+def test_a_drain_and_the_holder_warn_while_no_voter_can_be_spared(operated):
+    site = operated(3, **MAJORITY)
+    assert site.drain("n3", "").result().warnings == ()
+    assert "stopped on n2 and n3" in site.drain("n2", "").result().warnings[0]
+    site.cluster.fail("n3")
+    assert site.drain("n2", "").result().warnings == (
+        "lamp lamp has no holder while serfd is stopped on n2: its quorum is 2, and the voters "
+        "that remain are: n1",
+    )
+    site.cluster.run(10)
+    assert problems(site.cluster, "n1") == [
+        "lamp lamp: no voter can be spared: its quorum is 2, and only n1, n2 answer"
+    ]
+    site.cluster.restart("n3")
+    site.cluster.update_tags("n3", role="lamp")
+    site.cluster.run(20)
+    assert problems(site.cluster, "n1") == []
+
+
+def test_status_warns_of_a_voter_too_many_even_if_it_is_in_maintenance(operated):
+    site = operated(4, **HEALTHY, **MAJORITY)
+    site.drain("n3", "").result()
+    site.cluster.run(5)
+    assert problems(site.cluster, "n1") == [
+        "lamp lamp: quorum: 2 is no majority of 4 voters, so a partition can have two holders"
+    ]
+    site.cluster.leave("n3")
+    site.cluster.run(5)
+    assert problems(site.cluster, "n1") == []
+
+
+@pytest.mark.parametrize(("settings", "holder"), [({}, "n1"), (HEALTHY, "n2")])
+def test_maintenance_without_a_drain_names_what_stays(operated, settings, holder):
+    site = operated(2, **settings)
+    site.agent("n1").registry.set_maintenance("", enable=True)
+    kept = site.agent("n1").resources.kept_in_maintenance()
+    site.cluster.run(5)
+    assert {holder} == RUNNING
+    assert kept == ([] if settings else ["lamp lamp stays on n1: only a drain hands it over"])
 
 
 # After a reboot.
