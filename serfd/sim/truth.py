@@ -108,9 +108,12 @@ class Shares:
 
     cases: Counter[str] = field(default_factory=Counter)
     judged: Counter[str] = field(default_factory=Counter)
+    least: dict[str, float] = field(default_factory=dict)
+    """The share that each check must judge."""
 
-    def count(self, check: str, *, judged: int, cases: int) -> None:
-        """Count cases, of which some were judged."""
+    def count(self, check: str, *, judged: int, cases: int, least: float = JUDGED_MIN) -> None:
+        """Count cases, of which some were judged: a wrong one would have been reported."""
+        self.least[check] = least
         self.cases[check] += cases
         self.judged[check] += judged
 
@@ -123,11 +126,12 @@ class Shares:
         """Count the cases of another run as well."""
         self.cases.update(other.cases)
         self.judged.update(other.judged)
+        self.least |= other.least
 
     @property
     def too_low(self) -> list[str]:
-        """The checks that judged less than `JUDGED_MIN` of their cases."""
-        return [name for name, n in self.cases.items() if self.judged[name] < JUDGED_MIN * n]
+        """The checks that judged too few of their cases."""
+        return [name for name, n in self.cases.items() if self.judged[name] < self.least[name] * n]
 
     def __str__(self) -> str:
         return "\n".join(

@@ -55,9 +55,12 @@ def main():
 
 def sweep(options):
     shares, kinds, failed, cpu, done = Shares(), Counter(), 0, 0.0, 0
+    outages = {True: [], False: []}
     with get_context("fork").Pool(options.jobs) if options.jobs > 1 else nullcontext() as pool:
         results = (pool.imap if pool else map)(partial(_one_of_many, options), options.seeds)
-        for seed, (complaints, judged, seconds) in zip(options.seeds, results, strict=True):
+        for seed, result in zip(options.seeds, results, strict=True):
+            complaints, judged, seconds, has_quorum, outage = result
+            outages[has_quorum].append((outage, seed))
             for at, what in complaints.values():
                 print(f"seed {seed} FAILED: {what}; at {at:.1f} s of its run", flush=True)
             shares.add(judged)
@@ -67,7 +70,12 @@ def sweep(options):
                 print(f"up to seed {seed}: {failed} failed, {cpu:.0f} s of CPU", flush=True)
             if failed and options.until_failure:
                 break
-    print(f"{shares}\n{done} seeds, {failed} failed, {cpu:.0f} s of CPU")
+    print(shares)
+    for has_quorum, found in outages.items():
+        if found:
+            outage, seed = max(found)
+            print(f"{'with' if has_quorum else 'without'} a quorum, seed {seed}: {_told(outage)}")
+    print(f"{done} seeds, {failed} failed, {cpu:.0f} s of CPU")
     if failed:
         print(", ".join(f"{kind}: {count}" for kind, count in kinds.most_common()))
         print("what happens in one: make sweep SEED=...")
@@ -105,6 +113,7 @@ def tell(options):
     print(plan_files.as_text(plan))
     for at, line in sorted(lines, key=lambda line: line[0]):
         print(f"{at:9.3f}  {line}")
+    print(_told(run.outage))
     steps = f"--seed {plan.seed} --only {','.join(map(str, only or ())) or 'none'}"
     if options.plan:
         steps = f"--plan {options.plan} {steps}"
@@ -129,7 +138,17 @@ def _one_of_many(options, seed):
     started_at = time.process_time()
     gc.collect(1)
     run = Run(_plan(options, seed))
-    return _by_kind(run, options), run.shares, time.process_time() - started_at
+    seconds = time.process_time() - started_at
+    return _by_kind(run, options), run.shares, seconds, run.plan.has_quorum, run.outage
+
+
+def _told(outage):
+    if not outage.seconds:
+        return "never without a holder while a majority was connected"
+    return (
+        f"longest time without a holder while a majority was connected: {outage.seconds:.1f} s, "
+        f"from {outage.since:.1f} s; cause: {outage.cause}"
+    )
 
 
 def _by_kind(run, options):

@@ -101,7 +101,10 @@ class Audit:
                         why = f"for {until - since:.0f} s, though {' '.join(group)} are well"
                         yield Complaint(since, f"no holder: {why}")
         whole = 0, self.end
-        self._count("seconds: there is a holder", without(whole, without(whole, well)), self.end)
+        due = [(since + RECOVERY, until) for since, until in well if since + RECOVERY < until]
+        self._count("seconds: candidates are well", without(whole, without(whole, well)), self.end)
+        examined = without(whole, without(whole, due))
+        self._count("seconds: there is a holder", examined, self.end, least=0.0)
 
     def backends(self, listings, backends, members, exempt=lambda reader, now: False, servers=()):
         """No healthy backend is missing from a file or an answer, and no dead one stays in it.
@@ -133,8 +136,9 @@ class Audit:
                 for backend in backends:
                     if backend in dead:
                         is_dropped = is_judged and reader in had and backend not in had[reader]
-                        is_due = judges("dead backends are not listed", can_drop or is_dropped)
-                        if is_due and listed and backend in listed:
+                        is_due = (can_drop or is_dropped) and listed is not None
+                        judges("dead backends are not listed", is_due)
+                        if is_due and backend in listed:
                             yield Complaint(now, f"dead backend: {reader} lists {backend}")
                     own = [one for one in recent if backend in one.who]
                     if any(one.until > now for one in own):
@@ -142,16 +146,17 @@ class Audit:
                     apart = any(reader in one.who and one.who[1:] for one in recent)
                     is_kept = backend in had.get(reader, ()) and not own and not apart
                     is_due = is_judged and (is_kept or (is_well and backend not in unsettled))
-                    judges("healthy backends are listed", is_due)
-                    if is_due and listed is not None and backend not in listed:
+                    is_due = judges("healthy backends are listed", is_due and listed is not None)
+                    if is_due and backend not in listed:
                         yield Complaint(now, f"missing backend: {reader} does not list {backend}")
                 if listed is not None:
                     had[reader] = listed
 
-    def turns(self, runs, missed, candidates, full_disks=()):
+    def turns(self, runs, missed, candidates, full_disks=(), quorum=0):
         """Each turn of a `once` job runs once; after a fault twice, or it is logged as missed.
 
-        `runs`: for the time of each turn, when it was run and by which machine.
+        `runs`: for the time of each turn, when it was run and by which machine. With a `quorum`,
+        no partition excuses a second run, and a turn may be missed while too few members are up.
         """
         truth, judges = self.truth, self.shares.judges
         for at, its_runs in runs.items():
@@ -159,7 +164,8 @@ class Audit:
             faults = truth.during(at - RECOVERY, at + AFTERMATH, ALL - ORDERLY)
             is_orderly = not any(not one.who or set(one.who) & set(candidates) for one in faults)
             witnesses = set(candidates) - truth.ailing(at - STARTUP, at + RECOVERY, DOWN)
-            is_silent = not machines and (is_orderly or at not in missed)
+            must_run = is_orderly and len(witnesses) >= quorum
+            is_silent = not machines and (must_run or at not in missed)
             if judges("turns of a job: run, or logged", witnesses) and is_silent:
                 yield Complaint(at, "lost turn: nobody runs it")
             # Without a quorum, each side of a partition runs it; a single machine is no side.
@@ -173,7 +179,8 @@ class Audit:
             absent |= truth.ailing(cut_at - AFTERMATH, cut_at, SILENT)
             absent &= set(candidates)
             is_single = judges(
-                "turns of a job: not twice", is_orderly or not (is_split or len(absent) > 1)
+                f"turns of a job{' with a quorum' if quorum else ''}: not twice",
+                quorum or is_orderly or not (is_split or len(absent) > 1),
             )
             is_own_repeat = any(
                 who == other and not self._is_forgotten(who, first, second, full_disks, candidates)
@@ -198,9 +205,9 @@ class Audit:
                 yield Complaint(run.since, f"overlap: {run.who} starts `{run.what}`, which runs")
             last[run.who, run.what] = run.until
 
-    def _count(self, check, parts, seconds):
+    def _count(self, check, parts, seconds, **least):
         judged = sum(until - since for since, until in parts)
-        self.shares.count(check, judged=round(judged), cases=round(seconds))
+        self.shares.count(check, judged=round(judged), cases=round(seconds), **least)
 
 
 def without(whole, holes):

@@ -5,6 +5,7 @@ They are judged by what the network, the machines and the programs really did.
 
 from itertools import combinations, pairwise, product
 from math import inf
+from typing import NamedTuple
 
 from serfd.sim.faults import Kind
 from serfd.sim.truth import DOWN
@@ -30,6 +31,14 @@ UNRELIABLE = frozenset({Kind.LOSS, Kind.SLOW, Kind.JUMBLE})
 HARMLESS = DOWN | {MAINTENANCE, Kind.NO_STREAMS}
 """These stop no packet between two running daemons."""
 _STEPS = ("gained", "lost")
+
+
+class Outage(NamedTuple):
+    """A time without a holder, in which a candidate could exchange packets with a majority."""
+
+    seconds: float = 0.0
+    since: float = 0.0
+    cause: str = ""
 
 
 class Ownership:
@@ -72,6 +81,36 @@ class Ownership:
         yield from self._progress()
         yield from self._stability_and_handover()
 
+    def longest_outage(self):
+        """Nothing is exempt here, not even the waits that the properties allow. Needs no quorum."""
+        gaps = []
+        for since, until in self._periods:
+            if any(self._is_able(key, since) for key in self._voters):
+                holdings = [
+                    (one.since, one.until)
+                    for one in self._fleet.holdings
+                    if self._has_quorum(one.who, since, is_lucky=True)
+                ]
+                for start, end in without((since, until), holdings):
+                    goes_on = gaps and gaps[-1][1] == start
+                    gaps.append((gaps.pop()[0] if goes_on else start, end))
+        if not gaps:
+            return Outage()
+        since, until = max(gaps, key=lambda gap: gap[1] - gap[0])
+        return Outage(until - since, since, self._cause(since, until))
+
+    def _cause(self, since, until):
+        """Name the wait that the protocol demands, and the faults that began or ended just then."""
+        free_at, wait = max(self._waits(until), default=(0.0, ""))
+        causes = [wait] if self._plan.has_quorum and free_at > since else []
+        faults = [(one, str(one)) for one in self._truth.spells]
+        faults += [(one, f"{one.who} {one.kind}") for one in self._mishaps]
+        for fault, what in sorted(faults, key=lambda each: each[0].since):
+            if since - REQUEST <= fault.since < until or since - REQUEST <= fault.until < until:
+                end = f" to {fault.until:.1f}" if fault.until < inf else ""
+                causes.append(f"{what} (at {fault.since:.1f}{end} s)")
+        return "; ".join(causes) or "no fault"
+
     def _exclusion(self):
         """No two hold, unless one's daemon is frozen or dead, or its stop overruns its time."""
         judged, takes = [], self._plan.takes
@@ -110,7 +149,7 @@ class Ownership:
 
     def _progress(self):
         """If a candidate can exchange packets with a quorum, somebody holds in `PROGRESS`."""
-        judged, seconds = [], 0.0
+        calm, judged, seconds = [], [], 0.0
         for since, until in self._periods:
             able = [key for key in self._voters if self._is_able(key, since)]
             due = max(since, self._free_at(until)) + PROGRESS + self._ranking
@@ -119,13 +158,15 @@ class Ownership:
             seconds += until - since
             if due >= until:
                 continue
-            judged.append((since, until))
+            calm.append((since, until))
+            judged.append((due, until))
             served = list(self._served(since))
             for start, end in without((due, until), served):
                 if start == due or end - start > self._longest_handover(able, since):
                     why = f"for {end - start:.2f} s too long, though {able[0]} has a quorum"
                     yield Complaint(start, f"no holder: {why}")
-        self._count("seconds with a quorum: there is a holder", judged, seconds)
+        self._count("seconds with a quorum: in a calm that reaches a deadline", calm, seconds)
+        self._count("seconds with a quorum: there is a holder", judged, seconds, least=0.0)
 
     def _longest_handover(self, able, time):
         """A successor waits a step for each silent candidate, and one more if that is new to it."""
@@ -142,12 +183,15 @@ class Ownership:
 
     def _free_at(self, until):
         """Return until when the voters must assume that somebody starts or stops the resource."""
-        free_at = 0.0
+        return max((at for at, _ in self._waits(until)), default=0.0)
+
+    def _waits(self, until):
+        """Yield the end of each such wait that has begun by then, and its reason."""
         # n2 bids, n1 grants it, and n2 is cut off. n1 cannot know whether its vote has arrived.
         for bid in self._fleet.bids:
             silent_at = self._loses_quorum_at(bid.who, bid.since, bid.since + REACTION)
             if silent_at < until:
-                free_at = max(free_at, silent_at + TIMEOUT)
+                yield silent_at + TIMEOUT, f"{bid.who} fell silent during its bid"
         for run in self._fleet.programs:
             is_unsure = run.what == "gained" or (run.what == "lost" and run.has_failed)
             if is_unsure and run.since < until:
@@ -155,14 +199,13 @@ class Ownership:
                     run.who, run.since, self._over_at(run) + LEASE
                 ):
                     if silent_at < until:
-                        free_at = max(free_at, silent_at + TIMEOUT)
+                        yield silent_at + TIMEOUT, f"{run.who} fell silent during `{run.what}`"
                 if run.has_failed:
-                    free_at = max(free_at, min(run.until, run.since + TIMEOUT))
+                    yield min(run.until, run.since + TIMEOUT), f"`{run.what}` failed on {run.who}"
         for process in self._fleet.without_state:
             is_voter = process.key in self._voters and process.started_at < until
             if is_voter and not self._has_asked_all(process, until):
-                free_at = max(free_at, process.started_at + TIMEOUT)
-        return free_at
+                yield process.started_at + TIMEOUT, f"{process.key} started without its votes"
 
     def _over_at(self, run):
         """A `gained` that has failed is repeated, so the start goes on until the next program."""
@@ -335,6 +378,6 @@ class Ownership:
         current = (one for one in self._mishaps if one.since <= time < one.until)
         return next((one for one in current if (one.kind, one.who) == (kind, key)), None)
 
-    def _count(self, check, parts, seconds):
+    def _count(self, check, parts, seconds, **least):
         judged = sum(until - since for since, until in parts)
-        self._shares.count(check, judged=round(judged), cases=round(seconds))
+        self._shares.count(check, judged=round(judged), cases=round(seconds), **least)

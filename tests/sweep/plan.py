@@ -63,6 +63,8 @@ class Plan:
     acting: list[str]
     """The machines that have the plugins owner, runner and webhook."""
     has_quorum: bool = False
+    job_has_quorum: bool = False
+    """Whether the job `once` has one too."""
     sticky: bool = False
     prefer: list[str] = field(default_factory=list)
     takes: dict[str, float]
@@ -144,6 +146,7 @@ class Plan:
             plan.steps.append(Action(rng.uniform(0, 15), worst, ()))
             # Neither `settle` nor the end of `gained` may be what keeps two holders apart.
             plan.settle, plan.takes["gained"] = "1s", 7.0
+        plan.job_has_quorum = has_quorum and Random(f"{seed} job").random() < 0.5
         plan._add_mishaps(Random(f"{seed} mishaps"))
         plan._add_operators(Random(f"{seed} operators"))
         plan._add_deploys(Random(f"{seed} deploys"))
@@ -341,6 +344,8 @@ class Plan:
             "once": {**job, "command": ["once"], "once": True},
             "long": {**job, "command": ["long"]},
         }
+        if self.job_has_quorum:
+            jobs["once"]["quorum"] = thing["quorum"]
         webhook = {
             "url": "http://receiver.test/", "events": ["user:alert", "member-failed"],
             "once": True, "once_tags": among, "durable": self.durable, "hook_timeout": "10m",

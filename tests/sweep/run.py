@@ -24,7 +24,7 @@ from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fleet import Fleet
 from tests.sweep.mishaps import DISK, MAINTENANCE
 from tests.sweep.outputs import File
-from tests.sweep.ownership import TIMEOUT, Ownership
+from tests.sweep.ownership import TIMEOUT, Outage, Ownership
 from tests.sweep.plan import TURN, WARM_UP
 from tests.sweep.stand_ins import logging_to
 
@@ -44,6 +44,8 @@ class Run:
 
     def __init__(self, plan):
         self.plan, self.shares = plan, Shares()
+        self.outage = Outage()
+        """The longest one."""
         self._met_at = inf if plan.half else 0.0
         self._torn = set()
         """The machines that have lost the end of their snapshot."""
@@ -114,9 +116,11 @@ class Run:
     def _audit(self):
         fleet, plan, audit = self.fleet, self.plan, self._new_audit(self.shares)
         yield from self._unsettled(audit)
+        order = rank("db", plan.prefer, {key: hash_of(key) for key in plan.candidates})
+        ownership = Ownership(fleet, self._truth(), self.shares, order)
+        self.outage = ownership.longest_outage()
         if plan.has_quorum:
-            order = rank("db", plan.prefer, {key: hash_of(key) for key in plan.candidates})
-            yield from Ownership(fleet, self._truth(), self.shares, order).complaints()
+            yield from ownership.complaints()
         else:
             programs = plan.takes["gained"] + plan.takes["lost"]
             holdings = list(map(self._until_given_up, fleet.holdings))
@@ -157,7 +161,8 @@ class Run:
             if audit.shares.judges("lists are exact in the end", can_know) and listed != healthy:
                 yield Complaint(now, f"list in the end: {reader} has {listed and sorted(listed)}")
         full_disks = [one for one in fleet.mishaps.all if one.kind == DISK]
-        yield from audit.turns(*self._turns(), plan.candidates, full_disks)
+        quorum = self._quorum if plan.job_has_quorum else 0
+        yield from audit.turns(*self._turns(), plan.candidates, full_disks, quorum)
         heard = {process: _heard(process) for process in fleet.started}
         for check in self._posts, self._new_events, self._old_events:
             yield from check(audit, heard)

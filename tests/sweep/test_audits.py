@@ -104,6 +104,14 @@ def test_only_an_earlier_split_explains_a_second_run_of_a_turn(history, is_wrong
     assert kinds(found) == ({"repeated turn"} if is_wrong else set())
 
 
+def test_with_a_quorum_no_split_explains_a_second_run_and_too_few_members_may_miss_a_turn():
+    split = Audit(truth((25, "a c", "are cut off")), 100)
+    assert kinds(split.turns({30: [(30, "a"), (34, "b")]}, (), ABC, quorum=2)) == {"repeated turn"}
+    alone = Audit(truth((5, "a", "shuts down"), (6, "b", "shuts down")), 100)
+    assert kinds(alone.turns({20: []}, {20}, ABC)) == {"lost turn"}
+    assert not kinds(alone.turns({20: []}, {20}, ABC, quorum=2))
+
+
 @pytest.mark.parametrize(
     ("whose", "cut_at", "expected"),
     [("a", 25, set()), ("b", 25, {"repeated turn"}), ("a", 31, {"repeated turn"})],

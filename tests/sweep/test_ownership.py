@@ -23,7 +23,11 @@ class Process:
     is_running: bool = True
 
 
-def complaints(holdings, *faults, programs=(), bids=(), moves=(), shares=None, **settings):
+def complaints(*record, **settings):
+    return {what.partition(":")[0] for _, what in audit(*record, **settings).complaints()}
+
+
+def audit(holdings, *faults, programs=(), bids=(), moves=(), shares=None, **settings):
     """Audit 100 s. A holding is a machine, a start and an end; `lost` runs in its last second."""
     history = [Happening(*one, "") for one in faults if not isinstance(one, Mishap)]
     processes = [Process(key) for key in ABC]
@@ -44,8 +48,27 @@ def complaints(holdings, *faults, programs=(), bids=(), moves=(), shares=None, *
         moves=moves,
         programs=[*programs, *stops],
     )
-    audit = Ownership(fleet, Truth(history), shares or Shares(), lambda key: -ABC.index(key))
-    return {what.partition(":")[0] for _, what in audit.complaints()}
+    return Ownership(fleet, Truth(history), shares or Shares(), lambda key: -ABC.index(key))
+
+
+def test_the_longest_outage_includes_a_wait_that_is_allowed_and_names_it():
+    record = [("a", 1, 20), ("b", 55, inf)], (20, "a", "crashed")
+    found = audit(*record, programs=[Span("a", "gained", 19, 20)], has_quorum=True)
+    assert found.longest_outage() == (
+        35,
+        20,
+        "a fell silent during `gained`; a crashed (at 20.0 s)",
+    )
+
+
+def test_the_time_without_a_majority_is_no_outage():
+    faults = (20, "a", "crashed"), (23, "b", "crashed")
+    assert audit([("a", 1, 20)], *faults, has_quorum=True).longest_outage()[:2] == (3, 20)
+
+
+def test_the_time_before_a_deadline_does_not_count_as_examined():
+    complaints([("a", 1, inf)], (40, "c", "crashed"), shares=(shares := Shares()))
+    assert shares.judged["seconds with a quorum: there is a holder"] == 100 - 2 * 9
 
 
 def test_one_holder_all_the_time_is_right():
