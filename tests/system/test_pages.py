@@ -15,12 +15,11 @@ pytestmark = [pytest.mark.daemon, pytest.mark.long]
 ELSEWHERE = {
     "start/containers.md": "`make test-container`, except the command that publishes ports",
     "start/debian.md": "`make test-deb`",
-    "guides/deploys.md": "systemd/test_planned_work.py, with a job that succeeds",
     "internals/how-we-test.md": "`make sweep`",
     "start/install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
     "operate/migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
     "operate/permissions.md": "systemd/test_permissions.py",
-    "guides/containers.md": "system/test_containers.py",
+    "guides/containers.md": "system/test_containers.py; its permissions: systemd/test_plugins.py",
     "guides/redis.md": "interop/test_redis.py",
     "operate/resources.md": "system/test_owner_command.py, with other names",
     "reference/rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",

@@ -33,10 +33,10 @@ systemctl daemon-reload
 """
 RESTORE = """
 systemctl stop serfd
-systemctl disable --now haproxy
+systemctl disable --now haproxy serfd-drain
 systemctl stop web worker prometheus-alertmanager
 cd /etc/systemd/system
-rm -rf /etc/serfd web.service worker.service report.service
+rm -rf /etc/serfd web.service worker.service report.service deploy@.service
 tar -xf /srv/before.tar -C /etc
 serfctl permissions -install
 """
@@ -88,8 +88,9 @@ def lines(output: str) -> list[str]:
     return comparable(DATE.sub("…", output))
 
 
-def test_balancing_a_service(hosts: Hosts) -> None:
+def test_balancing_a_service_and_deploying_it(hosts: Hosts) -> None:
     follow("guides/load-balancer.md", hosts)
+    follow("guides/deploys.md", hosts)
 
 
 def test_finding_services_by_dns(hosts: Hosts) -> None:
