@@ -17,6 +17,8 @@ Hosts = dict[str, Machine]
 WHERE = re.compile(r"\b[Oo]n\s+(all\s+three\s+hosts|`host\d`(?:\s+and\s+`host\d`)?)[,:]")
 """How a guide says where its next steps are done."""
 DATE = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d")
+WAITING = re.compile(r"^host\d: waiting for .*\n", re.MULTILINE)
+"""Lines of a deploy that come or not, depending on how fast the others are."""
 OFFLINE = "export PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/wheels\n"
 UNITS = {
     "web": "[Service]\nExecStart=python3 -m http.server --directory /srv/web 8080\n",
@@ -85,7 +87,7 @@ def shown(host: Machine, command: str) -> list[str]:
 
 
 def lines(output: str) -> list[str]:
-    return comparable(DATE.sub("…", output))
+    return comparable(WAITING.sub("", DATE.sub("…", output)))
 
 
 def test_balancing_a_service_and_deploying_it(hosts: Hosts) -> None:
