@@ -58,8 +58,9 @@ class DrainContext:
         claims = dict(self.claims)
         ids = {each.service.id for each in self.own(WHOLE_NODE, service) if each.is_healthy}
         if without is not None:
-            ids -= {each.service.id for each in self.own(claims.pop(without))}
-        claimed = ids & {each.service.id for scope in claims.values() for each in self.own(scope)}
+            ids -= {each.service.id for each in self.own(claims.pop(without), service)}
+        others = (each for scope in claims.values() for each in self.own(scope, service))
+        claimed = ids & {each.service.id for each in others}
         return Counted(len(ids - claimed), len(claimed))
 
     def own(self, scope: Scope, service: str = "") -> list[Instance]:

@@ -54,6 +54,7 @@ class DrainWait:
         self._shown_at = self._stage_began = -inf
         self._stage: Stage | None = None
         self._peers: dict[str, PeerRound] = {}
+        self._ungranted: set[PeerRound] = set()
         self._readers: dict[Apply, ReaderRound] = {}
         """One round for each instance of the change that the readers are asked about."""
         self._kept: list[str] | None = []
@@ -149,8 +150,16 @@ class DrainWait:
         _ = question.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(ended)
 
     def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
-        """Any peer may decide its round. Of the readers, which may be thousands, only the last."""
-        if isinstance(round_, PeerRound) or not round_.waiting:
+        """Of the grants and of the readers, which may be very many, only the last one wakes."""
+        if isinstance(round_, ReaderRound):
+            rounds = reversed(self._readers.values())  # The one that began last usually ends last.
+            is_due = not any(each.waiting for each in rounds)
+        elif round_.is_granted:
+            self._ungranted.discard(round_)
+            is_due = not self._ungranted
+        else:
+            is_due = True
+        if is_due:
             self._wakeup.wake()
 
     def _end_questions(self) -> None:
@@ -162,13 +171,14 @@ class DrainWait:
     async def _claim_resources(self) -> None:
         """Return when no member counts on this node as its successor, and none can begin to."""
         resources = self._context.parts.resources
-        while True:
+        while self.number not in resources.deciding:
             resources.deciding.add(self.number)
-            if not (obstacles := await resources.drain_obstacles()):
-                return
-            if not all(each.keeps_claim for each in obstacles):
-                resources.deciding.discard(self.number)
-            await self._pause("peers", {each.member: each.why for each in obstacles})
+            # A drain that has given way claims again only when the way is free. If it claimed at
+            # each look, the drain that goes first could see that claim at each of its own looks.
+            while obstacles := await resources.drain_obstacles():
+                if not all(each.keeps_claim for each in obstacles):
+                    resources.deciding.discard(self.number)
+                await self._pause("peers", {each.member: each.why for each in obstacles})
 
     async def _count_peers(self, keep: int) -> None:
         """Return when `keep` other instances are sure to stay. Raises LastInstance."""
@@ -184,7 +194,8 @@ class DrainWait:
                 if version != (version := node.members_version):
                     self._list_instances()
                 waiting = self._ask_peers(open_rounds, keep)
-            if not all(each.is_granted for each in open_rounds.values()):
+            self._ungranted = {each for each in open_rounds.values() if not each.is_granted}
+            if self._ungranted:
                 await self._pause("peers", waiting)
 
     def _list_instances(self) -> None:

@@ -81,3 +81,15 @@ def test_a_peer_that_knows_no_drains_counts_as_gossip_shows_it(site):
     web = site(webs=1)
     web.cluster.update_tags("n4", role="web")
     assert web.drain("n1").result(within=1).stage == "done"
+
+
+def test_a_node_with_many_services_is_withdrawn_as_soon_as_the_last_is_granted(site):
+    web = site(webs=3)
+    for name in ("n2", "n3"):
+        for number in range(10):
+            web.register(name, f"app{number}")
+    web.cluster.run(1)
+    drain = web.drain("n2", "")
+    web.cluster.run(0.05)
+    assert "" in web.maintenance("n2")
+    drain.result()
