@@ -35,8 +35,7 @@ def test_the_tables_of_settings_are_up_to_date():
 def test_the_first_example_of_a_page_loads(name):
     example = re.search(r"^```toml\n(.*?)^```$", PAGES[name], re.DOTALL | re.MULTILINE)
     assert example is not None
-    (loaded,) = built(tomllib.loads(example[1])["plugins"])
-    assert loaded.name == name
+    assert name in [loaded.name for loaded in built(tomllib.loads(example[1])["plugins"])]
     assert PAGES[name].startswith(f"# {name}: ")
 
 

@@ -1,12 +1,17 @@
 """Questions to one member, and their answers, have the bytes that 0.4.0 sends."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from plugins.runner import roll_call
 from plugins.webhook import questions as webhook
+from serfd.agent import surveys
 from serfd.agent.drain.topic import DRAINS
 from serfd.agent.resources import questions as resources
 from serfd.wire.drain_messages import Count, Counted
+
+RESOURCES = resources.ResourceQuestions(Mock(), Mock())._topic._topic
 
 
 @pytest.mark.parametrize(
@@ -24,10 +29,10 @@ from serfd.wire.drain_messages import Count, Counted
             b"\x91\x94\x03\xcd\x01\x2c\x05\xc4\x02n1",
         ),
         (
-            resources._TOPIC, "/resources",
+            RESOURCES, "/resources",
             resources.Ask("p", "n\udcff", 2.0, 7),
             b"\x96\xa1p\xa2n\xff\xcb\x40" + bytes(7) + b"\x07\x00\x00",
-            resources._Part(1, b"\x90"), b"\x92\x01\xc4\x01\x90",
+            surveys._Part(1, b"\x90"), b"\x92\x01\xc4\x01\x90",
         ),
         (
             DRAINS, "~drain",

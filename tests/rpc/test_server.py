@@ -5,6 +5,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
+from serfd.agent.surveys import ANSWER_TIME
 from serfd.logs.ring import LogRing
 from serfd.rpc.auth_throttle import DELAY_MAX
 from serfd.rpc.commands import COMMANDS
@@ -103,6 +104,7 @@ def converse(cluster, requests, auth, cut):
     assert all("Error" not in o or "internal" not in o["Error"] for o in client.received())
     was_open = not client.hung_up_on
     if was_open:
+        cluster.run(2 * ANSWER_TIME)  # A survey waits for silent members.
         clock.advance(DELAY_MAX)
         client.send(b"\xc0")  # the next request, or the rest of one
     assert client.hung_up_on or client.transport.producerState == "producing"
