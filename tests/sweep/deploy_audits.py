@@ -57,6 +57,8 @@ def _minimum(log, audit, healthy_min, forced):
             away = {it.who for it in forced if it.since <= since and after.at < it.until}
             idle = {it.who for it in forced if it.since <= after.at and before.at <= it.until}
             idle |= audit.truth.ailing(before.at, after.at, {Kind.LEAVE})
+            # No drain either: an operator has returned it during its job, which has now failed.
+            idle |= {it.who for it in log.jobs if before.at <= it.until <= after.at} & after.refused
             is_due = audit.shares.judges("healthy_min holds", key not in idle)
             if is_due and len(((healthy - away) | lost) - {key}) < healthy_min:
                 yield Complaint(after.at, f"below healthy_min: {key} leaves {sorted(healthy)}")
