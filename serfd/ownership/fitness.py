@@ -1,7 +1,7 @@
 """`Fitness`: whether this node would serve a resource, judged by its checks and its starts."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from serfd.checks.verdict import Health
 from serfd.host.plugin_agent import PluginAgent
@@ -85,24 +85,25 @@ class Fitness:
             # A little later, so that rounding cannot make the timer early.
             self._cancel_timer = self._agent.later(due - now + 1e-6, self._changed)
 
-    def report(self, view: View, *, is_held: bool) -> None:
-        """Update what `serfctl status` says."""
+    def report(self, view: View, *, is_held: bool, strangers: Collection[str]) -> None:
+        """Update what `serfctl status` says. `strangers` lack the resource's table."""
         me, what = self._agent.name, f"{self._agent.plugin} {self._name}"
         problem = None
         if self._unknown and me in view.order:
             cause = f"{what} requires {self._unknown[0]!r}, but {me} has no such check or service"
             problem = NodeProblem("settings", cause, "add it, or correct `requires`")
-        elif is_held and not self._passes and (healthy := self._healthier(view)):
+        elif is_held and not self._passes and (healthy := self._healthier(view, strangers)):
             cause = f"{what} stays on {me}, which is critical, although {healthy} is healthy"
             remedy = "name the checks that it needs in `requires`, or use serfctl owner -move"
             problem = NodeProblem("owner", cause, remedy)
         self._problem.set(problem)
 
-    def _healthier(self, view: View) -> str:
-        """Return a healthy candidate if this node is critical."""
+    def _healthier(self, view: View, strangers: Collection[str]) -> str:
+        """Return a healthy candidate that could take over, if this node is critical."""
         if self._agent.tags.get(HEALTH) != Health.CRITICAL.text:
             return ""
-        members = (self._agent.member(name) for name in view.order if name not in view.unfit)
+        able = (name for name in view.order if name not in view.unfit and name not in strangers)
+        members = (self._agent.member(name) for name in able)
         return next((it.name for it in members if it and it.tags.get(HEALTH) not in AILING), "")
 
     def _follow_checks(self) -> None:

@@ -23,7 +23,7 @@ from serfd.ownership.protocol.older_releases import Unleased
 from serfd.ownership.protocol.session import Change, Session
 from serfd.ownership.protocol.values import RENEWALS, Phase, Terms, View
 from serfd.ownership.routine import Routine
-from serfd.wire.ballots import Ballot, Release, Vote
+from serfd.wire.ballots import Ballot, Release, Role, Vote
 
 
 class _Holding(dict["Lease", None]):
@@ -49,8 +49,8 @@ class Lease:
     ) -> None:
         """Leases exclude each other if their plugin, `name` and `scope` are the same.
 
-        `changed` is called when `is_held` has changed, and `moved` when `holder`, `chosen` or
-        `needs_unfit_tag` has.
+        `changed` is called when `is_held` has changed, and `moved` when `holder`, `chosen`,
+        `needs_unfit_tag` or `strangers` has.
         """
         self._agent, self._name = agent, name
         self._changed, self._moved = changed, moved
@@ -69,7 +69,7 @@ class Lease:
         self._departures = Departures(agent.member)
         self._errors: dict[object, str] = {}
         self._when_abandoned: list[Callable[[], None]] = []
-        self._reported_holder = ("", "", False)
+        self._reported_holder: tuple[str, str, bool, list[str]] = ("", "", False, [])
         self._has_members = self._is_stepping = self._must_step = False
         self._timer: IDelayedCall | None = None
         self._unsubscribe: Callable[[], None] | None = None
@@ -242,6 +242,12 @@ class Lease:
         others = (name for name in known.view.voters if name != known.name)
         return {name: known.heard[name] for name in others if name in known.heard}
 
+    @property
+    def strangers(self) -> list[str]:
+        """While this node holds, the voters that have said that they do not have the resource."""
+        heard = self.heard if self._state.phase is Phase.HOLDING else {}
+        return [name for name, it in heard.items() if it.vote.role is Role.STRANGER]
+
     def set_leader(self, name: str) -> None:
         """Make the resource a follower in a group: moves and drains then concern its leader."""
         self._problems.leader = self._listing.leader = name
@@ -412,7 +418,8 @@ class Lease:
             self.granted_until = max(self.granted_until, self._state.expiry)
         if (holder := self.holder) not in ("", self._known.name):
             self.last_holder = holder
-        if (reported := (holder, self.chosen, self.needs_unfit_tag)) != self._reported_holder:
+        reported = (holder, self.chosen, self.needs_unfit_tag, self.strangers)
+        if reported != self._reported_holder:
             self._reported_holder = reported
             self._moved()
 

@@ -413,7 +413,7 @@ class OwnedResource:
             has_started=all(part._has_started() for part in parts),
             has_failed=any(holder.error for part in parts for holder in part._holders),
         )
-        fitness.report(lease.view, is_held=lease.is_held)
+        fitness.report(lease.view, is_held=lease.is_held, strangers=lease.strangers)
         # A node that has given up must not take the resource from one on which it works.
         self.owners.hold_back(self.name, is_held_back=fitness.has_given_up)
 

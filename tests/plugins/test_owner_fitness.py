@@ -101,6 +101,20 @@ def test_without_requires_a_critical_holder_warns_while_another_is_healthy(serf_
     assert (programs.problems("owner", "n1"), programs.story()) == ([], "")
 
 
+def test_a_healthy_member_is_proposed_only_while_it_has_the_table(serf_cluster):
+    def advice():
+        return [each for each in programs.problems("owner", "n1") if "is healthy" in each]
+
+    cluster, programs = checked(serf_cluster, **MAJORITY)
+    report(cluster, "critical", "n1", "n2")
+    cluster.unload("owner", on="n3")
+    cluster.run(10)
+    assert advice() == []
+    programs.load("owner", {"ip": table("ip", **MAJORITY)}, on="n3")
+    cluster.run(10)
+    assert advice() == ["owner ip stays on n1, which is critical, although n3 is healthy"]
+
+
 @pytest.mark.parametrize("step", ["+db@n1", "+ip@n1"])
 def test_a_group_whose_start_keeps_failing_moves_and_does_not_come_back(serf_cluster, step):
     cluster = serf_cluster(3)
