@@ -75,7 +75,10 @@ class Fanout(NamedTuple):
 
 
 def subscribers(quick: bool) -> None:
-    """100 streams of all events from one agent: records lost, and CPU time per record."""
+    """100 streams of all events from one agent: records lost, and CPU time per record.
+
+    Requests one after the other keep the agent busy; with 50 ms between them, each record wakes it.
+    """
     for pace, interval, count in (
         ("one after the other", 0.0, 200 if quick else 1000),
         ("every 50 ms", 0.05, 50 if quick else 100),
@@ -125,7 +128,11 @@ class Beside(NamedTuple):
 
 
 def slow_handler(quick: bool) -> None:
-    """How fast an agent does other work while its script handler fails, sleeps or hangs."""
+    """How fast an agent does other work while its script handler fails, sleeps or hangs.
+
+    20 events wait for the script, unless it fails, while the other work is timed. "Never" means
+    more than 10 seconds. Events count as accepted until a request has had no answer for 3 seconds.
+    """
     with _hanging() as hang:
         for handler, script in (
             ("no handler", ""),

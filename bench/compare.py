@@ -3,8 +3,8 @@
 Each benchmark starts its own agents on loopback, the two kinds in turn, and prints rows: the value
 for serf, the value for serfd, the ratio, and whether the goal is met. Run it on a quiet machine.
 SERFD_BIN=/another/bin measures the serfd that is installed there, for example an older version.
-`--quick` makes fewer and shorter runs; `--list` lists the benchmarks; `--page` also writes the
-results to docs/internals/benchmarks.md, with a plot.
+`--quick` makes fewer and shorter runs; `--list` lists the benchmarks; `--page` runs those that
+docs/internals/benchmarks.md shows, and writes their results there, with a plot.
 """
 
 import argparse
@@ -134,7 +134,12 @@ def leave(quick: bool) -> None:
 
 
 def exchange(quick: bool) -> None:
-    """A push/pull of 1,000 and 10,000 members: CPU time, longest stall, memory per member."""
+    """A push/pull of 1,000 and 10,000 members: CPU time, longest stall, memory per member.
+
+    The answer to a join is fed to the core in pieces of 64 kB, as TCP delivers it. A stall is one
+    such step. The memory is that of a process that joined members with repeating tags, minus that
+    of one that joined none.
+    """
     for size in (1000, 10_000):
         for packed in (False, True):
             took = [_take_in(size, packed=packed) for _ in range(3 if quick else 7)]
@@ -251,23 +256,29 @@ BENCHMARKS = {
 }  # fmt: skip
 
 
+def _summary(benchmark: Callable[[bool], None]) -> str:
+    return (benchmark.__doc__ or "").partition("\n")[0]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help="benchmarks to run (default: all)")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter runs")
     parser.add_argument("--list", action="store_true", help="list the benchmarks")
-    parser.add_argument("--page", action="store_true", help="write the results to docs/")
+    parser.add_argument("--page", action="store_true", help="renew the results in docs/")
     parser.add_argument(
         "--rows", type=os.path.abspath, help="write the results to this file, as JSON"
     )
     given = parser.parse_args()
     if given.list:
         for name, function in BENCHMARKS.items():
-            print(f"{name:12} {function.__doc__}")
+            print(f"{name:12} {_summary(function)}")
         return 0
     unknown = [name for name in given.names if name not in BENCHMARKS]
     if unknown:
         parser.error(f"unknown benchmark {unknown[0]!r}, expected one of {', '.join(BENCHMARKS)}")
+    if given.page and given.names:
+        parser.error("--page chooses the benchmarks itself")
     if shutil.which("serf") is None:
         parser.error("the real `serf` is not installed: apt-get install serf")
     # As with Ctrl-C, end the agents and remove the files before exiting.
@@ -275,8 +286,8 @@ def main() -> int:
     os.chdir(tempfile.gettempdir())
     print(TABLE_HEAD, flush=True)
     start = time.monotonic()
-    for name in given.names or BENCHMARKS:
-        say(f"{name}: {BENCHMARKS[name].__doc__}")
+    for name in given.names or (page.SHOWN if given.page else BENCHMARKS):
+        say(f"{name}: {_summary(BENCHMARKS[name])}")
         began = time.monotonic()
         BENCHMARKS[name](given.quick)
         say(f"  {name} took {time.monotonic() - began:.0f} s")

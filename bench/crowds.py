@@ -126,7 +126,11 @@ def _take_in(kind: str) -> Intake:
 
 
 def merge(quick: bool) -> None:
-    """An agent learns of many members in one state exchange: packets and CPU time until quiet."""
+    """An agent learns of many members in one state exchange: packets and CPU time until quiet.
+
+    The members only answer pings. They count what else the agent sends them, until it has been
+    silent for `QUIET` seconds.
+    """
     size = MERGED // 10 if quick else MERGED
     # Both at the same time, because serf gossips about them for minutes.
     with ThreadPoolExecutor() as pool:

@@ -46,7 +46,10 @@ def _kills(kind: str, trials: int, *options: str) -> Iterator[float]:
 
 
 def fail_after_simulated(quick: bool) -> None:
-    """The same among up to 3,000 simulated members; false failures; idle packets."""
+    """The same among up to 3,000 simulated members; false failures; idle packets.
+
+    False failures are counted with 10 % loss, pauses of up to 0.5 s and a slow watcher.
+    """
     logging.disable(logging.WARNING)
     what = "`fail_after` 1 s, simulated"
     extra = _idle_packets(is_watched=True) - _idle_packets(is_watched=False)

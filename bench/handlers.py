@@ -130,7 +130,11 @@ def _script_cpu(kind: str) -> float:
 
 
 def plugins(quick: bool) -> None:
-    """Events per second to a plugin and to a script, and the effect of a slow second plugin."""
+    """Events per second to a plugin and to a script, and the effect of a slow second plugin.
+
+    This compares unlike things: Serf can only start a process for each event, while serfd calls a
+    plugin. `script` compares a script with a script.
+    """
     rounds = 2 if quick else 5
     scripts, told, apart = [], [], []
     for _ in range(rounds):

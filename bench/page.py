@@ -19,6 +19,24 @@ TABLE_HEAD = "| what | serf | serfd | ratio |\n|---|---:|---:|---:|"
 START, END = "<!-- measured: start -->\n", "<!-- measured: end -->\n"
 """The lines of the page between which `bench/compare.py --page` writes."""
 
+SHOWN = {
+    "idle": ("idle agent among 20, CPU per minute", "bare agent, resident memory"),
+    "start": ("start, until it is answered",),
+    "ctl": ("`members` of 3, CPU of the whole process",),
+    "join": ("join seen by all of 10",),
+    "storm": ("100 agents join one seed at the same time: until all list all",),
+    "intake": ("taking in 5,000 members: CPU", "taking in 5,000 members: memory per member"),
+    "leave": ("leave seen by all of 10",),
+    "kill": ("kill to failed on all of 10, lan",),
+    "fail-after": ("`fail_after` 1 s, kill to failed on all of 10, median",),
+    "event": ("event to each of 9 others, median",),
+    "events": ("1,000 events into 10: delivered, mean",),
+    "query": ("query, last of 10 answers, median",),
+    "members-rpc": ("`members` of 5,000, CPU of the agent",),
+    "script": ("script handler, CPU per event with the script's",),
+}
+"""The benchmarks that the page shows, with those of their rows that help a reader choose."""
+
 LINE, LABELS, BARS = 18, 470, 420
 """Height of a row of the plot, width of its labels and of its bars, in pixels."""
 DECADES = (-2, 1)
@@ -26,13 +44,15 @@ DECADES = (-2, 1)
 LESS, MORE = "#2a9d5c", "#d1603d"
 
 
-def write(rows: Sequence[Row], *, quick: bool, minutes: float) -> None:
+def write(measured: Sequence[Row], *, quick: bool, minutes: float) -> None:
     """Replace the measured part of the page, and the plot."""
+    by_text = {row.what: row for row in measured}
+    rows = [by_text[what] for texts in SHOWN.values() for what in texts]
     before, _, rest = PAGE.read_text().partition(START)
     _, end, after = rest.partition(END)
     assert end, f"{PAGE} does not have the lines {START.strip()!r} and {END.strip()!r}"
     part = [
-        f"{_origin()} This {'quick' if quick else 'complete'} run took {minutes:.0f} minutes.",
+        f"{_origin()} This {'quick ' if quick else ''}run took {minutes:.0f} minutes.",
         f"![serfd's values divided by serf's]({PLOT.name})",
         "\n".join([TABLE_HEAD, *map(Row.measured, rows)]),
     ]
