@@ -44,11 +44,11 @@ def blocks(section: str, kind: str) -> list[str]:
     return re.findall(rf"^```{kind}\n(.*?)^```$", body, re.MULTILINE | re.DOTALL)
 
 
-[DIFF] = blocks("Move a node", "diff")
+[DIFF] = blocks("Move a member", "diff")
 BEFORE, AFTER = (line.partition("ExecStart=")[2] for line in DIFF.splitlines())
 ROLE_WARNING = "[WARN] agent: Deprecation warning: 'role' has been replaced with 'tags'\n"
-[CHECK] = blocks("Before the first node", "console")
-LOOK = blocks("Move a node", "sh")[1].splitlines()
+[CHECK] = blocks("Before the first member", "console")
+LOOK = blocks("Move a member", "sh")[1].splitlines()
 
 
 class Unit(AgentProcess):
