@@ -42,7 +42,7 @@ class ThingSettings(ResourceSettings, frozen=True, kw_only=True):
     """The table [plugins.owner.things.NAME]."""
 
     unit: str = ""
-    """A systemd unit, which is started on the owner and stopped on all others."""
+    """A systemd unit, which is started on the holder and stopped on all others."""
 
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from functools import cache
 from itertools import zip_longest
+from textwrap import indent
 
 import serfd.hooks
 from scripts.reference_pages import prose
@@ -24,6 +25,7 @@ from serfd.testing import SerfCluster
 
 _INTERNAL = re.compile(r"    # For (the |`)")
 """A class's members below such a comment are for serfd itself."""
+_ATTRIBUTE = re.compile(r"`\w+(:| =|`)")
 _NOT_CONSTRUCTED = ("Agent", "Answers", "Lease", "Watch", "Registry", "Resources", "PluginMetrics")
 
 
@@ -53,12 +55,22 @@ def _describe(name: str, value: object) -> Iterator[str]:
         return
     own = [base for base in value.__mro__ if base.__module__.startswith("serfd.")]
     yield prose(inspect.getdoc(value) or "") if own else f"From {value.__module__}."
+    if parent := next((base for base in own[1:] if base.__name__ in serfd.hooks.__all__), None):
+        yield f"It inherits from [`{parent.__name__}`](#{parent.__name__.lower()})."
+        own = [base for base in own if base not in parent.__mro__]
     members = {found: entry for base in own[::-1] for found, *entry in _members(_body(base))}
-    constructor = members.pop("__init__", ())
-    if name not in _NOT_CONSTRUCTED:
-        yield from (each.replace("__init__", name) for each in constructor)
+    if (constructor := members.pop("__init__", None)) and name not in _NOT_CONSTRUCTED:
+        signature, text = constructor
+        yield from (signature.replace("__init__", name), text)
+    if name != "Agent":  # Its attributes are looked up as its methods are, so they keep headings.
+        fields = [member for member, (code, _) in members.items() if _ATTRIBUTE.match(code)]
+        yield "\n".join(_list_item(*members.pop(member)) for member in fields)
     for member, entry in members.items():
         yield from (f"### {name}.{member}", *entry)
+
+
+def _list_item(code: str, text: str) -> str:
+    return f"- {code}: {indent(text, '  ').lstrip()}" if text else f"- {code}"
 
 
 @cache

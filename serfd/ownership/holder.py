@@ -41,10 +41,10 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """The settings of a resource that belongs to one member, common to all plugins."""
 
     gained: Command = ()
-    """A program to run when this node becomes the owner, and again until it succeeds."""
+    """A program to run when this node becomes the holder, and again until it succeeds."""
 
     lost: Command = ()
-    """A program to run when this node is no longer the owner, and again until it succeeds."""
+    """A program to run when this node is no longer the holder, and again until it succeeds."""
 
     timeout: Seconds = Seconds(TIMEOUT)
     """A program that takes longer has failed. While `lost` fails, the others wait this long."""
@@ -53,25 +53,25 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Only members with these tags: a regular expression for each whole value."""
 
     settle: Seconds = Seconds(10.0)
-    """A member that has joined replaces the owner only after this long."""
+    """A member that has joined replaces the holder only after this long."""
 
     quorum: int | str = 0
-    """The votes that an owner needs: a number, or `"majority of 5"`."""
+    """The votes that a holder needs: a number, or `"majority of 5"`."""
 
     prefer: tuple[str, ...] = ()
-    """The names of members that are the owner while they are there, best one first."""
+    """The names of members that are the holder while they are there, best one first."""
 
     sticky: bool = False
     """It does not move back to a member that returns."""
 
     lease: Seconds = Seconds(TERM)
-    """With `quorum`: the owner lets go when no quorum has answered it for this long."""
+    """With `quorum`: the holder lets go when no quorum has answered it for this long."""
 
     allowance: Seconds = Seconds(ALLOWANCE)
     """With `quorum`: how long the others then wait for it to stop."""
 
     witnesses: tuple[str, ...] = ()
-    """The names of members that count for `quorum` and never own it. They need no settings."""
+    """The names of members that count for `quorum` and never hold it. They need no settings."""
 
     alone_after: Seconds = Seconds(0.0)
     """Without `quorum`: a node that meets nobody for this long after its start acts alone."""
@@ -135,7 +135,7 @@ class Holder:
                 may have ended while it had the resource.
             changed: is called when `is_held` has changed.
             retry_max: the longest pause after a failure, in seconds.
-            lease: is kept until `release` has ended, so that the next owner starts only then.
+            lease: is kept until `release` has ended, so that the next holder starts only then.
             timeout: seconds for which the lease is kept while `release` fails, and that a program
                 of `run` may take.
             stepped: is called when a step has begun or ended.

@@ -47,7 +47,7 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     """If its start has been failing for this long, it moves to another candidate; 0: never."""
 
     wait_for_restart: Seconds = Seconds(0.0)
-    """When the owner's serfd stops in good order, the others wait this long for its return."""
+    """When the holder's serfd stops in good order, the others wait this long for its return."""
 
     follows: str = ""
     """Another resource. This one runs on the same member, starts after it and stops before it."""
@@ -59,7 +59,7 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     """A candidate whose `rank` takes longer has no number, and comes last."""
 
     repeat_gained: bool = False
-    """Without `quorum`: the owner that remains after a partition runs `gained` again."""
+    """Without `quorum`: the holder that remains after a partition runs `gained` again."""
 
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
