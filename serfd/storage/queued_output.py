@@ -1,10 +1,12 @@
 """The daemon's stdout and stderr, which a thread writes, so that no reader or disk can stall it.
 
+What a socket or a pipe can take without waiting needs no thread, and is written at once.
 Writing never raises. What cannot be written, or finds no room in the queue, is dropped and counted.
 """
 
 import atexit
 import os
+import stat
 import sys
 import threading
 from collections.abc import Callable
@@ -47,6 +49,7 @@ class OutputQueue:
         self._is_dropping = False
         self._uncounted = 0
         self._in_gap = 0
+        self._can_skip_thread = _may_write_without_waiting(descriptor)
         self._patience = Patience()
         self._thread: threading.Thread | None = None
         self.write: Callable[[bytes], object] = self._enqueue
@@ -72,6 +75,10 @@ class OutputQueue:
             if self._thread is None and not self._start():
                 self._write_now(data)
                 return
+            if self._can_skip_thread and not (self._size or self._in_gap):
+                data = self._write_without_waiting(data)
+                if not data:
+                    return
             # Once lines are dropped, all are until the queue is empty: the log gets one gap.
             if self._size and (self._is_dropping or self._size + len(data) > QUEUE_MAX):
                 if not (self._is_dropping or self._ends_line):
@@ -84,6 +91,16 @@ class OutputQueue:
             self._add(data)
             if keeps_up:
                 self._patience.wait(lambda limit: self._changed.wait_for(self._is_empty, limit))
+
+    def _write_without_waiting(self, data: bytes) -> bytes:
+        """Return what is left for the thread, which also deals with errors."""
+        try:
+            return data[os.pwritev(self._descriptor, [data], -1, os.RWF_NOWAIT) :]
+        except BlockingIOError:
+            return data
+        except (OSError, NotImplementedError):  # Terminals and older systems do not offer this.
+            self._can_skip_thread = False
+            return data
 
     def _is_empty(self) -> bool:
         return not self._size
@@ -136,6 +153,11 @@ class OutputQueue:
         except OSError:
             return data
         return b""
+
+
+def _may_write_without_waiting(descriptor: int) -> bool:
+    """Never to a file: a frozen file system holds up even a write that asks not to wait."""
+    return hasattr(os, "RWF_NOWAIT") and not stat.S_ISREG(os.fstat(descriptor).st_mode)
 
 
 class _Raw(RawIOBase):

@@ -1,9 +1,10 @@
 """The daemon's stdout and stderr when they are full, stuck or without a reader."""
 
 import os
+import socket
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -99,6 +100,30 @@ def test_a_stuck_reader_costs_one_gap_of_whole_lines_which_are_counted(stuck):
     queue.write(b"later\n")
     read_until(lambda: read.endswith(b"later\n"))
     assert (read.lstrip(b"\n"), resumed) == (b"".join(lines[:-50]) + b"later\n", [51])
+
+
+def test_what_a_socket_takes_only_in_part_is_completed_before_later_lines():
+    reader, writer = socket.socketpair()
+    with reader, writer:
+        reader.settimeout(10)
+        writer.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+        queue, lines = OutputQueue(writer.fileno()), [b"first\n", b"x" * 100_000 + b"\n"]
+        for line in lines:
+            queue.write(line)
+        read = reader.recv(50_000)  # Now the socket has room again.
+        queue.write(b"last\n")
+        while read.count(b"\n") < 3:
+            read += reader.recv(50_000)
+        assert read == b"".join(lines) + b"last\n"
+
+
+def test_a_terminal_gets_its_lines():
+    with ExitStack() as stack:
+        screen, terminal = (stack.enter_context(open(each, "rb", 0)) for each in os.openpty())
+        queue = OutputQueue(terminal.fileno())
+        queue.write(b"one")
+        queue.finish()
+        assert screen.read(3) == b"one"
 
 
 @pytest.mark.slow
