@@ -24,24 +24,26 @@ def write_atomically(file: str | os.PathLike[str], content: bytes) -> None:
     The content is small and the disk local, so this blocks until the file is synced: other members
     rely on it, so a power failure must not lose it.
     """
-    path = os.path.realpath(file)
+    path = os.path.realpath(file) if os.path.islink(file) else os.fspath(file)
     beside = f"{path}.new"
     fd = create(beside, 0o600, instead_of=path)
     if fd is None:
         write_in_place(path, content)
         return
+    is_renamed = False
     try:
         try:
             write_synced(fd, content)
         finally:
             os.close(fd)
-        if renamed(beside, path):
+        if is_renamed := renamed(beside, path):
             sync_directory(path)
         else:
             write_in_place(path, content)
     finally:
-        with suppress(FileNotFoundError):
-            os.unlink(beside)
+        if not is_renamed:
+            with suppress(FileNotFoundError):
+                os.unlink(beside)
 
 
 def create(beside: str, mode: int, *, instead_of: str = "") -> int | None:

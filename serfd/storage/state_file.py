@@ -122,8 +122,11 @@ def _raise_unless_stored(error: str) -> None:
 
 def _write(path: Path, content: bytes) -> str:
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_atomically(path, content)
+        try:
+            write_atomically(path, content)
+        except FileNotFoundError:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_atomically(path, content)
     except OSError as error:
         return error.strerror or str(error)
     return ""
