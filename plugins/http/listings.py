@@ -168,8 +168,9 @@ class Listings:
         if not (changes and self._kept):
             return
         by_service = {"": list(changes)}
+        listed = {listing.service for listing in self._kept.values()}
         for name, both in changes.items():
-            for service in {it for each in both if each for it in catalog.names_of(each)}:
+            for service in {it for each in both if each for it in catalog.names_of(each) & listed}:
                 by_service.setdefault(service, []).append(name)
         for question, listing in tuple(self._kept.items()):
             if names := list(filter(listing.may_have, by_service.get(listing.service, ()))):

@@ -116,6 +116,8 @@ class _Rules:
         self._tables = [(rule, Selection(tags=rule.tags)) for rule in self.named.values()]
         self._by_tag = [rule for rule in dict.fromkeys(rules) if not rule.name] or [ServiceRule()]
         self._implied = lru_cache(KEPT_MAX)(self._imply)
+        self._latest: tuple[tuple[Member, set[str]], ...] = ()
+        """Two results of `names_of`: every watch asks for a member before and after its change."""
 
     def services_of(self, member: Member) -> Sequence[Service]:
         implied = self.implied(member)
@@ -125,7 +127,12 @@ class _Rules:
         return (*member.services, *(it for it in implied if it.name.lower() not in taken))
 
     def names_of(self, member: Member) -> set[str]:
-        return {each.name.lower() for each in self.services_of(member)}
+        for known, names in self._latest:
+            if known is member:
+                return names.copy()
+        names = {each.name.lower() for each in self.services_of(member)}
+        self._latest = (member, names), *self._latest[:1]
+        return names.copy()
 
     def implied(self, member: Member) -> Sequence[Service]:
         return self._implied(tuple(member.tags.items()))

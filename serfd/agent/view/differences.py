@@ -1,11 +1,13 @@
 """What an update has changed about a member."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import takewhile
+from operator import is_
 from typing import Literal
 
 from msgspec import Struct
 
-from serfd.events import SERVICES_TAG, Member
+from serfd.events import SERVICES_TAG, Member, Service
 
 
 class Difference(Struct):
@@ -25,11 +27,19 @@ def differences(old: Member, new: Member) -> Iterator[Difference]:
     for tag in _changed(old.tags, new.tags):
         if tag != SERVICES_TAG:
             yield Difference(new.name, "tag", tag, old.tags.get(tag), new.tags.get(tag))
-    had, has = ({each.id: each for each in member.services} for member in (old, new))
+    had, has = ({it.id: it for it in part} for part in _trimmed(old.services, new.services))
     for instance in _changed(had, has):
         before = had[instance].health if instance in had else None
         after = has[instance].health if instance in has else None
         yield Difference(new.name, "instance", instance, before, after)
+
+
+def _trimmed(old: Sequence[Service], new: Sequence[Service]) -> list[Sequence[Service]]:
+    """Return both without the objects that they share at their start and at their end."""
+    start = sum(takewhile(bool, map(is_, old, new)))
+    old, new = old[start:], new[start:]
+    end = sum(takewhile(bool, map(is_, reversed(old), reversed(new))))
+    return [old[: len(old) - end], new[: len(new) - end]]
 
 
 def _changed(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:

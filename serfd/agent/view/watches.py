@@ -268,11 +268,17 @@ class Watch:
 
 
 def _regroup(groups: Groups, keys_of: Keys, old: Member | None, new: Member | None) -> None:
+    before = set() if old is None else set(keys_of(old))
+    if new is not None:
+        name = new.name
+        for key in keys_of(new):
+            before.discard(key)
+            if key in groups:
+                groups[key][name] = new
+            else:
+                groups[key] = {name: new}
     if old is not None:
-        for key in set(keys_of(old)):
+        for key in before:
             del groups[key][old.name]
             if not groups[key]:
                 del groups[key]
-    if new is not None:
-        for key in keys_of(new):
-            groups.setdefault(key, {})[new.name] = new
