@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from serfd.bounded import Sizes
 from serfd.events import HEALTHS, Service
-from serfd.wire.service_messages import Announcement, pieces_of
+from serfd.wire.service_messages import INSTANCES_MAX, Announcement, pieces_of
 
 MEMORY_MAX = 256 << 20
 """Bytes that the definitions of all members may take, by a generous estimate."""
@@ -96,14 +96,17 @@ class ServiceStore:
 
     def services(self, announced: Announcement) -> tuple[Service, ...]:
         """Return the instances of definitions that are here, with the announced health."""
-        entry, healths = self._entries[announced.digest], announced.healths
+        entry = self._entries[announced.digest]
+        healths = announced.healths % (1 << 2 * INSTANCES_MAX)  # a tag has room for more
         if not healths:
             return entry.services
-        placed = enumerate(zip(entry.positions, entry.services, strict=True))
-        return tuple(
-            entry.with_health(index, health) if (health := healths >> 2 * position & 3) else each
-            for index, (position, each) in placed
-        )
+        services = list(entry.services)
+        while healths:
+            position = (healths.bit_length() - 1) // 2
+            health, healths = divmod(healths, 1 << 2 * position)
+            if (index := entry.positions.find(position)) >= 0:
+                services[index] = entry.with_health(index, health)
+        return tuple(services)
 
     def _forget_oldest(self) -> None:
         digest = next(iter(self._unused))

@@ -55,7 +55,8 @@ class Services:
         self._tags = tags
         self._trust_rule = trust_rule
         self._store = ServiceStore(context.sizes)
-        self._own = OwnDefinitions()
+        self._own = self._checked = OwnDefinitions()
+        """`_checked`: the last result of `check`, which is usually published next."""
         self.fetches = ServiceFetches(context, config, memberlist, self)
         self._shown: dict[str, bytes] = {}
         """By member, the digest of the services in its record."""
@@ -78,7 +79,7 @@ class Services:
 
     def check(self, services: Sequence[Service]) -> OwnDefinitions:
         """Return the definitions of these services. Raises CommandError."""
-        own = self._own.changed_to(services)
+        own = self._checked = self._own.changed_to(services, self._checked)
         if services:
             self._tags.check_announcement(wire.encode_tag(bytes(wire.DIGEST_SIZE), services))
         return own

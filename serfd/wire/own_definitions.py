@@ -35,15 +35,21 @@ class OwnDefinitions:
         """The name under which they are fetched."""
         return wire.digest_of(self.encoded)
 
-    def changed_to(self, services: Sequence[Service]) -> "OwnDefinitions":
-        """Return those of `services`, encoding only what differs. Raises CommandError."""
+    def changed_to(
+        self, services: Sequence[Service], checked: "OwnDefinitions | None" = None
+    ) -> "OwnDefinitions":
+        """Return those of `services`, encoding only what differs. Raises CommandError.
+
+        `checked` is an earlier result, which is returned again if it has these services.
+        """
         if len(services) > INSTANCES_MAX:
             raise CommandError(f"a node can have at most {INSTANCES_MAX} instances of services")
         wanted = [
             it if it.health == "passing" else replace(it, health="passing") for it in services
         ]
-        if wanted == self._given:
-            return self
+        for known in (self, checked):
+            if known is not None and wanted == known._given:
+                return known
         rows = []
         for position, each in enumerate(wanted):
             row = self._rows.get(each.id)

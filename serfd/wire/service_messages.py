@@ -122,7 +122,7 @@ def pieces_of(definitions: bytes) -> list[bytes]:
     try:
         rows = _rows_of(definitions)
     except WireError:
-        rows = []
+        rows = ()
     return [definitions[: len(definitions) - sum(map(len, rows))], *rows]
 
 
@@ -216,8 +216,9 @@ def _hash(data: bytes) -> bytes:
     return sha256(data).digest()[:DIGEST_SIZE]
 
 
-def _rows_of(definitions: bytes) -> list[bytes]:
-    return list(map(bytes, decode_checked(_ROWS, definitions, "definitions of services")))
+@lru_cache(maxsize=4)  # A change needs them several times, and they are the base of the next.
+def _rows_of(definitions: bytes) -> tuple[bytes, ...]:
+    return tuple(map(bytes, decode_checked(_ROWS, definitions, "definitions of services")))
 
 
 def _count_in_excerpt(rows: Iterable[bytes]) -> int:

@@ -106,16 +106,19 @@ class Definitions(NamedTuple):
             },
         )
 
-    def together_with(self, configured: "Definitions") -> Self:
-        """Return both. Raises CommandError if their checks are too many or too frequent."""
-        checks = {**self.checks, **configured.checks}
+    def together_with(self, *others: "Definitions") -> Self:
+        """Return all. Raises CommandError if their checks are too many or too frequent."""
+        instances, checks = dict(self.instances), dict(self.checks)
+        for other in others:
+            instances |= other.instances
+            checks |= other.checks
         _limit_checks(len(checks))
         if plans := [each.plan for each in checks.values()]:
             try:
                 plans[0].limit_rate(plans, RATE_MAX)
             except ValueError as error:
                 raise CommandError(str(error)) from None
-        return self._replace(instances={**self.instances, **configured.instances}, checks=checks)
+        return self._replace(instances=instances, checks=checks)
 
     def _add_checks(
         self, checks: dict[str, DefinedCheck], new: Iterable[NewCheck], *, needs_extras: bool = True
@@ -149,6 +152,12 @@ class Definitions(NamedTuple):
             check, interval=10.0, timeout=5.0, failures=3, successes=1, needs_extras=needs_extras
         )
         return plan._replace(timeout=check.timeout or plan.timeout)
+
+
+def changed_keys(before: Mapping[str, object], after: Mapping[str, object]) -> list[str]:
+    """Return the keys that are new, are gone, or have another object as their value."""
+    gone = sorted(before.keys() - after.keys())
+    return gone + [key for key, value in after.items() if before.get(key) is not value]
 
 
 def duration_text(seconds: float) -> str:

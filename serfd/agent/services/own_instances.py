@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from serfd.agent.services.definitions import Definitions
+from serfd.agent.services.definitions import Definitions, changed_keys
 from serfd.agent.services.node_health import MAINTENANCE
 from serfd.checks.verdict import Health
 from serfd.events import Service
@@ -13,38 +13,51 @@ from serfd.events import Service
 class OwnInstances:
     """Immutable. An instance that has not changed stays the same object, which compares fast."""
 
-    def __init__(self, defined: Definitions, before: "OwnInstances | None" = None) -> None:
-        self._defined = defined
+    def __init__(self) -> None:
+        self.defined = Definitions()
         self.checks: dict[str, list[str]] = {}
         """The ids of each instance's checks, and of those of `NODE`."""
-        for check, each in defined.checks.items():
-            self.checks.setdefault(each.instance, []).append(check)
-        self.passing = {
-            instance: (before and before._unchanged(instance, self)) or self._service(instance)
-            for instance in sorted(defined.instances)
-        }
+        self.passing: dict[str, Service] = {}
         """The instances as if they passed, sorted by id so that equal hosts are equal."""
+
+    def changed_to(self, defined: Definitions) -> "OwnInstances":
+        """Return those of `defined`, building only the instances that differ."""
+        after = OwnInstances()
+        after.defined, after.checks, passing = defined, self.checks.copy(), self.passing.copy()
+        changed = changed_keys(self.defined.checks, defined.checks)
+        owners = {
+            each.checks[check].instance
+            for each in (self.defined, defined)
+            for check in changed
+            if check in each.checks
+        }
+        for instance in owners:
+            after.checks.pop(instance, None)
+        for check, (instance, _, _) in defined.checks.items():
+            if instance in owners:
+                after.checks.setdefault(instance, []).append(check)
+        for instance in owners.union(changed_keys(self.defined.instances, defined.instances)):
+            if instance in defined.instances:
+                passing[instance] = after._service(instance)
+            else:
+                passing.pop(instance, None)
+        after.passing = {instance: passing[instance] for instance in sorted(passing)}
+        return after
 
     def with_health(
         self, statuses: Mapping[str, Health], in_maintenance: Iterable[str]
     ) -> list[Service]:
         """Return the instances with the worst status of their checks, or in maintenance."""
         unwell = [(status, check) for check, status in statuses.items() if status]
-        healths = {self._defined.checks[check].instance: it.text for it, check in sorted(unwell)}
+        healths = {self.defined.checks[check].instance: it.text for it, check in sorted(unwell)}
         services = self.passing.copy()
         for instance, health in (healths | dict.fromkeys(in_maintenance, MAINTENANCE)).items():
             if instance in services:
                 services[instance] = replace(services[instance], health=health)
         return list(services.values())
 
-    def _unchanged(self, instance: str, after: "OwnInstances") -> Service | None:
-        is_same = self._defined.instances.get(instance) is after._defined.instances[instance]
-        if is_same and self.checks.get(instance) == after.checks.get(instance):
-            return self.passing[instance]
-        return None
-
     def _service(self, instance: str) -> Service:
-        it = self._defined.instances[instance]
+        it = self.defined.instances[instance]
         return Service(
             id=instance, name=it.name, port=it.port, address=it.address, tags=it.tags,
             meta=it.meta, weight=it.weight, warning_weight=it.warning_weight,

@@ -149,8 +149,8 @@ class Provisions:
     def refuse_change(self, instances: Iterable[str], checks: Iterable[str]) -> None:
         """Raise CommandError if one of these ids is a plugin's."""
         provided = self.definitions
-        checked = {provided.checks[check].instance for check in checks if check in provided.checks}
-        if taken := provided.instances.keys() & {*instances, *checked}:
+        checked = {provided.checks[check].instance for check in provided.checks.keys() & checks}
+        if taken := (provided.instances.keys() & instances) | (provided.instances.keys() & checked):
             instance = min(taken)
             plugin = self.owners(taken)[instance]
             raise CommandError(f"the instance {instance!r} belongs to the plugin {plugin!r}")

@@ -6,7 +6,7 @@ that is full or hangs never holds back a withdrawal.
 """
 
 import logging
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -18,7 +18,7 @@ from serfd.agent.running_node import RunningNode
 from serfd.agent.services import last_health, last_provisions, services_file
 from serfd.agent.services.batched_call import BatchedCall
 from serfd.agent.services.check_owner import NodeCheckOwner, Record
-from serfd.agent.services.definitions import NODE, RATE_MAX, Definitions
+from serfd.agent.services.definitions import NODE, RATE_MAX, Definitions, changed_keys
 from serfd.agent.services.last_health import LastHealth
 from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_checks import NodeChecks
@@ -85,7 +85,8 @@ class Registry:
         self._node_checks: dict[str, NodeChecks] = {}
         """By plugin."""
         self._configured = self._registered = self._all = Definitions()
-        self._instances = OwnInstances(self._all)
+        self._instances = self._proposed = OwnInstances()
+        """`_proposed`: those whose room was checked last, which are usually the next."""
         self._converted = services_file.Converted()
         self._provisions = Provisions(self._check_room)
         self._state_dir: Path | None = None
@@ -100,6 +101,8 @@ class Registry:
         self._health_tag_users: list[object] = []
         self._statuses: dict[str, Health] = {}
         """That of each check, as it was published."""
+        self._outdated: dict[str, None] = {}
+        """The checks that have come, gone or changed since then."""
         self._removals: dict[tuple[str, float], Callable[[], None]] = {}
         """Functions that cancel a timer, by check and its `deregister_after`."""
 
@@ -131,7 +134,7 @@ class Registry:
         _refuse_configured("instance", {instance}, self._configured.instances)
         self._provisions.refuse_change({instance}, ())
         instances = _without(self._registered.instances, instance)
-        return self._change(self._registered._replace(instances=instances))
+        return self._change(self._registered._replace(instances=instances).beside(self._configured))
 
     def register_check(
         self, instance: str, table: Mapping[str, Any], *, take_ids: bool = False
@@ -486,7 +489,12 @@ class Registry:
         return ""
 
     def _check_room(self, wanted: Definitions) -> None:
-        self._node.check_services([*OwnInstances(wanted, self._instances).passing.values()])
+        self._node.check_services([*self._instances_of(wanted).passing.values()])
+
+    def _instances_of(self, wanted: Definitions) -> OwnInstances:
+        if wanted != self._proposed.defined:
+            self._proposed = self._instances.changed_to(wanted)
+        return self._proposed
 
     def _declare(self, configured: Definitions) -> None:
         if self._rounds is not None:
@@ -507,12 +515,11 @@ class Registry:
 
     def _change(self, registered: Definitions) -> Deferred[None]:
         configured = self._configured
-        _refuse_configured("instance", {*registered.instances}, configured.instances)
-        _refuse_configured("check", {*registered.checks}, configured.checks)
-        self._provisions.refuse_change(registered.instances, registered.checks)
-        registered = registered.beside(configured)
-        provided = self._provisions.definitions
-        self._check_room(registered.together_with(configured).together_with(provided))
+        instances, checks = registered.instances.keys(), registered.checks.keys()
+        _refuse_configured("instance", instances, configured.instances)
+        _refuse_configured("check", checks, configured.checks)
+        self._provisions.refuse_change(instances, checks)
+        self._check_room(registered.together_with(configured, self._provisions.definitions))
         self._take(configured, registered)
         return self._file.commit()
 
@@ -521,17 +528,19 @@ class Registry:
             what = "registered" if instance in registered.instances else "deregistered"
             _log.info("instance %r is %s", instance, what)
         self._configured, self._registered = configured, registered
-        self._all = self._provisions.admit(registered.together_with(configured))
-        self._instances = OwnInstances(self._all, self._instances)
+        before, self._all = self._all, self._provisions.admit(registered.together_with(configured))
+        self._instances = self._instances_of(self._all)
         self._maintenance.withdrawals.follow(
             {instance: each.name for instance, each in self._all.instances.items()},
             awaited=self._provisions.awaited,
             returning=self._provisions.returning(),
         )
-        self._inherited = {
-            check: self._inherited[check] if check in self._inherited else self._inherit(check)
-            for check in self._all.checks
-        }
+        for check in changed_keys(before.checks, self._all.checks):
+            self._outdated[check] = None
+            if check not in self._all.checks:
+                del self._inherited[check]
+            elif check not in self._inherited:
+                self._inherited[check] = self._inherit(check)
         if self._rounds is None and self._all.checks:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._checked, rate=RATE_MAX, file=file)
@@ -555,8 +564,11 @@ class Registry:
         return inherited
 
     def _checked(self, check: str) -> None:
-        if self._status(check) is not self._statuses.get(check) or self._maintenance.ending():
+        if self._status(check) is not self._statuses.get(check):
+            self._outdated[check] = None
             self._announcement.request()
+        else:
+            self._review_ending()
 
     def _node_checked(self) -> None:
         self._review_ending()
@@ -609,8 +621,13 @@ class Registry:
         return self._file.commit()
 
     def _publish(self) -> None:
-        checks = self._all.checks
-        self._statuses = statuses = {check: self._status(check) for check in checks}
+        checks, statuses = self._all.checks, self._statuses
+        outdated, self._outdated = self._outdated, {}
+        for check in outdated:
+            if check in checks:
+                statuses[check] = self._status(check)
+            else:
+                statuses.pop(check, None)
         if self._last_health is not None:
             # Those with a `ttl` outlast a restart by their stored reports.
             run = (check for check, each in checks.items() if each.settings.ttl is None)
@@ -673,8 +690,8 @@ def _without(values: Mapping[str, T], key: str) -> dict[str, T]:
     return {k: v for k, v in values.items() if k != key}
 
 
-def _refuse_configured(kind: str, ids: set[str], configured: Mapping[str, object]) -> None:
-    if taken := ids & configured.keys():
+def _refuse_configured(kind: str, ids: Iterable[str], configured: Mapping[str, object]) -> None:
+    if taken := configured.keys() & ids:
         raise CommandError(f"the {kind} {min(taken)!r} is in serfd's configuration: edit it there")
 
 

@@ -11,7 +11,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from serfd.agent.services.definitions import DefinedCheck, Definitions, duration_text
+from serfd.agent.services.definitions import DefinedCheck, Definitions, changed_keys, duration_text
 from serfd.agent.services.withdrawals import Withdrawal, WithdrawalSet
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
@@ -68,22 +68,24 @@ class _Stored(msgspec.Struct, omit_defaults=True):
 class _Table(Generic[T]):
     def __init__(self, stored_form: Callable[[T], object]) -> None:
         self._stored_form = stored_form
-        self._entries: dict[str, tuple[T, str, Any]] = {}
-        """By key: the value, the escaped key, and the value as it is stored."""
+        self._values: Mapping[str, T] = {}
+        self._encoded: dict[str, msgspec.Raw] = {}
+        """By the escaped key."""
 
-    def of(self, values: Mapping[str, T]) -> dict[str, Any]:
-        before, self._entries = self._entries, {}
-        for key, value in values.items():
-            entry = before.get(key)
-            if entry is None or entry[0] is not value:
-                plain = msgspec.to_builtins(self._stored_form(value), enc_hook=duration_text)
-                entry = value, escaped(key), plain
-            self._entries[key] = entry
-        return {key: plain for _, key, plain in self._entries.values()}
+    def of(self, values: Mapping[str, T]) -> dict[str, msgspec.Raw]:
+        encoded = self._encoded.copy()
+        for key in changed_keys(self._values, values):
+            if key in values:
+                plain = msgspec.to_builtins(self._stored_form(values[key]), enc_hook=duration_text)
+                encoded[escaped(key)] = msgspec.Raw(msgspec.json.encode(plain))
+            else:
+                del encoded[escaped(key)]
+        self._values, self._encoded = values, encoded
+        return encoded
 
 
 class Converted:
-    """The instances and checks as `as_json` last converted them."""
+    """The instances and checks as `as_json` last encoded them."""
 
     def __init__(self) -> None:
         self.instances = _Table(_stored_instance)
@@ -96,7 +98,7 @@ def as_json(
     plugins: Mapping[str, str] = {},
     converted: Converted | None = None,
 ) -> Any:
-    """Return plain values. With `converted`, only what has changed since is converted again."""
+    """Return a value for `msgspec.json`. With `converted`, only what has changed is encoded."""
     converted = converted or Converted()
     withdrawals, services, is_drained = maintenance
     whole = _StoredWithdrawals(_WITHDRAWALS_VERSION, withdrawals, services)

@@ -199,7 +199,8 @@ class WithdrawalSet:
                 self.add(each)
             elif each.instance not in awaited and not each.outlasts_instance:
                 self.remove(each)
-        kept = {k: v for k, v in self._services.items() if k in awaited or self.of(Scope(k))}
+        named = (*awaited, *(scope.instance for scope, _ in self._all))
+        kept = {each: self._services[each] for each in named if each in self._services}
         self._services = kept | {instance: name.lower() for instance, name in services.items()}
 
     def _service_of(self, instance: str) -> str:

@@ -2,6 +2,7 @@
 
 import json
 
+import msgspec
 import pytest
 
 from serfd.agent.services.definitions import Definitions
@@ -23,7 +24,7 @@ def test_spaces_and_joiners_are_stored_in_a_form_that_0_3_0_accepts():
     )
     maintenance = StoredMaintenance(withdrawals, {TEXT: TEXT}, is_drained=True)
     registered = Definitions().with_instance(TEXT, settings), maintenance, {TEXT: "containers"}
-    stored = json.dumps(as_json(*registered), ensure_ascii=False)
+    stored = msgspec.json.encode(as_json(*registered)).decode()
     assert stored.isprintable()
     assert from_json(json.loads(stored)) == registered
 
@@ -45,7 +46,7 @@ def test_keys_that_0_3_0_lacks_are_stored_where_it_ignores_them(check, older):
     instances = {"a": ServiceSettings(name="a", warning_weight=0)}
     checks = [("c", "a", ServiceCheck(**check))]
     registered = Definitions(instances).with_checks(checks, are_stored=True)
-    stored = json.loads(json.dumps(as_json(registered, StoredMaintenance())))
+    stored = json.loads(msgspec.json.encode(as_json(registered, StoredMaintenance())))
     assert stored["instances"]["a"].keys() == {"name", "meta"}
     assert stored["checks"]["c"]["check"] == older
     assert from_json(stored)[0] == registered
