@@ -200,7 +200,7 @@ class Driver:
         completion.
         """
 
-        def forget(_: Deferred[T]) -> None:
+        def forget(_: object) -> None:
             assert command is not None  # otherwise the Deferred has failed already
             del self._waiting[command]
             self._answered.pop(command, None)
@@ -329,6 +329,8 @@ class Driver:
                 try:
                     if type(effect) is SendPacket:  # by far the most frequent
                         self._send(effect.data, effect.to)
+                    elif type(effect) is Notify:  # one for each vote on a lease
+                        effect.listener()
                     else:
                         self._do(effect)
                 except Exception:

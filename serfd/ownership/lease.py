@@ -53,6 +53,7 @@ class Lease:
         `needs_unfit_tag` or `strangers` has.
         """
         self._agent, self._name = agent, name
+        self._now: Callable[[], float] = agent.reactor.seconds
         self._changed, self._moved = changed, moved
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
         self._number = agent.random.getrandbits(48)
@@ -313,10 +314,6 @@ class Lease:
         self.update_members(self._session.members._replace(is_closed=True))
 
     # Steps.
-
-    def _now(self) -> float:
-        now: float = self._agent.reactor.seconds()
-        return now
 
     def _voted(self, vote: Vote) -> None:
         now, due = self._now(), self._state.due

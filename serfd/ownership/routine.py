@@ -64,16 +64,15 @@ class Routine:
             return False
         if is_holding and vote.voter not in self._answering:
             return False
-        # A standby's `due` stays, so it must not be late: the request is shorter after a start.
-        if is_own and not is_holding and now + vote.local.remaining < known.own_until:
-            return False
         known.now = now
         if heard.vote.ballot.number < known.number:
             known.heard[vote.voter] = Heard(vote, known.sent_at)
         if is_own:
             known.note_own_vote(vote)
             state.older.note_vote(vote)
-        if is_holding:
+        if not is_holding:  # `due` must not be late: the holder's request is shorter after a start
+            state.due = min(state.due, known.own_until, known.overdue_at)
+        elif self.renews_at == math.inf:
             self._count_grants()
         return True
 
@@ -122,7 +121,7 @@ class Routine:
 
     def _count_grants(self) -> None:
         state, known = self._state, self._known
-        if self.renews_at == math.inf and self._answers() >= known.terms.quorum:
+        if self._answers() >= known.terms.quorum:
             state.grants.count(known.counted(known.votes.values()), known.terms.quorum)
             if state.grants.last.at >= known.sent_at:
                 state.due = known.sent_at + known.terms.term / RENEWALS

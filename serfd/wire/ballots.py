@@ -49,6 +49,9 @@ class Role(IntEnum):
     """A candidate that a quorum answers, and that asks the holder to hand the resource over."""
 
 
+_ROLES: Final = {role.value: role for role in Role}
+
+
 class Release(Enum):
     """Which release a voter runs, as far as its vote shows."""
 
@@ -247,7 +250,7 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     role, memory = None, wire.uptime  # 0.3.0 remembers nothing across a restart
     if wire.role is not None:
         # A role that a later release adds asks nothing of this node.
-        role = Role(wire.role) if wire.role <= Role.ASKING else Role.CANDIDATE
+        role = _ROLES.get(wire.role, Role.CANDIDATE)
         memory = wire.memory
     return Vote(
         voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,

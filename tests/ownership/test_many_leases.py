@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from serfd.hooks import Owners
 from serfd.ownership.lease import Lease
@@ -56,6 +57,18 @@ def test_renewals_that_change_nothing_take_no_full_step(serf_cluster, monkeypatc
     cluster.run(30)
     assert [plugin.leases["0"].holder for plugin in plugins] == ["n1"] * 3
     assert len(steps) < 20  # of 180
+
+
+def test_a_standby_whose_holder_seems_to_expire_sooner_only_moves_its_timer(
+    serf_cluster, monkeypatch
+):
+    """On a real clock it seems so whenever a vote is delivered faster than the one before."""
+    lease, steps = with_keys(serf_cluster(3), 1)[1].leases["0"], []
+    monkeypatch.setattr(Lease, "_step_once", lambda lease: steps.append(lease))
+    own = lease._known.own
+    lease._voted(replace(own, local=replace(own.local, remaining=0.5)))
+    assert steps == []
+    assert lease._timer.getTime() == pytest.approx(lease._now() + 0.5, abs=1e-3)
 
 
 def test_ballots_are_repeated_less_often_while_votes_are_late_but_not_while_they_are_lost(

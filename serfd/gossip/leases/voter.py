@@ -51,6 +51,9 @@ class _Request(NamedTuple):
     announced: int = 0
 
 
+_NO_REQUEST = _Request(0, -math.inf)
+
+
 class _Local(NamedTuple):
     """The last ballot of a lease on the voter's own node."""
 
@@ -257,7 +260,7 @@ class Voter:
             if requests[first].until > now:
                 raise TableFullError(f"its lease has {REQUESTS_MAX} requests already")
             del requests[first]
-        return requests.get((member, session), _Request(0, -math.inf))
+        return requests.get((member, session), _NO_REQUEST)
 
     def _renew(
         self, now: float, entry: _Entry, ballot: Ballot, last: _Renewal

@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from serfd.bounded import BoundedMap
 from serfd.effects import Address, Notify
@@ -42,7 +43,7 @@ _FIELD_OVERHEAD = 40
 Voted = Callable[[Vote], None]
 
 
-class _Question(NamedTuple):
+class _Question(Struct, frozen=True):
     ballot: Ballot
     voted: Voted
 
@@ -151,8 +152,9 @@ class Votes:
         except TableFullError as error:
             self._dropped.add("ballot", member.address, error)
             return None
-        if (voted := self._listeners.get(ballot.key)) is not None:
-            self._context.effects.extend(Notify(partial(voted, each)) for each in news)
+        if news and (voted := self._listeners.get(ballot.key)) is not None:
+            for each in news:
+                self._context.effects.append(Notify(partial(voted, each)))
         return vote
 
     def _votes_for_one_ack(self, member: Peer, ballots: Sequence[Ballot]) -> list[bytes]:
