@@ -85,21 +85,25 @@ class Check:
         if settings.expect:
             self._expected = matcher(settings.expect, whole=False)
 
-    async def run(self) -> Finding:
+    def run(self) -> Deferred[Finding]:
         """Run the check once; whatever goes wrong is a finding, after `timeout` at the latest."""
         unfinished: list[Response] = []
         running = Deferred.fromCoroutine(self._run(unfinished))
         if not running.called:
             _ = running.addTimeout(self._timeout, self._agent.reactor)
-        try:
-            finding = await running
-        except TimeoutError:
-            if not unfinished:
-                return Finding(Health.CRITICAL, f"no answer within {self._timeout:g} s")
-            finding = self._judge(unfinished[0])
-        except (OSError, ValueError, ConnectError, CannotListenError) as error:
-            return Finding(Health.CRITICAL, one_line(str(error)))
-        return Finding(finding.health, one_line(finding.note))
+        return running.addBoth(self._conclude, unfinished)
+
+    def _conclude(self, outcome: Finding | Failure, unfinished: list[Response]) -> Finding:
+        if not isinstance(outcome, Failure):
+            health, note = outcome
+        elif not outcome.check(TimeoutError):
+            _ = outcome.trap(OSError, ValueError, ConnectError, CannotListenError)
+            health, note = Health.CRITICAL, str(outcome.value)
+        elif unfinished:
+            health, note = self._judge(unfinished[0])
+        else:
+            health, note = Health.CRITICAL, f"no answer within {self._timeout:g} s"
+        return Finding(health, one_line(note))
 
     async def _run(self, unfinished: list[Response]) -> Finding:
         """Without `complete_body`, `unfinished` gets a response whose body outlasts the time."""

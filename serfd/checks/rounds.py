@@ -228,7 +228,7 @@ class Rounds:
         """Run a check. Not in the call of the timer, which would delay the end of the daemon."""
         del self._timers[name]
         started = self._agent.reactor.seconds()
-        running = self._running[name] = Deferred.fromCoroutine(check.run())
+        running = self._running[name] = check.run()
         _ = running.addBoth(self._ended, name, check, started)
 
     def _ended(self, finding: Finding | Failure, name: str, check: Check, started: float) -> None:

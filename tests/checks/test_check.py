@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, execute, succeed
+from twisted.internet.defer import execute, succeed
 from twisted.internet.process import reapAllProcesses
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 
@@ -60,7 +60,7 @@ def run(reactor, run_until):
         found.clear()
         agent = Machine(reactor)
         check = Check(agent, CheckSettings(**settings), timeout, {})
-        _ = Deferred.fromCoroutine(check.run()).addBoth(found.append)
+        _ = check.run().addBoth(found.append)
         run_until(is_over)
         reactor.iterate(0)  # closes the connection, for whose end the server waits
         return found[0]
@@ -153,7 +153,7 @@ def test_each_run_of_a_check_reads_its_own_answer():
     check = Check(Machine(reactor), CheckSettings(http="http://127.0.0.1/health"), 1, {})
     found: list[Finding] = []
     for answer in (OK, b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"):
-        _ = Deferred.fromCoroutine(check.run()).addBoth(found.append)
+        _ = check.run().addBoth(found.append)
         stream, transport = reactor.tcpClients.pop()[2].buildProtocol(None), StringTransport()
         transport.dataBuffer = b""
         stream.makeConnection(transport)
@@ -238,7 +238,7 @@ def test_without_complete_body_the_body_need_not_end_in_time(status, complete_bo
         follow_redirects=True,
         complete_body=complete_body,
     )
-    running = Deferred.fromCoroutine(Check(Machine(reactor), settings, 5.0, {}).run())
+    running = Check(Machine(reactor), settings, 5.0, {}).run()
     transport = StringTransport()
     transport.dataBuffer = b""
     stream = reactor.tcpClients[0][2].buildProtocol(None)
