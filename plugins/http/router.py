@@ -1,7 +1,6 @@
 """The table of paths, which answers requests and describes itself in `/openapi.json`."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from difflib import get_close_matches
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import unquote_to_bytes
 
@@ -141,6 +140,8 @@ def options_of(request: HttpRequest, known: Mapping[str, str]) -> Mapping[str, S
         if name not in known:
             if not name and not value:
                 continue
+            from difflib import get_close_matches  # only a mistake needs it
+
             near = get_close_matches(name, known, 1)
             there = (
                 f"did you mean {near[0]!r}?" if near else f"there are: {', '.join(known) or '-'}"

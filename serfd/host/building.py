@@ -219,7 +219,8 @@ def first_tags_of(plugin: LoadedPlugin) -> Mapping[str, str]:
 def in_call_order(plugins: Iterable[LoadedPlugin], hook: str) -> list[LoadedPlugin]:
     """Return the plugins that implement `hook`, in order; `tryfirst` and `trylast` change it."""
     by_name = {plugin.name: plugin for plugin in plugins if hook in plugin.hooks}
-    if len(by_name) < 2:
+    options = [plugin.hooks[hook].options for plugin in by_name.values()]
+    if not any(each["tryfirst"] or each["trylast"] for each in options):
         return list(by_name.values())
     manager = _manager()
     # pluggy calls the last one registered first.

@@ -6,6 +6,7 @@ import stat
 import sys
 import traceback
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
@@ -149,7 +150,7 @@ class Places:
         for folder in self._folders:
             if (path := _in_folder(folder, file)) is not None:
                 return _read(name, path, "plugin_dirs")
-        installed = [each for each in _entry_points() if each.name == file]
+        installed = [each for each in self._entry_points if each.name == file]
         if len(installed) > 1:
             both = " and ".join(sorted(InstalledPlugin(name, each).source for each in installed))
             raise ConfigError(f"plugin {file!r} is offered twice: by {both}")
@@ -163,6 +164,14 @@ class Places:
             f"{', '.join(where)}{self._hint(file)}"
         )
 
+    @cached_property
+    def _entry_points(self) -> "Sequence[EntryPoint]":
+        if not may_have_entry_points(ENTRY_POINTS):
+            return ()
+        from importlib.metadata import entry_points
+
+        return list(entry_points(group=ENTRY_POINTS))
+
     def _hint(self, name: str) -> str:
         """Return what may have been meant by the name of a plugin that does not exist."""
         if name in OWN_TABLES:
@@ -174,7 +183,7 @@ class Places:
         folders = (*self._folders, self._bundled)
         names = {path.stem for folder in folders for path in folder.glob("*.py")}
         names |= {path.parent.name for folder in folders for path in folder.glob(f"*/{_INIT}")}
-        names |= {entry_point.name for entry_point in _entry_points()}
+        names |= {entry_point.name for entry_point in self._entry_points}
         return sorted(name for name in names if not is_litter(name))
 
 
@@ -187,14 +196,6 @@ def _check_directory(path: str) -> None:
         raise ConfigError(f"{problem}: {why_unreadable(error)}") from None
     if not stat.S_ISDIR(mode):
         raise ConfigError(problem)
-
-
-def _entry_points() -> "Sequence[EntryPoint]":
-    if not may_have_entry_points(ENTRY_POINTS):
-        return ()
-    from importlib.metadata import entry_points
-
-    return list(entry_points(group=ENTRY_POINTS))
 
 
 def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:

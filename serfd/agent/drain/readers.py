@@ -4,10 +4,11 @@ docs/spec/draining.md has the protocol.
 """
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from typing import Any, NamedTuple, TypeAlias
+
+from msgspec import Struct
 
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.node_health import MAINTENANCE, TAG
@@ -34,8 +35,7 @@ class _Reader(NamedTuple):
     listener: Listener
 
 
-@dataclass
-class _Job:
+class _Job(Struct):
     """The work of one reader for one request."""
 
     number: int
@@ -44,14 +44,13 @@ class _Job:
     why: str = "applying the change"
 
 
-@dataclass(eq=False)
-class _Request:
+class _Request(Struct, eq=False):
     member: str
     apply: Apply
     tell: Callable[[Progress], None]
     asked_at: float = 0.0
     told: Progress | None = None
-    jobs: dict[_Reader, _Job] = field(default_factory=dict)
+    jobs: dict[_Reader, _Job] = {}
 
 
 class _Index:
