@@ -1,12 +1,13 @@
 """What services cost beside Consul: `python bench/beside_consul.py [PART ...] > table.md`.
 
-host: three agents, of which one has 100 containers, and then as many as it accepts.
+host: three agents, of which one has 100 containers, and another up to 256.
 checks: one agent runs 200 checks, each once a second.
-start: until HTTP answers, with the plugins dns, http, template and health.
 catalog: serfd alone, among members for which one port of this process stands in.
+start: until HTTP answers, with the plugins dns, http, template and health.
 
 It needs `consul` in PATH. Consul's values are those of one client agent, without its server. A
-floor is what Python needs without serfd. A stall is the CPU time of one turn of the reactor.
+stall is the CPU time of one turn of the reactor. Standard output gets only the table; standard
+error gets the floors, which are what Python needs without serfd.
 """
 
 import json
@@ -25,12 +26,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from statistics import median
 
-from cluster import BIN, row, say, until
+from cluster import BIN, Row, row, say, until
 from rivals import Rival, consul, cpu_of, isolate, serfd, three
 from services import UNPROBED
 from stand_ins import Crowd
 
 KINDS = ("consul", "serfd")
+CONTAINERS = 256
 CHECKS = 200
 CHECK_SECONDS = 8
 BARE_CHECKS = f"""
@@ -63,6 +65,10 @@ def cost(agent: Rival, work: Callable[[], object]) -> float:
     work()
     agent.rest()
     return 1e3 * (agent.cpu() - before)
+
+
+def say_floor(what: str, theirs: float, floor: float, unit: str) -> None:
+    say(f"  floor, {what}: {floor:.0f} {unit}, {floor / theirs:.2f} times Consul's")
 
 
 # A host of containers.
@@ -127,14 +133,14 @@ def _host(kind: str) -> tuple[float, ...]:
         sent = median(map(change, range(9000, 9005)))
         verdict = median(cost(own, lambda it=it: report(own, 0, it)) for it in ("fail", "pass") * 5)
         added = cost(own, lambda: add(range(100, 120))) / 20
-        fitting = next((n for n in range(256) if not register(reader, n, labels=11)), 256)
+        fitting = sum(register(reader, number, labels=11) for number in range(CONTAINERS))
     return fitting, sent / 1e3, added, verdict
 
 
 def host() -> None:
     fitting, sent, added, verdict = zip(*map(_host, KINDS), strict=True)
-    what = "containers with 11 Traefik labels that a host accepts, of 256"
-    row(what, *fitting, "", "≥ 256 containers")
+    what = f"containers with 11 Traefik labels that a host accepts, of {CONTAINERS}"
+    row(what, *fitting, "", f"≥ {CONTAINERS} containers")
     row("bytes sent when one of 100 containers changes", *sent, "kB", "≤ 2")
     row("CPU of a registration beside 100 others", *added, "ms", "≤ 1")
     row("CPU of a check's new verdict there", *verdict, "ms", "≤ 1")
@@ -205,11 +211,14 @@ def _checks(kind: str, server: Rival) -> list[float]:
 
 
 def checks() -> None:
+    cells = []
     with consul() as server:
-        for kind, what, goal in (("http", "an HTTP", "≤ 1"), ("tcp", "a TCP", "≤ 1.5")):
+        for kind, goal in (("http", "≤ 1"), ("tcp", "≤ 1.5")):
             theirs, ours, floor = _checks(kind, server)
-            row(f"CPU of {what} check", theirs, ours, "µs", goal)
-            row("its floor: a loop of the system calls", theirs, floor, "µs", "")
+            cells.append(str(Row(kind, theirs, ours, "µs", goal)).strip("| ").split(" | ")[1:])
+            say_floor(f"a loop of the system calls of one {kind} check", theirs, floor, "µs")
+    both = " | ".join(map(" / ".join, zip(*cells, strict=True)))
+    print(f"| CPU of an HTTP / a TCP check | {both} |", flush=True)
 
 
 # The start.
@@ -231,7 +240,7 @@ def start() -> None:
         runs = [once(server) for _ in range(5)]
     theirs, ours, floor = (1e3 * median(each) for each in zip(*runs, strict=True))
     row("CPU of a start with dns, http, template and health", theirs, ours, "ms", "≤ 4.5")
-    row("its floor: importing the libraries", theirs, floor, "ms", "")
+    say_floor("importing the libraries", theirs, floor, "ms")
 
 
 # A large catalog.
@@ -279,7 +288,7 @@ def _file_of_all() -> None:
     row(what, None, took, "ms", "≤ 200 ms")
 
 
-def _dashboard(agent: Rival, crowd: Crowd) -> None:
+def _dashboard(agent: Rival, crowd: Crowd) -> float:
     """Do what the page does: follow the events, and ask for the instances that have changed."""
     known = json.loads(agent.read("/v1/services?since="))
     assert len(known["instances"]) == 50_000
@@ -295,7 +304,7 @@ def _dashboard(agent: Rival, crowd: Crowd) -> None:
         threading.Thread(target=events.read, daemon=True).start()
         took = change_cost(agent, crowd, read_changes)
         stream.shutdown(socket.SHUT_RDWR)
-    row("CPU for a change with the dashboard open, among 50,000", None, took, "ms", "≤ 20 ms")
+    return took
 
 
 def _last_resort(agent: Rival) -> None:
@@ -317,12 +326,13 @@ def _last_resort(agent: Rival) -> None:
 def catalog() -> None:
     _file_of_all()
     with among(5000, 10, "stalls = {}\n" + files_of([0])) as (agent, crowd):
-        _dashboard(agent, crowd)
+        took = _dashboard(agent, crowd)  # first, because the other changes the settings
         _last_resort(agent)
+    row("CPU for a change with the dashboard open, among 50,000", None, took, "ms", "≤ 20 ms")
 
 
 if __name__ == "__main__":
-    parts = {each.__name__: each for each in (host, checks, start, catalog)}
+    parts = {each.__name__: each for each in (host, checks, catalog, start)}
     if not parts.keys() >= set(sys.argv[1:]):
         sys.exit(__doc__)
     if not shutil.which("consul") and sys.argv[1:] != ["catalog"]:
