@@ -129,7 +129,7 @@ def _host(kind: str) -> tuple[float, ...]:
             return bytes_sent(lambda: register(own, 50, port=port), except_port=own.http)
 
         cost(own, lambda: add(range(100)))
-        time.sleep(2)  # for the gossip about them
+        time.sleep(6)  # for the gossip about them, and for the doctor's test 5 s after the start
         sent = median(map(change, range(9000, 9005)))
         verdict = median(cost(own, lambda it=it: report(own, 0, it)) for it in ("fail", "pass") * 5)
         added = cost(own, lambda: add(range(100, 120))) / 20
