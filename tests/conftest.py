@@ -36,10 +36,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.fixture(autouse=True, scope="module")
 def _no_cluster_left_open():
     """An open SerfCluster keeps the plugins' log at DEBUG, which fails tests of other files."""
-    handlers = logging.getLogger("serfd.plugins").handlers
-    before = list(handlers)
+    logger = logging.getLogger("serfd.plugins")
+    before = list(logger.handlers)
     yield
-    assert [h for h in handlers if h not in before] == [], "a test has not closed its SerfCluster"
+    added = [handler for handler in logger.handlers if handler not in before]
+    assert added == [], "a test has not closed its SerfCluster"
 
 
 @pytest.fixture(scope="session")
