@@ -40,5 +40,5 @@ def test_the_first_example_of_a_page_loads(name):
 
 
 @_each
-def test_the_page_about_plugins_links_to_each_page(name):
-    assert f"](../plugins/{name}.md)" in (ROOT / "docs/guides/plugins.md").read_text()
+def test_the_index_links_to_each_page(name):
+    assert f"](plugins/{name}.md)" in (ROOT / "docs/README.md").read_text()
