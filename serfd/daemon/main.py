@@ -137,6 +137,8 @@ HELP = options.usage(
     notes="serfd --example-config prints all settings; many have no option. SIGHUP reads the files "
     "again.",
 )
+_REPEAT_AFTER = 0.01
+"""Seconds after which a signal is sent again whose exception Python has ignored."""
 
 
 def main(argv: Sequence[str] | None = None, *, title: str = "") -> int:
@@ -200,18 +202,41 @@ def _run(argv: Sequence[str], title: str) -> int:
         return service.run(rpc, ignored=given.arguments)
 
 
+class _Signalled(SystemExit):
+    """Ends the start because of a signal."""
+
+    def __init__(self, number: int, status: int) -> None:
+        super().__init__(status)
+        self.number = number
+
+
 def _end_on_signals() -> None:
     """Until the service handles signals: exit, and release what the start has acquired.
 
     Without a handler, SIGTERM would leave a unix socket behind, and process 1 would ignore it.
     """
+    from threading import Timer
+
     statuses = {
         signal.SIGTERM: EXIT_NOT_LEFT,
         signal.SIGINT: EXIT_NOT_LEFT,
         signal.SIGUSR2: EXIT_DONE,
     }
+    report = sys.unraisablehook
+
+    def end(number: int, frame: object) -> None:
+        raise _Signalled(number, statuses[signal.Signals(number)])
+
+    def repeat_if_lost(ignored: sys.UnraisableHookArgs) -> None:
+        # Python ignores what is raised within a finalizer, and each import runs one.
+        if isinstance(ignored.exc_value, _Signalled):
+            Timer(_REPEAT_AFTER, os.kill, (os.getpid(), ignored.exc_value.number)).start()
+        else:
+            report(ignored)
+
+    sys.unraisablehook = repeat_if_lost
     for number in statuses:
-        signal.signal(number, lambda number, frame: sys.exit(statuses[signal.Signals(number)]))
+        signal.signal(number, end)
 
 
 def _print(text: str) -> int:

@@ -20,16 +20,38 @@ pytestmark = pytest.mark.daemon
 HANDSHAKE = msgpack.packb({"Command": "handshake", "Seq": 0}) + msgpack.packb({"Version": 1})
 
 SLOW_TWISTED = """
-import sys
+import select, sys
 
 class Slow:
     def find_spec(self, name, path=None, target=None):
         if name == "twisted":
-            open({fifo!r}).read()
+            with open({fifo!r}) as fifo:
+                # A signal that arrives just before a system call is handled only after it.
+                while not select.select([fifo], [], [], 0.05)[0]:
+                    pass
+                fifo.read()
 
 sys.meta_path.insert(0, Slow())
 """
 """Python runs this code at its start; the import of Twisted waits until the FIFO is written to."""
+
+SIGNAL_IN_FINALIZER = """
+import signal, sys, time
+
+class Garbage:
+    def __del__(self):
+        signal.raise_signal(signal.SIGTERM)
+
+class Endless:
+    def find_spec(self, name, path=None, target=None):
+        if name == "twisted":
+            Garbage()
+            while True:
+                time.sleep(0.05)
+
+sys.meta_path.insert(0, Endless())
+"""
+"""The signal arrives where Python ignores exceptions, as it does at the end of each import."""
 
 
 def prepared(agents, name, *options, program=(SERFD,), **more):
@@ -89,6 +111,20 @@ def test_a_signal_during_the_start_ends_the_daemon_and_leaves_no_socket(tmp_path
             assert process.wait(60) == status
         assert process.stderr is not None
         assert process.stderr.read() == b""
+    assert not path.exists()
+
+
+def test_a_signal_during_the_start_is_not_lost_in_a_finalizer(tmp_path):
+    path = tmp_path / "rpc.sock"
+    (tmp_path / "sitecustomize.py").write_text(SIGNAL_IN_FINALIZER)
+    done = subprocess.run(
+        [SERFD, "-bind=127.0.0.1:0", f"-rpc-addr=unix:{path}"],
+        env={**os.environ, "PYTHONPATH": str(tmp_path)},
+        capture_output=True,
+        timeout=30,
+        check=False,
+    )
+    assert (done.returncode, done.stderr) == (1, b"")
     assert not path.exists()
 
 
