@@ -370,10 +370,11 @@ class Plugin:
         if name in self._once or self._selections[name](self._agent.me):
             self._begin(identity, name, self._settings.jobs[name].argv({}), ended)
 
-    def _missed(self, name: str, times: Sequence[float], why: str) -> None:
+    def _missed(self, name: str, times: Sequence[float], why: str, *, is_sure: bool = True) -> None:
         first, last = (f"{datetime.fromtimestamp(times[at], UTC):%FT%TZ}" for at in (0, -1))
         which = f"occurrence of {first}" if first == last else f"occurrences from {first} to {last}"
-        self._agent.logger.warning("Job %r has missed its %s: %s", name, which, why)
+        verb = "has" if is_sure else "may have"
+        self._agent.logger.warning("Job %r %s missed its %s: %s", name, verb, which, why)
         self._agent.metrics.count("missed", len(times))
 
     def _keep(self, file: StateFile) -> None:

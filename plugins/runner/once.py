@@ -7,7 +7,7 @@ dealt with as the lease's watermark. The next holder goes on from there.
 import math
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, Protocol
 
 import msgspec
 
@@ -43,6 +43,10 @@ class _Saved(Struct):
     since: Annotated[int, Meta(ge=0, lt=2**36)] = 0
 
 
+class _Missed(Protocol):
+    def __call__(self, times: list[float], why: str, *, is_sure: bool = True) -> None: ...
+
+
 class OnceJob:
     """The lease of a job with `once`, and its timer."""
 
@@ -55,7 +59,7 @@ class OnceJob:
         file: Path,
         now: Callable[[], float],
         begin: Callable[[float], None],
-        missed: Callable[[list[float], str], None],
+        missed: _Missed,
         pid_file: str = "",
     ) -> None:
         """`begin(time)` runs an occurrence; `missed(times, why)` reports those that do not run."""
@@ -80,6 +84,8 @@ class OnceJob:
         """Those of them that this node has not listed since."""
         self._served_at = now()
         """Until when some member could run the job."""
+        self._unsure_until = -math.inf
+        """Until when a living member may have run the job without this one hearing of it."""
         self._unleased_since = -math.inf
         """When the job was last left to a member of 0.2.0, on the reactor's clock."""
         self._cancel: Callable[[], None] = lambda: None
@@ -203,9 +209,18 @@ class OnceJob:
         if is_served or now < self._served_at:  # or the clock was set back
             self._served_at = now
             return
+        if is_voter and self._may_run_unheard():
+            self._unsure_until = now
         due, oldest = self._job.next_time(max(self._served_at, lease.mark)), self._oldest(now)
         if due < oldest:
             self._skip(due, oldest, self._agent.trust.reason or why)
+
+    def _may_run_unheard(self) -> bool:
+        """Whether a member that could hold is listed as alive, but does not answer this one."""
+        lease, view = self._lease, self._lease.view
+        living = [name for name in view.voters if name not in view.failed]
+        silent = set(view.order) - {self._agent.name, *lease.uptimes}
+        return len(living) >= lease.terms.quorum and any(it not in view.unfit for it in silent)
 
     def _review_fitness(self) -> None:
         """Without a quorum no lease expires, so a holder that gets no votes must step aside.
@@ -265,13 +280,18 @@ class OnceJob:
         self._report(first, until, why)
 
     def _report(self, first: float, until: float, why: str) -> None:
-        times = [first]
+        times, rest = [first], ""
         while (due := self._job.next_time(times[-1])) <= until:
             if len(times) == COUNTED_MAX:
-                why += "; later ones are missed too, and are not counted"
+                rest = "; later ones are missed too, and are not counted"
                 break
             times.append(due)
-        self._missed(times, why)
+        sure = [time for time in times if time > self._unsure_until]
+        if unsure := times[: len(times) - len(sure)]:
+            doubt = "a member that did not answer may have run it"
+            self._missed(unsure, doubt if sure else doubt + rest, is_sure=False)
+        if sure:
+            self._missed(sure, why + rest)
 
     def _raise_mark(self, mark: float, since: int = 0) -> None:
         lease = self._lease

@@ -634,7 +634,7 @@ def test_an_occurrence_waits_for_a_late_run_from_before_a_restart(serf_cluster):
         assert runs(cluster) == 0
     cluster.run(2)
     assert runs(cluster) == 1
-    assert "has missed" not in cluster.log
+    assert "missed its" not in cluster.log
 
 
 def test_an_occurrence_ends_an_overdue_run_from_before_a_restart(serf_cluster):

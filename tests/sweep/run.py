@@ -209,7 +209,7 @@ class Run:
             if identity in by_id:
                 runs[by_id[identity]].append((time, who))
         for line in (record.getMessage() for _, record in self.fleet.log):
-            if line.startswith("Job 'once' has missed"):
+            if line.startswith(("Job 'once' has missed", "Job 'once' may have missed")):
                 dates = map(datetime.fromisoformat, re.findall(r"[\d-]+T[\d:]+Z", line))
                 ends = [date.timestamp() - EPOCH for date in dates]
                 missed.update(turn for turn in times if ends[0] <= turn <= ends[-1])

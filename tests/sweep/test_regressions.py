@@ -1,5 +1,6 @@
 """Runs in which the sweep has found a fault. `make mutants` shows that they can still fail."""
 
+import re
 import subprocess
 import sys
 
@@ -25,4 +26,4 @@ def test_two_holders_of_a_job_cost_no_occurrence(name):
     sweep = [sys.executable, "-m", "tests.sweep", "--log", f"--plan={REGRESSIONS / name}.toml"]
     done = subprocess.run(sweep, capture_output=True, text=True, timeout=900, check=True)
     assert "Running job 'once'" in done.stdout
-    assert "Job 'once' has missed" not in done.stdout
+    assert not re.search("Job 'once' (has|may have) missed", done.stdout)
