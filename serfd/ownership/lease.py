@@ -50,7 +50,7 @@ class Lease:
         """Leases exclude each other if their plugin, `name` and `scope` are the same.
 
         `changed` is called when `is_held` has changed, and `moved` when `holder`, `chosen`,
-        `needs_unfit_tag` or `strangers` has.
+        `needs_unfit_tag`, `wants_unfit_tag` or `strangers` has.
         """
         self._agent, self._name = agent, name
         self._now: Callable[[], float] = agent.reactor.seconds
@@ -70,7 +70,7 @@ class Lease:
         self._departures = Departures(agent.member)
         self._errors: dict[object, str] = {}
         self._when_abandoned: list[Callable[[], None]] = []
-        self._reported_holder: tuple[str, str, bool, list[str]] = ("", "", False, [])
+        self._reported_holder: tuple[str, str, bool, bool, list[str]] = ("", "", False, False, [])
         self._has_members = self._is_stepping = self._must_step = False
         self._timer: IDelayedCall | None = None
         self._unsubscribe: Callable[[], None] | None = None
@@ -289,6 +289,11 @@ class Lease:
         """Whether this node is drained, and a candidate of an older release might elect it."""
         return self._session.overrides.needs_unfit_tag(self._session.members)
 
+    @property
+    def wants_unfit_tag(self) -> bool:
+        """Whether this node is drained, and a candidate may wait for it behind a broken link."""
+        return self._session.overrides.wants_unfit_tag(self._session.members)
+
     def update_members(self, view: View, *, excluded: str = "") -> None:
         """Take over what membership says. `excluded`: why this node is no candidate."""
         self._listing.excluded = excluded
@@ -415,7 +420,7 @@ class Lease:
             self.granted_until = max(self.granted_until, self._state.expiry)
         if (holder := self.holder) not in ("", self._known.name):
             self.last_holder = holder
-        reported = (holder, self.chosen, self.needs_unfit_tag, self.strangers)
+        reported = (holder, self.chosen, self.needs_unfit_tag, self.wants_unfit_tag, self.strangers)
         if reported != self._reported_holder:
             self._reported_holder = reported
             self._moved()

@@ -23,8 +23,8 @@ FIELDS = {
     "_collided_with",
     "NoQuorum": "_known _succession woke_at",
     "Schedule": "_known requested patience _surveyed_at _surveyed",
-    "Overrides": "_state drained_at has_leader _wanted_until _holds_by_choice _chosen "
-    "_chosen_until",
+    "Overrides": "_state drained_at _is_unheard has_leader _wanted_until _holds_by_choice "
+    "_chosen _chosen_until",
     "HolderState": "_timeout _backoff is_wanted is_held is_busy is_taking was_taken has_acted "
     "error is_abandoned _failures _stop_by",
 }
@@ -46,7 +46,7 @@ def of_node(node):
         node.stalled, node.down, node.session, min(node.answered, recently),
         min(node.out_for, recently), min(node.since_chosen, 2 * recently), min(node.since_start, 3),
         node.move_left, node.holds_by_move, node.stage, _left(0, node.duration), node.retry_left,
-        node.failed, node.unwell,
+        node.failed, node.unwell, node.unfit,
     )  # fmt: skip
     if node.lease is None:
         return hash((machine, _memory(node.memory)))
@@ -142,7 +142,7 @@ def _session(session, now):
     overrides, chosen = session.overrides, session.overrides.chosen(now)
     return (
         session._told, session.is_undecided and _left(now, session._decided_by),
-        overrides.is_drained and _age(now, overrides.drained_at),
+        overrides.is_drained and _age(now, overrides.drained_at), overrides._is_unheard,
         _left(now, overrides._wanted_until), overrides._holds_by_choice, chosen,
         chosen and _left(now, overrides._chosen_until),
     )  # fmt: skip

@@ -100,8 +100,8 @@ class Node:
 
     def __init__(self, code, name, order, quorum):
         self.code, self.name, self.order, self.quorum = code, name, order, quorum
-        self.failed = self.unwell = frozenset()
-        """The other members that membership lists as failed, and as being in maintenance."""
+        self.failed = self.unwell = self.unfit = frozenset()
+        """The other members that membership lists as failed, in maintenance, and unfit."""
         self.start_ticks, self.stop_fails = 0, False
         """How its programs behave."""
         self.ticks = 0
@@ -164,6 +164,10 @@ class Node:
         return self.name in self.order and not is_out
 
     @property
+    def has_unfit_tag(self):
+        return self.lease.overrides.wants_unfit_tag(self.lease.members)
+
+    @property
     def standing_requests(self):
         """The members and sessions whose requests its voter keeps."""
         return [who for who, it in self.voter._entries[KEY].requests.items() if it.until > self.now]
@@ -191,8 +195,8 @@ class Node:
         self._count_out(0)
         self._update_members()
 
-    def gossip(self, failed, unwell):
-        self.failed, self.unwell = failed, unwell
+    def gossip(self, failed, unwell, unfit):
+        self.failed, self.unwell, self.unfit = failed, unwell, unfit
         self._update_members()
 
     def drain(self):
@@ -312,9 +316,10 @@ class Node:
     def _update_members(self):
         is_out = self.is_unwell or self.is_ending
         out = self.failed | self.unwell | ({self.name} if is_out else set())
+        order = sorted(self.order, key=lambda name: name in self.unfit)
         view = self.code.View(
             voters=tuple(name for name in NAMES if name not in self.failed),
-            order=tuple(name for name in self.order if name not in out),
+            order=tuple(name for name in order if name not in out), unfit=self.unfit,
             settled=NAMES, failed=self.failed, is_closed=self.is_ending,
         )  # fmt: skip
         self.lease.set_members(self.now, view)

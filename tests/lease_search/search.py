@@ -134,6 +134,11 @@ def no_quorum_failing_stop(nodes):
     return no_quorum(nodes, stop_fails=True)
 
 
+def no_quorum_full_tags(nodes):
+    """n1 holds without a quorum, and no member has room for the tag `unfit-KEY`."""
+    return no_quorum(nodes, spreads_drains=False)
+
+
 def no_quorum_pair(nodes):
     """n1 holds without a quorum, and n2 is the only other member that is left."""
     world = no_quorum(nodes)
@@ -158,7 +163,7 @@ STARTS = {
     for start in (
         steady, failing_stop, broken_link, witness, moved, takeover, starting, returned,
         better_candidate, disagreement, cold_start, no_quorum, no_quorum_failing_stop,
-        no_quorum_pair, no_quorum_split, no_quorum_cold_start,
+        no_quorum_full_tags, no_quorum_pair, no_quorum_split, no_quorum_cold_start,
     )
 }  # fmt: skip
 

@@ -20,7 +20,9 @@ HARMLESS = ("overtake", "crash", "die", "restart", "maintenance", "drain", "move
 class WithoutQuorum(World):
     quorum = 0
 
-    def __init__(self, source, **options):
+    def __init__(self, source, *, spreads_drains=True, **options):
+        self.spreads_drains = spreads_drains
+        """Whether a drained member can set the tag `unfit-KEY`."""
         self.is_healthy = True
         self.has_stuck = False
         """Whether a stop has failed, for which the others wait."""
@@ -56,15 +58,17 @@ class WithoutQuorum(World):
         return not any(side.issuperset(link) for link in self.cuts)
 
     def _gossip(self, name, side, behind):
-        """Tell a node of returns and of maintenance at once, and of failures after `FAIL_AFTER`."""
+        """Tell a node of returns and of tags at once, and of failures after `FAIL_AFTER`."""
         if side is None:
             return 0
         node, gone = self.nodes[name], _ALL - side
         behind = 0 if gone <= node.failed else behind + 1
         failed = gone if behind == FAIL_AFTER else gone & node.failed
         unwell = (node.unwell & gone) | {it for it in side - {name} if self.nodes[it].is_unwell}
-        if (failed, unwell) != (node.failed, node.unwell):
-            self._give(name, ("gossip", failed, unwell))
+        tagging = side - {name} if self.spreads_drains else ()
+        unfit = (node.unfit & gone) | {it for it in tagging if self.nodes[it].has_unfit_tag}
+        if (failed, unwell, unfit) != (node.failed, node.unwell, node.unfit):
+            self._give(name, ("gossip", failed, unwell, unfit))
         return behind % FAIL_AFTER
 
     def _judge(self, name, deeds):

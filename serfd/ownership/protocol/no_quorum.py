@@ -77,12 +77,18 @@ class NoQuorum:
 
         Otherwise it must not ask. Say n2 cannot hear n1, which is drained. If n3 let go for n2,
         n2 would wait for n1, and n3 would either wait for n2, or start only to be asked again.
+        The tag `unfit-KEY` would end that, but n1 may have no room for it, or may run 0.4.0.
         """
         if self._has_majority():
             return True
+        return self._likely_holders() <= {holder, *self._answering()}
+
+    def may_be_awaited(self) -> bool:
+        """Whether a candidate that does not answer this member may be waiting for its vote."""
         known = self._known
-        answering = {name for name in known.votes if known.is_fresh(name)}
-        return self._likely_holders() <= {holder, *answering}
+        if self._has_majority() or known.now < known.since + known.terms.term / RENEWALS:
+            return False
+        return not self._answering().issuperset(known.view.order)
 
     def deference(self) -> float:
         """Return how much later this member bids, because a better one may be awaiting a vote.
@@ -128,6 +134,9 @@ class NoQuorum:
         if last_holder in view.order and not view.outranks(known.name, last_holder):
             likely.add(last_holder)
         return likely
+
+    def _answering(self) -> set[str]:
+        return {name for name in self._known.votes if self._known.is_fresh(name)}
 
     def _has_majority(self) -> bool:
         return 2 * self._known.terms.quorum > len(self._known.view.voters)

@@ -98,11 +98,13 @@ class OlderReleases:
         name = self._known.view.elected
         return name if self.release_of(name) in (Release.V0_2, Release.V0_3) else ""
 
-    def heed_unfit_tag(self, view: View) -> bool:
-        """Whether the tag `unfit-KEY` would make an older candidate take over from this member.
+    def need_unfit_tag(self, view: View) -> bool:
+        """Whether a candidate runs 0.3.0, and so takes over only for the tag `unfit-KEY`."""
+        return any(self.release_of(name) is Release.V0_3 for name in view.order)
 
-        Only 0.3.0 reads the tag. A candidate of 0.2.0 would go on electing this member, while this
-        member left the resource to it.
+    def ignore_unfit_tag(self, view: View) -> bool:
+        """Whether a candidate runs 0.2.0, so that this member must not set that tag.
+
+        The candidate would go on electing this member, while this member left the resource to it.
         """
-        releases = {self.release_of(name) for name in view.order}
-        return Release.V0_3 in releases and Release.V0_2 not in releases
+        return any(self.release_of(name) is Release.V0_2 for name in view.order)

@@ -19,6 +19,8 @@ class Overrides:
         self._state = state
         self.drained_at = math.inf
         """Since when this node is drained."""
+        self._is_unheard = False
+        """Whether a candidate may have missed in this drain that this node takes nothing."""
         self.has_leader = False
         """Whether the resource follows another one, to which moves and drains apply instead."""
         self._wanted_until = -math.inf
@@ -34,7 +36,16 @@ class Overrides:
 
     def needs_unfit_tag(self, view: View) -> bool:
         """Whether this node is drained, and must tell candidates of 0.3.0 not to elect it."""
-        return self.is_drained and self._state.older.heed_unfit_tag(view)
+        older = self._state.older
+        return self.is_drained and older.need_unfit_tag(view) and not older.ignore_unfit_tag(view)
+
+    def wants_unfit_tag(self, view: View) -> bool:
+        """Whether this node is drained, and should say so through membership as a precaution.
+
+        Its votes say so too, but they do not reach a candidate behind a broken link. Without a
+        majority, that one would wait for this node for ever.
+        """
+        return self.is_drained and self._is_unheard and not self._state.older.ignore_unfit_tag(view)
 
     def choose(self, until: float) -> None:
         """Make this node try to get the resource until then."""
@@ -45,7 +56,13 @@ class Overrides:
         return self._holds_by_choice or now < self._wanted_until
 
     def note_phase(self, now: float) -> None:
-        """End a choice with the holding that it led to; call it after each step of the state."""
+        """Update what depends on the phase; call it after each step of the state."""
+        # This lasts for the whole drain: a bid that the tag has allowed must not take it away.
+        if not self.is_drained or self.has_leader:
+            self._is_unheard = False
+        elif self._state.may_be_in_the_way:
+            self._is_unheard = True
+        # A choice ends with the holding that it led to.
         if self._state.phase is not Phase.HOLDING:
             self._holds_by_choice = False
         elif now < self._wanted_until:

@@ -160,6 +160,11 @@ class LeaseState:
         return self._is_candidate() and not gives_way
 
     @property
+    def may_be_in_the_way(self) -> bool:
+        """Whether the lease seems free, and a candidate may be waiting in vain for this member."""
+        return self.phase is Phase.LOOKING and self._no_quorum.may_be_awaited()
+
+    @property
     def expiry(self) -> float:
         """When a holder must let go unless more votes arrive."""
         return self.grants.last.until if self.known.terms.quorum else math.inf

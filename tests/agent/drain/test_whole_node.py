@@ -3,6 +3,7 @@
 import pytest
 
 from serfd.hooks import DrainIncomplete
+from serfd.ownership.elected_keys import TAGS_SPARED
 from tests.agent.drain.conftest import Operator, Site
 from tests.agent.resources.test_owner_commands import (
     FAILING,
@@ -12,6 +13,7 @@ from tests.agent.resources.test_owner_commands import (
     problems,
     starts,
 )
+from tests.plugins.resources import Programs, table
 
 __all__ = ["lamps"]
 pytestmark = pytest.mark.slow
@@ -116,6 +118,49 @@ def test_a_successor_whose_drain_times_out_has_changed_nothing(operated):
         site.drain("n2", "", timeout=0.05).result()
     site.cluster.run(2)
     assert (RUNNING, site.maintenance("n2")) == ({"n2"}, {})
+
+
+@pytest.mark.parametrize("is_mutual", [True, False])
+@pytest.mark.parametrize("leaving", ["is drained", "fails"])
+def test_without_a_quorum_nobody_waits_for_a_drained_member_behind_a_broken_link(
+    operated, is_mutual, leaving
+):
+    site = operated(3)
+    cluster, cut = site.cluster, site.cluster.simulation.cut
+    with cut(["n1"], ["n2"]), cut(["n2"] if is_mutual else [], ["n1"]):
+        site.drain("n1", "").result()
+        cluster.run(5)
+        site.drain("n3", "").result() if leaving == "is drained" else cluster.fail("n3")
+        cluster.run(10)
+        assert RUNNING - {"n3"} == {"n2"}
+        assert starts().count("n2") == 1
+    site.undrain("n1", "").result()
+    cluster.run(15)
+    assert ("n1" in RUNNING, "unfit-lamp" in site.agent("n1").tags) == (True, False)
+
+
+def test_a_drain_sets_no_tag_for_a_resource_whose_candidates_all_answer(operated):
+    site = operated(2)
+    site.drain("n1", "").result()
+    site.cluster.run(10)
+    assert "unfit-lamp" not in site.agent("n1").tags
+
+
+def test_a_drained_member_with_many_resources_keeps_room_in_its_tags(serf_cluster):
+    cluster = serf_cluster(3)
+    things = {f"thing-{number}": table("it", prefer=cluster.names) for number in range(30)}
+    Programs(cluster).load("owner", things)
+    cluster.load(Operator, on="n1")
+    cluster.run(11)
+    agent = cluster.plugin("operator", on="n1").agent
+    agent.resources.set_drained(is_drained=True)
+    cluster.run(3)
+    with cluster.simulation.cut(["n1"], ["n3"]):
+        cluster.fail("n2")
+        cluster.run(10)
+    assert 10 < sum(tag.startswith("unfit-") for tag in agent.tags) < 30
+    assert agent.tags_room() >= TAGS_SPARED
+    assert "cannot be set" not in cluster.log
 
 
 def test_a_drain_and_the_holder_warn_while_no_voter_can_be_spared(operated):
