@@ -60,7 +60,7 @@ class Plugin:
         """The table [plugins.owner]."""
 
         things: Mapping[str, ThingSettings]
-        """What belongs to one member, by name, each a table."""
+        """The resources, by name, each a table."""
 
         def __post_init__(self) -> None:
             """Check the names and the number of resources."""

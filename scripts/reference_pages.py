@@ -88,7 +88,8 @@ _SERFCTL = """\
 
 ## Description
 
-serfctl controls a running agent over RPC. `serfctl help COMMAND` prints the help of a command.
+serfctl controls a running daemon over RPC. `serfctl help COMMAND` prints the help of a command,
+which calls the daemon *the agent*, as Serf does.
 
 ## Commands
 
@@ -96,7 +97,7 @@ serfctl controls a running agent over RPC. `serfctl help COMMAND` prints the hel
 
 ## Options for the connection
 
-All commands that ask an agent have these options:
+All commands that ask a daemon have these options:
 
 %s
 

@@ -1,6 +1,7 @@
 """A command of Django that clears the cache of this host on `serfctl event clear-cache`."""
 
 import asyncio
+import os
 from typing import Any
 
 from django.core.cache import cache
@@ -14,7 +15,8 @@ class Command(BaseCommand):
         asyncio.run(self.follow())
 
     async def follow(self) -> None:
-        async with Cluster("web1", retry_join=["10.0.0.1"]) as cluster:
+        key, seeds = os.environ["CLUSTER_KEY"], ["10.0.0.1:7946"]
+        async with Cluster("web1", bind="0.0.0.0:7947", key=key, retry_join=seeds) as cluster:
             async for event in cluster.events():
                 if isinstance(event, UserEvent) and event.name == "clear-cache":
                     await cache.aclear()

@@ -1,5 +1,6 @@
 """A web application that lists the members. Starlette takes the same `lifespan`."""
 
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -10,7 +11,8 @@ from serfd.aio import Cluster
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, Cluster]]:
-    async with Cluster("app1", tags={"role": "app"}, retry_join=["10.0.0.1"]) as cluster:
+    key, seeds = os.environ["CLUSTER_KEY"], ["10.0.0.1:7946"]
+    async with Cluster("app1", bind="0.0.0.0:7947", key=key, retry_join=seeds) as cluster:
         yield {"cluster": cluster}
 
 

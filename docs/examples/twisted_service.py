@@ -1,5 +1,7 @@
 """A service of Twisted: `twistd --nodaemon --python twisted_service.py`."""
 
+import os
+
 from twisted.application.service import Application, Service
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
@@ -10,7 +12,8 @@ from serfd.tx import Cluster
 class Membership(Service):
     def startService(self) -> None:
         super().startService()
-        self.cluster = Cluster(reactor, "app1", retry_join=["10.0.0.1"])
+        key, seeds = os.environ["CLUSTER_KEY"], ["10.0.0.1:7946"]
+        self.cluster = Cluster(reactor, "app1", bind="0.0.0.0:7947", key=key, retry_join=seeds)
 
     def stopService(self) -> "Deferred[None]":
         super().stopService()

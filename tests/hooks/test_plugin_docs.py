@@ -230,13 +230,12 @@ def test_the_configuration_in_the_docs_loads(serf_cluster, tmp_path):
 
 
 def test_the_settings_in_the_docs_accept_and_reject_the_documented_values(plugins):
-    (text,) = re.findall(
-        r"^```python\n(class Settings.*?)^```$", section("Settings"), re.DOTALL | re.MULTILINE
-    )
+    text = found(r"^```python\n(.*?)^```$", section("Settings"), re.DOTALL | re.MULTILINE)
+    exec(text, {})  # it imports what it needs
+    imports, start, rest = text.partition("class Settings")
     plugins.write(
         "a",
-        "from typing import Annotated\nfrom serfd.hooks import matcher\n"
-        f"class Plugin:\n{textwrap.indent(text, '    ')}\n"
+        f"{imports}class Plugin:\n{textwrap.indent(start + rest, '    ')}\n"
         "    def __init__(self, agent, settings): ...\n",
     )
     (loaded,) = plugins.load(a={"interval": "1m", "retries": 10})
@@ -257,8 +256,8 @@ class FindsSilent:
 
     @hookimpl
     async def user_event(self):
-        text = found(r"^```python\n(heard = .*?)^```$", DOCS, re.DOTALL | re.MULTILINE)
-        names = {"agent": self.agent, "Status": Status}
+        text = found(r"^```python\n([^`]*^heard = .*?)^```$", DOCS, re.DOTALL | re.MULTILINE)
+        names = {"agent": self.agent}
         exec(f"async def ask():\n{textwrap.indent(text, '    ')}\n    return heard, silent", names)
         self.seen = await names["ask"]()
 

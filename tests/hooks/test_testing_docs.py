@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from serfd.testing import SerfCluster
+from tests.system.processes import SERFCTL
 
 ROOT = Path(__file__).parents[2]
 DOCS = (ROOT / "docs/guides/testing-plugins.md").read_text()
@@ -16,7 +17,7 @@ EXAMPLES = re.findall(r"^```python\n(.*?)^```$", DOCS, re.DOTALL | re.MULTILINE)
 
 @pytest.mark.slow
 def test_the_examples_pass(tmp_path):
-    (tmp_path / "notebook.py").write_text((ROOT / "tests/host/notebook.py").read_text())
+    subprocess.run([SERFCTL, "plugin", "new", "casualties"], cwd=tmp_path, check=True)
     for number, example in enumerate(EXAMPLES):
         (tmp_path / f"test_example_{number}.py").write_text(example)
     done = subprocess.run(
@@ -26,7 +27,7 @@ def test_the_examples_pass(tmp_path):
         text=True,
         check=False,
     )
-    count = sum(example.count("def test_") for example in EXAMPLES)
+    count = 3 + sum(example.count("def test_") for example in EXAMPLES)
     assert f"{count} passed" in done.stdout, done.stdout + done.stderr
 
 

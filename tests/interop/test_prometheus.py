@@ -4,6 +4,7 @@ import json
 import os
 import re
 import subprocess
+import tomllib
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -19,6 +20,8 @@ from tests.system.processes import LIMIT, LOCAL, Agents, free_port, run, until_i
 pytestmark = pytest.mark.interop("prometheus", "promtool")
 
 PAGE = (Path(__file__).parents[2] / "docs/plugins/metrics.md").read_text()
+SETTINGS = tomllib.loads("".join(re.findall(r"^```toml\n(.*?)^```$", PAGE, re.DOTALL | re.M)))
+TARGETS = SETTINGS["plugins"]["prometheus_sd"]
 STRANGE = 'a"b\\c{d}'
 
 
@@ -41,10 +44,10 @@ def get(url: str) -> tuple[int, str]:
 
 
 @contextmanager
-def prometheus(folder: Path, target: int) -> Iterator[str]:
-    """Run Prometheus with the page's configuration for this target; yields its address."""
+def prometheus(folder: Path) -> Iterator[str]:
+    """Run Prometheus with the page's configuration and the folder's targets; yields its address."""
     config = folder / "prometheus.yml"
-    scrape = block("prometheus.yml").replace("127.0.0.1:9546", f"127.0.0.1:{target}")
+    scrape = block("prometheus.yml").replace(TARGETS["target"], f"{folder}/targets.json")
     config.write_text(f"global:\n  scrape_interval: 500ms\n{scrape}")
     address = f"127.0.0.1:{free_port()}"
     argv = [
@@ -82,7 +85,8 @@ def test_prometheus_scrapes_a_cluster_in_which_a_member_fails(
     agents: Agents, tmp_path: Path
 ) -> None:
     port = free_port()
-    served = {"plugins": {"metrics": {"listen": f"127.0.0.1:{port}"}}}
+    targets = TARGETS | {"target": f"{tmp_path}/targets.json", "port": port}
+    served = {"plugins": {"metrics": {"listen": f"127.0.0.1:{port}"}, "prometheus_sd": targets}}
     first = agents.start("serfd", "first", LOCAL, config=served)
     other = agents.start("serfd", "other", LOCAL)
     other.join(first)
@@ -101,7 +105,7 @@ def test_prometheus_scrapes_a_cluster_in_which_a_member_fails(
     )
     assert (checked.returncode, checked.stdout + checked.stderr) == (0, "")
 
-    with prometheus(tmp_path, port) as address:
+    with prometheus(tmp_path) as address:
 
         def members() -> dict[str, float]:
             return query(address, "serfd_members")
@@ -110,7 +114,10 @@ def test_prometheus_scrapes_a_cluster_in_which_a_member_fails(
                  {"alive": 2.0, "leaving": 0, "left": 0, "failed": 0})  # fmt: skip
         assert query(address, "serfd_isolated") == {"": 0}
         assert query(address, "serfd_events_by_name_total") == {STRANGE: 1}
-        assert query(address, "serfd_plugin_state") == {"metrics, running": 1}
+        assert query(address, "serfd_plugin_state") == {
+            "metrics, running": 1,
+            "prometheus_sd, running": 1,
+        }
         received = query(address, "histogram_quantile(1, serfd_msgs_received_bytes_bucket)")
         assert received[""] > 0
         other.kill()
@@ -121,6 +128,17 @@ def test_prometheus_scrapes_a_cluster_in_which_a_member_fails(
         status, body = get(f"{base}/ready")
         assert status == 503
         assert "isolated" in json.loads(body)["reason"]
+
+
+def test_members_that_fail_or_are_in_maintenance_stay_targets(serf_cluster, tmp_path: Path) -> None:
+    file = tmp_path / "targets.json"
+    cluster = serf_cluster(4)
+    cluster.load("prometheus_sd", **TARGETS | {"target": file})
+    cluster.fail("n2")
+    cluster.update_tags("n3", health="maint")
+    port = SETTINGS["plugins"]["metrics"]["listen"].rpartition(":")[2]
+    ports = [group["targets"][0].rpartition(":")[2] for group in json.loads(file.read_text())]
+    assert ports == [port] * 4
 
 
 def test_a_port_in_use_is_logged_and_tried_again(agents: Agents, tmp_path: Path) -> None:

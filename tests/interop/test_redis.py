@@ -1,4 +1,4 @@
-"""docs/guides/redis.md: its files and its command, with Debian's Redis on three hosts."""
+"""docs/guides/redis.md: its files and its commands, with Debian's Redis on three hosts."""
 
 import os
 import socket
@@ -7,14 +7,15 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from serfd.ownership.rendezvous import hash_of, rank
 from tests.system.hosts import Host, Switch
-from tests.system.pages import blocks
-from tests.system.processes import SERFD, AgentProcess, until
+from tests.system.pages import COMMAND, blocks
+from tests.system.processes import SERFD, AgentProcess, until, until_is
 
 pytestmark = pytest.mark.interop("redis-server", "redis-cli", "nft")
 
@@ -143,6 +144,8 @@ def test_no_write_that_a_replica_has_is_lost(switch: Switch, servers: list[Serve
     db1, db2, db3 = servers
     first = primary_of(servers, 2)
     until("all are healthy", lambda: db1.shell("serfctl members").count("health=passing") == 3)
+    for command, output in COMMAND.findall(FILES["console"].replace("10.0.0.", "10.9.0.")):
+        until_is(command, partial(db1.shell, f"{command} || true"), output)
 
     # A switchover under load.
     target = db3 if first is db2 else db2

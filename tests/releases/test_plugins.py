@@ -13,6 +13,7 @@ import pytest
 from twisted.internet.defer import succeed
 
 from serfd.config.load import load
+from serfd.ctl import skeleton
 from serfd.hooks import (
     Agent,
     FileSettings,
@@ -60,6 +61,7 @@ def commands(monkeypatch):
 @pytest.mark.slow
 def test_the_tests_of_the_manual_pass(examples, example, tmp_path):
     example("notebook", "Write down")
+    (tmp_path / "casualties.py").write_text(skeleton.files("casualties")["casualties.py"])
     code = "\n".join(each["code"] for each in examples["tests"])
     (tmp_path / "test_manual.py").write_text(code)
     done = subprocess.run(

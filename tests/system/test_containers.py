@@ -66,10 +66,12 @@ def test_traefik_routes_by_labels_and_drops_the_containers_of_a_killed_host(
     shop = Shop(cleanup, switch, tmp_path, more='[gossip]\nprobe_interval = "1h"\n')
     shop.wait_until_ready()
 
-    (shop.app1.folder / "dnsmasq.conf").write_text(documented("dnsmasq", "server="))
     options = "--conf-file=dnsmasq.conf --no-daemon --no-resolv --no-hosts"
-    shop.app1.type(f"{require('dnsmasq')} {options} &")
-    shop.app1.see(documented("console", "wget"))
+    for app, address in ((shop.app1, "10.9.0.2"), (shop.app2, "10.9.0.3")):
+        config = documented("dnsmasq", "server=").replace("10.9.0.2", address)
+        (app.folder / "dnsmasq.conf").write_text(config)
+        app.type(f"{require('dnsmasq')} {options} &")
+        app.see(documented("console", "wget"))
 
     shop.wait_until_ready()
     shop.kill_app2()

@@ -32,22 +32,21 @@ DOCS = Path(__file__).parents[2] / "docs"
 BLOCKS = re.findall(
     r"^```python\n(.*?)^```$", (DOCS / "guides/embedding.md").read_text(), re.M | re.S
 )
+KEY = "AAECAwQFBgcICQoLDA0ODw=="
 
 
 @pytest.fixture
-def daemon(agents: Agents) -> AgentProcess:
-    return agents.start("serfd", "d1", LOCAL)
+def daemon(agents: Agents, monkeypatch: pytest.MonkeyPatch) -> AgentProcess:
+    monkeypatch.setenv("CLUSTER_KEY", KEY)
+    return agents.start("serfd", "d1", LOCAL, f"-encrypt={KEY}")
 
 
 def write(block: str, file: Path, daemon: AgentProcess) -> None:
-    """Write an example that joins the daemon instead of 10.0.0.1."""
-    found = block.count('"10.0.0.1"')
-    assert found == 1
-    code = block.replace('"10.0.0.1"', f'"{daemon.bind}"')
-    code = code.replace('bind="0.0.0.0:7946", ', "")
-    code, found = re.subn(r'Cluster\((.*?)"(app1|web1)"', r'\g<0>, bind="127.0.0.1:0"', code)
-    assert found == 1
-    file.write_text(code)
+    """Write an example that listens on a free port, and joins the daemon instead of 10.0.0.1."""
+    for there, here in {"10.0.0.1:7946": daemon.bind, "0.0.0.0:7947": "127.0.0.1:0"}.items():
+        assert block.count(there) == 1
+        block = block.replace(there, here)
+    file.write_text(block)
 
 
 @contextmanager

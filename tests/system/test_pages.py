@@ -22,6 +22,7 @@ ELSEWHERE = {
     "guides/containers.md": "system/test_containers.py; its permissions: systemd/test_plugins.py",
     "guides/redis.md": "interop/test_redis.py",
     "operate/resources.md": "system/test_owner_command.py, with other names",
+    "upgrading.md": "systemd/test_guides.py; not the commands for the Debian package",
     "reference/rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",
     "reference/serfctl.md": "nothing: generated from the help, whose examples need a cluster",
     "reference/serfd.md": "nothing: likewise",
@@ -92,14 +93,12 @@ def test_moving_from_consul(reader: Reader) -> None:
 
 
 def test_services(reader: Reader) -> None:
-    reader.type("python3 -m http.server 8080")  # its check passes when the file `health` exists
+    reader.type("python3 -m http.server 8080")
     reader.start("web1", "10.0.0.7", first("concepts/services.md"))
-    reader.follow(
-        "concepts/services.md", skipped={}, here={"systemctl restart web": "touch health"}
-    )
+    reader.follow("concepts/services.md", skipped={})
 
 
-def test_removing_hosts(reader: Reader) -> None:
+def test_taking_out_and_removing_hosts(reader: Reader) -> None:
     for number in (1, 2, 3):
         reader.start(f"web{number}", f"10.0.0.{number + 6}", 'profile = "local"\n')
     reader.type("kill -9 $(cat web3.pid)")
@@ -109,7 +108,7 @@ def test_removing_hosts(reader: Reader) -> None:
         "operate/hosts.md",
         here={"serfctl maint": f"{on_web2} maint", "serfctl leave": f"{on_web2} leave"}
         | {"systemctl": ":"},
-        skipped={"serfctl init": "test_production runs the same commands"},
+        skipped={},
     )
     reader.see("$ serfctl members | awk '{print $1, $3}' | sort\nweb1 alive\nweb2 left\n")
 
@@ -171,7 +170,6 @@ def test_runner(reader: Reader) -> None:
     deploy.write_text('#!/bin/sh\necho "installing $1"\necho done\n')
     deploy.chmod(0o755)
     config = first("plugins/runner.md").replace("/usr/local/bin/deploy", str(deploy))
-    (reader.folder / ".serfd-secret").write_text("correct horse battery staple\n")
     (reader.folder / "secret").write_text("correct horse battery staple\n")
     (reader.folder / "request.py").write_text(first("plugins/runner.md", "python"))
     reader.start("web1", "10.0.0.7", f"{config}[plugins.http]{TOKENS}")
@@ -188,8 +186,6 @@ def test_from_an_alert_to_the_repair(reader: Reader) -> None:
         check = f"test ! -e {broken} || (echo 503 no free database connection; exit 2)"
         config = first("operate/alerts.md").replace("/usr/local/bin/check-shop", check)
         config = config.replace('"systemctl", "restart", "shop"', f'"rm", "-f", "{broken}"')
-        # interop/test_alertmanager.py has the alert itself.
-        config = re.sub(r"\[plugins.alerts\].*?\n\n", "", config, flags=re.DOTALL)
         reader.start(f"web{number}", f"10.0.0.{number + 6}", config)
     reader.follow("operate/alerts.md", skipped={})
 

@@ -15,9 +15,10 @@ MORE = """
 # What the guide to plugins takes from PyPI, which the machines cannot reach.
 /opt/serfd/bin/pip download --quiet --dest /srv/wheels hatchling pytest
 
-# A later version, to which a test upgrades.
+# A later version, to which a test upgrades, and this one, to which it goes back.
 mkdir /srv/next
 cp -r pyproject.toml README.md LICENSE conf packaging plugins serfd /srv/next
+cp -r /srv/next /srv/this
 cd /srv/next
 sed -i 's/^__version__ = .*/__version__ = "999.0"/' serfd/__init__.py
 /opt/serfd/bin/pip wheel --quiet --no-deps --wheel-dir /srv .

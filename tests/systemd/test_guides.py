@@ -3,14 +3,19 @@
 import re
 from collections.abc import Iterator
 from functools import partial
+from itertools import dropwhile
 
 import pytest
 
+from serfd import __version__
 from tests.system.pages import ADDED, COMMAND, SAVED, blocks, comparable
 from tests.system.processes import until_is
 from tests.systemd.machines import PROGRAMS, Machine
+from tests.systemd.test_plugins import documented
 
-pytestmark = pytest.mark.interop(*PROGRAMS, "curl", "dig", "haproxy", "prometheus-alertmanager")
+pytestmark = pytest.mark.interop(
+    *PROGRAMS, "curl", "dig", "haproxy", "nginx", "prometheus-alertmanager"
+)
 
 Hosts = dict[str, Machine]
 
@@ -26,7 +31,7 @@ UNITS = {
 }
 """The reader's own programs."""
 PREPARE = """
-tar -cf /srv/before.tar -C /etc serfd haproxy resolv.conf
+tar -cf /srv/before.tar -C /etc serfd haproxy nginx resolv.conf
 rm -r /etc/serfd/*
 mkdir -p /srv/web
 touch /srv/web/health
@@ -35,10 +40,10 @@ systemctl daemon-reload
 """
 RESTORE = """
 systemctl stop serfd
-systemctl disable --now haproxy serfd-drain
+systemctl disable --now haproxy nginx serfd-drain
 systemctl stop web worker prometheus-alertmanager
 cd /etc/systemd/system
-rm -rf /etc/serfd web.service worker.service report.service deploy@.service
+rm -rf /etc/serfd web.service worker.service report.service deploy@.service nginx-check.service
 tar -xf /srv/before.tar -C /etc
 serfctl permissions -install
 """
@@ -60,14 +65,17 @@ def hosts(one: Machine, two: Machine, three: Machine) -> Iterator[Hosts]:
         machine.run(RESTORE)
 
 
-def follow(page: str, hosts: Hosts) -> None:
-    """Do each step of a guide, on the hosts that its text has named last."""
+def follow(page: str, hosts: Hosts, *, start: str = "") -> None:
+    """Do each step of a guide, on the hosts that its text has named last.
+
+    The steps before the text `start` are left out. Each page gets a secret of its own.
+    """
     names: list[str] = []
-    for block in blocks(page):
+    for block in dropwhile(lambda it: start not in it.before, blocks(page)):
         for where in WHERE.findall(block.before):
             names = re.findall(r"host\d", where) or list(hosts)
         assert names, f"{page} does not say where to begin"
-        text = block.text.replace("10.0.0.", "10.9.0.")
+        text = block.text.replace("10.0.0.", "10.9.0.").replace("PUT-YOUR-OWN", page)
         for host in (hosts[name] for name in names):
             if block.language == "sh":
                 host.run(OFFLINE + text)
@@ -90,9 +98,35 @@ def lines(output: str) -> list[str]:
     return comparable(WAITING.sub("", DATE.sub("…", output)))
 
 
-def test_balancing_a_service_and_deploying_it(hosts: Hosts) -> None:
+def test_balancing_a_service_deploying_it_and_running_other_jobs(hosts: Hosts) -> None:
     follow("guides/load-balancer.md", hosts)
     follow("guides/deploys.md", hosts)
+    follow("guides/jobs.md", hosts)
+    ((deploy, _),) = COMMAND.findall(documented("guides/deploys.md", "console", "serfctl run"))
+    assert "finished the job: 2" in hosts["host1"].run(deploy)
+
+
+def test_balancing_with_nginx(hosts: Hosts) -> None:
+    web = documented("guides/load-balancer.md", "toml", "[services.web]")
+    for name in ("host2", "host3"):
+        hosts[name].write("/etc/serfd/web.toml", web)
+        hosts[name].run("systemctl reload serfd")
+    follow("plugins/template.md", hosts, start="## nginx")
+    balancer = hosts["host1"]
+    balancer.until("curl --silent --fail http://10.9.0.1/health")
+    balancer.run("echo 'nonsense;' >> /etc/serfd/nginx.conf.j2")
+    balancer.until("journalctl -u nginx-check | grep 'unknown directive'")
+    balancer.until("serfctl status | grep nginx-check")
+    balancer.fails("grep nonsense /etc/nginx/nginx.conf")
+
+
+def test_upgrading_with_pip_and_going_back(hosts: Hosts) -> None:
+    host = hosts["host3"]
+    for source, version in (("next", "999.0"), ("this", __version__)):
+        host.run(f"{OFFLINE}cd /srv/{source}\n" + documented("upgrading.md", "sh", "pip"))
+        assert f"serfd {version} running!" in host.log()
+        host.until("serfctl status -all | grep '3 of 3 members answered'")
+        host.run(documented("upgrading.md", "sh", "status"))
 
 
 def test_finding_services_by_dns(hosts: Hosts) -> None:
@@ -102,10 +136,6 @@ def test_finding_services_by_dns(hosts: Hosts) -> None:
 def test_failing_over(hosts: Hosts) -> None:
     follow("guides/failover.md", hosts)
     hosts["host2"].until("! systemctl is-active worker")
-
-
-def test_running_jobs(hosts: Hosts) -> None:
-    follow("guides/jobs.md", hosts)
 
 
 def test_getting_alerts(hosts: Hosts) -> None:

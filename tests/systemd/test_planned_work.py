@@ -25,6 +25,8 @@ retry_interval = "1s"
 port = 8080
 check = { http = "http://127.0.0.1:8080/health", interval = "1s" }
 """
+SECRET = "correct horse battery staple"
+RUNNER = f'[plugins.runner]\nsecret = "{SECRET}"\n'
 BOTH_LISTED = "[ $(grep -c :8080 /etc/haproxy/haproxy.cfg) = 2 ]"
 
 
@@ -43,7 +45,7 @@ def site(one: Machine, two: Machine, three: Machine) -> Iterator[None]:
     job = documented("guides/deploys.md", "toml", "drain =").replace('"5s"', '"0s"')
     for machine in (two, three):
         add_units(machine, UNITS)
-        machine.configure(f'{WEB}{job}drain_delay = "500ms"')
+        machine.configure(f'{WEB}{RUNNER}{job}drain_delay = "500ms"')
         machine.run("systemctl enable --now web; systemctl start serfd")
         machine.run(documented("guides/deploys.md", "sh", "serfd-drain"))
     one.until(BOTH_LISTED)
@@ -60,7 +62,7 @@ def test_a_deploy_and_a_reboot_of_a_backend_fail_no_request(one: Machine, two: M
     one.run(f"systemd-run --unit load {output} {LOAD} send 127.0.0.1 80 {RATE}")
     one.until("[ -s /srv/requests ]")
 
-    secret = "SERFD_RUNNER_SECRET='correct horse battery staple'"
+    secret = f"SERFD_RUNNER_SECRET='{SECRET}'"
     assert "finished the job: 2" in one.run(f"{secret} serfctl run deploy version=1.2")
     two.run(
         documented("guides/deploys.md", "sh", "-reason").replace("-enable", "-enable -delay 500ms")
