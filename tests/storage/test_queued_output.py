@@ -60,6 +60,8 @@ for number in range(20_000):
 
 def test_a_forked_child_writes_without_the_thread():
     code = """
+import warnings
+warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 warns of a fork beside threads
 print("parent")
 if os.fork():
     os.wait()
