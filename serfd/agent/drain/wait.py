@@ -14,6 +14,7 @@ from serfd.agent.drain.context import DrainContext
 from serfd.agent.drain.rounds import BURST_MAX, RENEWAL, SILENT, PeerRound, ReaderRound
 from serfd.agent.drain.target import DrainTarget
 from serfd.agent.drain.values import DrainState, ShowProgress, Stage
+from serfd.agent.services.node_health import MAINTENANCE, TAG
 from serfd.agent.services.withdrawals import WHOLE_NODE
 from serfd.checks.verdict import one_line
 from serfd.errors import DrainIncomplete, LastInstance
@@ -97,7 +98,8 @@ class DrainWait:
         if self._kept and not force:
             raise DrainIncomplete("; ".join(self._kept) + target.consequence())
         if is_node:
-            self._warnings = await self._context.parts.resources.needed_votes()
+            out = {it.name for it in self._node.members() if it.tags.get(TAG) == MAINTENANCE}
+            self._warnings = await self._context.parts.resources.needed_votes(in_maintenance=out)
             for warning in self._warnings:
                 _log.warning("%s", one_line(warning))
         return await self._finish(storing, is_withdrawn=True)

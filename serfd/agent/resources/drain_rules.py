@@ -47,13 +47,20 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     ]
 
 
-def needed_vote(me: str, reports: Reports, answering: Collection[str]) -> str:
-    """Return a warning if a resource has no quorum without this node and other drained ones."""
-    own = reports[me]
+def needed_vote(
+    me: str, reports: Reports, *, answering: Collection[str], in_maintenance: Collection[str]
+) -> str:
+    """Return a warning if a resource has no quorum without this node and other drained ones.
+
+    A witness without the resource's table has no report. It goes by that of another voter, and
+    the others take its maintenance for a drain.
+    """
+    own = reports.get(me) or max(reports.values(), key=lambda it: me in it.voters)
     drained = {name for name, report in reports.items() if report.drain}
+    drained.update(name for name in in_maintenance if name not in reports)
     others = [name for name in own.voters if name != me and name in answering]
     staying = [name for name in others if name not in drained]
-    if own.quorum < 2 or me not in own.voters or len(staying) >= own.quorum:
+    if own.leader or own.quorum < 2 or me not in own.voters or len(staying) >= own.quorum:
         return ""
     also = "".join(f" and {name}" for name in others if name in drained)
     return (

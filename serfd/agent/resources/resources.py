@@ -5,7 +5,7 @@ process, so the daemon never asks a lease and waits.
 """
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
@@ -33,6 +33,7 @@ from serfd.bounded import BoundedMap
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.errors import CommandError
 from serfd.events import Member, Status
+from serfd.gossip.leases.votes import Votes
 from serfd.net.wakeup import Wakeup
 from serfd.text import nearest
 
@@ -59,6 +60,8 @@ class Order(NamedTuple):
 
 
 class _Agent(Asker, Protocol):
+    @property
+    def votes(self) -> Votes: ...
     def members(self) -> Sequence[Member]: ...
     def member(self, name: str) -> Member | None: ...
     def wall_clock(self) -> float: ...
@@ -127,13 +130,21 @@ class Resources:
 
     async def drain_obstacles(self) -> list[Obstacle]:
         """Return the members that a drain of this node must wait for, because they count on it."""
-        found, answering = await self._look_at_own()
-        return [it for reports in found for it in obstacles(self._agent.name, reports, answering)]
+        me = self._agent.name
+        found, answering = await self._look_at_all(self._own_voters())
+        own = [it for it in found if me in it and not it[me].leader]
+        return [it for reports in own for it in obstacles(me, reports, answering)]
 
-    async def needed_votes(self) -> list[str]:
+    async def needed_votes(self, in_maintenance: Collection[str]) -> list[str]:
         """Return a warning for each resource that loses its quorum if this daemon stops."""
-        found, answering = await self._look_at_own()
-        return list(filter(None, (needed_vote(self._agent.name, it, answering) for it in found)))
+        agent = self._agent
+        # A witness may have no lease, and then knows the candidates only by their ballots.
+        found, answering = await self._look_at_all(self._own_voters() | agent.votes.voter.askers)
+        warnings = (
+            needed_vote(agent.name, it, answering=answering, in_maintenance=in_maintenance)
+            for it in found
+        )
+        return list(filter(None, warnings))
 
     def kept_in_maintenance(self) -> list[str]:
         """Return a sentence for each resource that maintenance without a drain leaves here."""
@@ -292,14 +303,16 @@ class Resources:
 
     # Draining.
 
-    async def _look_at_own(self) -> tuple[list[Reports], set[str]]:
-        """Ask the voters of this node's leases; return their reports, and who has answered."""
-        me = self._agent.name
-        if not (voters := {name for it in self._reports.values() for name in it.voters}):
+    def _own_voters(self) -> set[str]:
+        return {name for it in self._reports.values() for name in it.voters}
+
+    async def _look_at_all(self, members: set[str]) -> tuple[list[Reports], set[str]]:
+        """Ask members and this node; return their reports, and the living that were not silent."""
+        if not members:
             return [], set()
-        found = await self._questions.survey(sorted({me, *voters} & {*self._living()}), Ask())
-        own = [it for it in by_resource(found.reports) if me in it and not it[me].leader]
-        return own, {*found.reports, *found.older}
+        living = set(self._living())
+        found = await self._questions.survey(sorted({self._agent.name, *members} & living), Ask())
+        return by_resource(found.reports), living.difference(found.silent)
 
     async def _handed_over(self, timeout: float) -> list[str]:
         deadline = self._agent.reactor.seconds() + timeout

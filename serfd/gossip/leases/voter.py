@@ -201,6 +201,11 @@ class Voter:
         return replace(ballot, ended=tuple(each for each in ballot.ended if each[:2] not in alive))
 
     @property
+    def askers(self) -> set[str]:
+        """The members whose ballots this voter remembers, on any lease."""
+        return {member for entry in self._entries.values() for member, _ in entry.requests}
+
+    @property
     def given_back_at(self) -> float:
         """When this node last gave back a lease that nobody has taken since."""
         return max((entry.given_back_at for entry in self._entries.values()), default=-math.inf)

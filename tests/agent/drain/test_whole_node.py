@@ -163,6 +163,30 @@ def test_a_drained_member_with_many_resources_keeps_room_in_its_tags(serf_cluste
     assert "cannot be set" not in cluster.log
 
 
+@pytest.mark.parametrize(("first", "second"), [("n2", "n3"), ("n3", "n2")])
+def test_drains_count_a_witness_that_has_no_table(operated, first, second):
+    site = operated(2, witnesses=["n3"], **MAJORITY)
+    assert site.drain(first, "").result().warnings == ()
+    site.cluster.run(2)
+    assert site.drain(second, "").result().warnings == (
+        f"lamp lamp has no holder while serfd is stopped on {second} and {first}: its quorum is "
+        "2, and the voters that remain are: n1",
+    )
+
+
+def test_the_drain_of_a_witness_warns_if_a_candidate_is_down(operated):
+    site = operated(2, witnesses=["n3"], **MAJORITY)
+    site.cluster.fail("n2")
+    (warning,) = site.drain("n3", "").result().warnings
+    assert warning.startswith("lamp lamp has no holder while serfd is stopped on n3: its quorum")
+
+
+def test_the_drain_of_a_member_that_does_not_vote_warns_of_nothing(operated):
+    site = operated(3, **MAJORITY)
+    site.cluster.fail("n2")
+    assert site.drain("n4", "").result().warnings == ()
+
+
 def test_a_drain_and_the_holder_warn_while_no_voter_can_be_spared(operated):
     site = operated(3, **MAJORITY)
     assert site.drain("n3", "").result().warnings == ()
