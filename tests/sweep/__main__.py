@@ -163,4 +163,6 @@ def _by_kind(run, options):
 if __name__ == "__main__":
     if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a plugin's sets is part of a run
         os.execve(sys.executable, sys.orig_argv, {**os.environ, "PYTHONHASHSEED": "0"})
-    sys.exit(main())
+    status = main()
+    logging.disable()  # the coroutines of killed daemons log errors while Python ends
+    sys.exit(status)

@@ -321,6 +321,10 @@ class Fleet(Cluster):
         if self.machines[key].takes_orders:
             self.stop_daemon(key, leaves=False, back_after=seconds)
 
+    def restart_holder(self, seconds):
+        for key in self.holders():
+            self.restart_daemon(key, seconds)
+
     def reload(self, key, changed):
         if (machine := self.machines[key]).takes_orders:
             self.record.note(key, "reloads", changed)

@@ -51,6 +51,11 @@ class Mishap:
         return self.kind == MAINTENANCE and (plan.minds_health or self.about == DRAINED)
 
     @property
+    def may_delay_handover(self):
+        """A `gained` that fails has begun in time all the same."""
+        return self.kind not in (DISK, CLOCK) and self.about != ("gained", "fails")
+
+    @property
     def _targets(self):
         return self.about if self.kind == LINK else ()
 

@@ -12,64 +12,84 @@ GAP_MAX = 3.0
 _RESOURCE_OF = {"gained": "db", "lost": "db", "up": "ip", "down": "ip"}
 
 
-def complaints(fleet, truth):
+def complaints(fleet, truth, shares):
     for move in fleet.moved:
+        shares.judges("moves that report success: the target holds", condition=True)
         if not any(one.who == move.who and _overlap(one, move) for one in fleet.holdings):
             yield Complaint(move.until, f"false success: {move.who} does not hold after a move")
     for drain in (one for one in fleet.mishaps.all if one.about == DRAINED):
-        yield from _drain(drain, fleet, truth)
+        yield from _drain(drain, fleet, truth, shares)
     for rush in fleet.mishaps.rushes:
-        yield from _rush(rush, fleet, truth)
+        yield from _rush(rush, fleet, truth, shares)
     for follower in fleet.followings:
-        yield from _order(follower, fleet, truth)
-    yield from _one_program_at_a_time(fleet)
+        yield from _order(follower, fleet, truth, shares)
+    yield from _one_program_at_a_time(fleet, shares)
 
 
-def _drain(drain, fleet, truth):
+def _drain(drain, fleet, truth, shares):
     """A drained machine starts nothing, for as long as its daemon has kept running."""
+    end = min(drain.until, fleet.now)
+    since, until = drain.since + REACTION, _first(truth, drain.who, drain.since, end, {Kind.CRASH})
+    _count(
+        shares, "seconds of a drain: the machine starts nothing", until - since, end - drain.since
+    )
     for held in fleet.holdings:
-        is_during = held.who == drain.who and drain.since + REACTION < held.since < drain.until
-        if is_during and drain.who not in truth.ailing(drain.since, held.since, {Kind.CRASH}):
+        if held.who == drain.who and since < held.since < until:
             yield Complaint(held.since, f"drained holder: {held.who} starts the thing")
 
 
-def _rush(rush, fleet, truth):
+def _rush(rush, fleet, truth, shares):
     """Drains that are not forced leave no gap but handovers, until anything else happens."""
     others = [
         one
         for one in (*truth.spells, *fleet.mishaps.all)
         if one.until > rush.since - CALM and not getattr(one, "is_in_rush", False)
     ]
-    until = min([rush.until, fleet.now, *(one.since for one in others)])
+    over = min(rush.until, fleet.now)
+    until = min([over, *(one.since for one in others)])
+    check = "seconds of concurrent drains: there is a holder"
+    _count(shares, check, until - rush.since, over - rush.since, least=0.0)
     held = [(one.since, one.until) for one in fleet.holdings]
     for since, end in without((rush.since, until), held):
         if since > rush.since and end - since > GAP_MAX:
             yield Complaint(since, f"drained away: nobody holds for {end - since:.2f} s")
 
 
-def _order(follower, fleet, truth):
+def _order(follower, fleet, truth, shares):
     """A follower starts after `gained` has ended on its machine, and stops before `lost` begins."""
     key, until = follower.who, min(follower.until, fleet.now)
     runs = [one for one in fleet.programs if one.who == key and one.what in ("gained", "lost")]
     last = max((one for one in runs if one.since <= follower.since), key=_since, default=None)
     if last is None or last.what != "gained" or last.has_failed or last.until > follower.since:
         yield Complaint(follower.since, f"wrong order: {key} starts the follower too early")
+    # After a crash, a new daemon does not know what runs. After a pause, time is up.
+    judged = _first(truth, key, follower.since, until, {Kind.CRASH, Kind.PAUSE})
+    check = "seconds of a follower: its leader runs"
+    _count(shares, check, judged - follower.since, until - follower.since)
     for at in (one.since for one in runs if one.what == "lost"):
-        # After a crash, a new daemon does not know what runs. After a pause, time is up.
-        is_excused = key in truth.ailing(follower.since, at, {Kind.CRASH, Kind.PAUSE})
-        if follower.since < at < until and not is_excused:
+        if follower.since < at < judged:
             yield Complaint(at, f"wrong order: {key} stops the leader first")
 
 
-def _one_program_at_a_time(fleet):
+def _one_program_at_a_time(fleet, shares):
     """A resource's programs follow each other on a machine, whichever daemon has started them."""
     last = {}
     for run in (one for one in fleet.programs if one.what in _RESOURCE_OF):
-        where = run.who, _RESOURCE_OF[run.what]
+        where, seconds = (run.who, _RESOURCE_OF[run.what]), min(run.until, fleet.now) - run.since
+        _count(shares, "seconds of a resource's programs: one at a time", seconds, seconds)
         if (before := last.get(where)) and run.since < before.until:
             both = f"{run.who} starts `{run.what}` during `{before.what}`"
             yield Complaint(run.since, f"two programs: {both}")
         last[where] = run
+
+
+def _first(truth, key, since, until, kinds):
+    """Return when a machine's first such fault of this time began, or else the end of the time."""
+    return min([until, *(it.since for it in truth.during(since, until, kinds) if key in it.who)])
+
+
+def _count(shares, check, judged, seconds, **least):
+    shares.count(check, judged=round(max(0.0, judged)), cases=round(seconds), **least)
 
 
 def _since(span):

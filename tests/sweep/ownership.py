@@ -10,7 +10,8 @@ from typing import NamedTuple
 from serfd.sim.faults import Kind
 from serfd.sim.truth import DOWN
 from tests.sweep.audits import REACTION, Complaint, Span, without
-from tests.sweep.mishaps import CLOCK, DISK, LINK, MAINTENANCE, PACKETS, PROGRAM
+from tests.sweep.fitness import Fitness
+from tests.sweep.mishaps import LINK, MAINTENANCE, PACKETS, PROGRAM
 
 LEASE, ALLOWANCE, TIMEOUT = 4.0, 3.0, 30.0
 """The defaults of the settings, which the plans keep."""
@@ -47,6 +48,7 @@ class Ownership:
         self._fleet, self._truth, self._shares, self._rank = fleet, truth, shares, rank
         self._plan, self._mishaps, self._end = fleet.plan, fleet.mishaps.all, fleet.now
         self._voters = fleet.plan.candidates
+        self._fitness = Fitness(fleet, truth)
         self._quorum = len(self._voters) // 2 + 1
         self._ranking = RANK_TIMEOUT + OFFER * len(self._voters[1:]) if self._plan.scores else 0.0
         self._reloads = fleet.happened("reloads", about="owner")
@@ -202,10 +204,19 @@ class Ownership:
                         yield silent_at + TIMEOUT, f"{run.who} fell silent during `{run.what}`"
                 if run.has_failed:
                     yield min(run.until, run.since + TIMEOUT), f"`{run.what}` failed on {run.who}"
+        for _, wait in self._fitness.restart_waits():
+            if wait.since < until and not self._is_back(wait, until):
+                yield wait.until, f"{wait.who} is restarting, with `wait_for_restart`"
         for process in self._fleet.without_state:
             is_voter = process.key in self._voters and process.started_at < until
             if is_voter and not self._has_asked_all(process, until):
                 yield process.started_at + TIMEOUT, f"{process.key} started without its votes"
+
+    def _is_back(self, wait, until):
+        """Whether a holder that has stopped has a new daemon, which can take the resource again."""
+        since = max(since for since, _ in self._periods if since < until)
+        starts = (one.started_at for one in self._fleet.started if one.key == wait.who)
+        return any(wait.since < at <= since for at in starts) and self._is_able(wait.who, since)
 
     def _over_at(self, run):
         """A `gained` that has failed is repeated, so the start goes on until the next program."""
@@ -267,7 +278,8 @@ class Ownership:
         elif (scores := self._plan.scores) and not self._is_moved(held.until):
             times = held.until - REACTION, held.until
             able = [key for key in self._voters if all(self._is_able(key, at) for at in times)]
-            best = max((key for key in able if key != held.who), key=scores.get, default=None)
+            fit = [key for key in able if not self._fitness.may_be_unfit(key, *times)]
+            best = max((key for key in fit if key != held.who), key=scores.get, default=None)
             if best and scores[best] > scores[successor.who]:
                 yield Complaint(held.until, f"wrong successor: {successor.who}, not {best}")
 
@@ -282,6 +294,7 @@ class Ownership:
             or any(one.who == key and at - TIMEOUT <= one.time <= at for one in self._reloads)
             or any(self._mishap(MAINTENANCE, key, time) for time in (at - TIMEOUT, at))
             or self._mishap(PROGRAM, key, at)
+            or self._fitness.may_be_unfit(key, at - takes_to_start, at)
             or any(self._is_moved(time, away_from=key) for time in (at - takes_to_start, at))
         )
 
@@ -296,6 +309,9 @@ class Ownership:
     def _has_successor(self, held):
         until = held.until + HANDOVER
         others = [key for key in self._voters if key != held.who]
+        waits = (wait for _, wait in self._fitness.restart_waits() if wait.who == held.who)
+        if any(held.since <= wait.since <= held.until for wait in waits):
+            return False
         return until < self._end and any(self._is_able(key, until) for key in others)
 
     def _is_undisturbed(self, held, at):
@@ -304,7 +320,7 @@ class Ownership:
         others = [key for key in self._voters if key != held.who]
         voters = set(self._voters)
         spells = [one for one in self._truth.spells if not one.who or voters & set(one.who)]
-        for fault in (*spells, *(one for one in self._mishaps if one.kind not in (DISK, CLOCK))):
+        for fault in (*spells, *(one for one in self._mishaps if one.may_delay_handover)):
             if fault.since > until or fault.until < since:
                 continue
             is_own_stop = fault.kind in (Kind.LEAVE, Kind.BOUNCE, MAINTENANCE) and (
@@ -317,6 +333,8 @@ class Ownership:
             return False
         if self._plan.scores and not self._truth.ailing(at - MEETING, at, DOWN).isdisjoint(others):
             return False  # its score is waited for until it has joined, or is known to be down
+        if self._fitness.may_be_unfit(held.who, at, at) and self._is_any_joining(others, at):
+            return False  # an unfit holder does not wait until a fit candidate asks
         # If all voters answer, it does not matter what one of them may have forgotten.
         if self._truth.ailing(at, at, DOWN).isdisjoint(others):
             return True
@@ -335,6 +353,14 @@ class Ownership:
     def _has_joined(self, key, time):
         process = [one for one in self._fleet.started if one.key == key and one.started_at <= time]
         return bool(process) and self._fleet.joined_at.get(process[-1], inf) <= time
+
+    def _is_any_joining(self, keys, time):
+        """A join goes on after its first exchange of states, while another address is silent."""
+        return any(
+            one.started_at <= time < min(one.started_at + MEETING, self._end_of(one))
+            for one in self._fleet.started
+            if one.key in keys
+        )
 
     def _has_quorum(self, key, time, *, is_lucky=False):
         linked = [self._links(key, other, time, is_lucky=is_lucky) for other in self._voters]

@@ -99,6 +99,10 @@ class Plan:
     at_once: int = 1
     renames: bool = False
     """Whether a deploy's new container has another id."""
+    requires: bool = False
+    """Whether the resource requires that service, which some candidates may lack."""
+    give_up_after: float = 0.0
+    wait_for_restart: float = 0.0
     steps: list[Fault | Action] = field(default_factory=list)
 
     @classmethod
@@ -151,6 +155,7 @@ class Plan:
         plan._add_operators(Random(f"{seed} operators"))
         plan._add_deploys(Random(f"{seed} deploys"))
         plan._add_bad_timing(Random(f"{seed} timing"))
+        plan._add_fitness(Random(f"{seed} fitness"))
         if plan.join != [NAME] and plan._has_start_without_a_way_in():
             plan.join = names
         return plan
@@ -222,6 +227,19 @@ class Plan:
             keys = [key for key in self.candidates if key != self.witness]
             arguments = 20.0, rng.choice((0.0, 0.03, 0.5, 2.0)), *rng.sample(keys, len(keys))
             self.steps.append(Action(rng.uniform(0, 10), "drain_all", arguments))
+
+    def _add_fitness(self, rng):
+        """Add the settings that move a resource or keep it in place, and what brings them about."""
+        self.requires = rng.random() < 0.5 and bool(self.deployed)
+        if rng.random() < 0.2 and not self.half:
+            self.give_up_after = rng.choice((2.0, 6.0))
+            at = rng.uniform(0, self.seconds / 2)
+            arguments = rng.uniform(1, self.seconds - at), "gained", "fails"
+            self.steps.append(Action(at, "spoil_program", arguments))
+        if rng.random() < 0.2 and not self.half:
+            self.wait_for_restart = rng.choice((5.0, 20.0))
+            at, seconds = rng.uniform(0, self.seconds * 0.7), rng.choice((0.5, 3.0, 10.0))
+            self.steps.append(Action(at, "restart_holder", (seconds,)))
 
     def _add_deploys(self, rng):
         if self.half or rng.random() >= 0.4:
@@ -337,6 +355,11 @@ class Plan:
             thing["witnesses"] = [self.witness]
         if self.scores:
             thing["rank"] = ["rank"]
+        if self.requires:
+            thing["requires"] = [deploys.SERVICE]
+        for key in "give_up_after", "wait_for_restart":
+            if seconds := getattr(self, key):
+                thing[key] = f"{seconds}s"
         if self.has_follower:
             things["ip"] = {"gained": ["up"], "lost": ["down"], "follows": "db"}
         job = {"every": f"{TURN}s", "tags": among, "timeout": f"{60 + edits['runner']}s"}

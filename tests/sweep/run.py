@@ -21,6 +21,7 @@ from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_machine import EPOCH
 from tests.sweep import deploy_audits, operators
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
+from tests.sweep.fitness import Fitness
 from tests.sweep.fleet import Fleet
 from tests.sweep.mishaps import DISK, MAINTENANCE
 from tests.sweep.outputs import File
@@ -128,7 +129,8 @@ class Run:
             partial = [spell for one in fleet.mishaps.all for spell in one.spells()]
             out = [one for one in fleet.mishaps.all if one.excludes(plan)]
             yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum, partial, out)
-        yield from operators.complaints(fleet, self._truth())
+        yield from operators.complaints(fleet, self._truth(), self.shares)
+        yield from Fitness(fleet, self._truth()).complaints(self.shares)
         forced = [one for one in fleet.mishaps.all if one.kind == MAINTENANCE]
         yield from deploy_audits.complaints(fleet.deploys.log, audit, plan.healthy_min, forced)
         yield from self._backends()

@@ -4,13 +4,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from serfd.sim.truth import Truth
+from serfd.sim.process import Happening
+from serfd.sim.truth import Shares, Truth
 from tests.sweep import operators
 from tests.sweep.audits import Span
 from tests.sweep.mishaps import DRAINED, MAINTENANCE, Mishap
 
 
-def complaints(mishaps=(), programs=(), rushes=(), **records):
+def complaints(mishaps=(), programs=(), rushes=(), history=(), shares=None, **records):
     """a holds from 10 to 51; `gained` takes its first second, and `lost` its last."""
     fleet = SimpleNamespace(
         now=100,
@@ -19,7 +20,8 @@ def complaints(mishaps=(), programs=(), rushes=(), **records):
         mishaps=SimpleNamespace(all=mishaps, rushes=rushes),
         **{"moved": [], "followings": []} | records,
     )
-    return [what.partition(":")[0] for _, what in operators.complaints(fleet, Truth([]))]
+    found = operators.complaints(fleet, Truth(history), shares or Shares())
+    return [what.partition(":")[0] for _, what in found]
 
 
 @pytest.mark.parametrize(("target", "expected"), [("a", []), ("b", ["false success"])])
@@ -58,3 +60,17 @@ def test_concurrent_drains_leave_a_holder_unless_one_is_forced(until, is_in_rush
     drain = Mishap(MAINTENANCE, "b", 50, about=DRAINED, is_in_rush=is_in_rush)
     found = complaints([drain], rushes=[Span("", "drains", 49, until)])
     assert found == (["drained away"] if is_wrong else [])
+
+
+def test_the_time_after_a_crash_does_not_count_as_examined():
+    drain = Mishap(MAINTENANCE, "a", 20, 60, about=DRAINED, is_in_rush=True)
+    complaints(
+        [drain], rushes=[Span("", "drains", 20, 60)], followings=[Span("a", "ip", 11, 50)],
+        history=[Happening(30, "a", "crashed", "")], shares=(shares := Shares()),
+    )  # fmt: skip
+    assert {it.partition(":")[0]: (shares.judged[it], n) for it, n in shares.cases.items()} == {
+        "seconds of a drain": (9, 40),
+        "seconds of concurrent drains": (10, 40),
+        "seconds of a follower": (19, 39),
+        "seconds of a resource's programs": (2, 2),
+    }

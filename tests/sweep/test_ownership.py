@@ -30,10 +30,10 @@ def complaints(*record, **settings):
 def audit(holdings, *faults, programs=(), bids=(), moves=(), shares=None, **settings):
     """Audit 100 s. A holding is a machine, a start and an end; `lost` runs in its last second."""
     history = [Happening(*one, "") for one in faults if not isinstance(one, Mishap)]
-    processes = [Process(key) for key in ABC]
+    processes = [Process(key, settings.get("started_at", {}).get(key, 0.0)) for key in ABC]
     stops = [Span(who, "lost", until - 1, until) for who, _, until in holdings if until < inf]
     plan = {"sticky": False, "minds_health": True, "witness": "", "scores": {}, "met_at": {}}
-    plan |= settings
+    plan |= {"requires": False, "give_up_after": 0.0, "wait_for_restart": 0.0} | settings
     fleet = SimpleNamespace(
         now=100.0,
         plan=SimpleNamespace(candidates=ABC, takes={"gained": 1.0, "lost": 1.0}, **plan),
@@ -186,6 +186,7 @@ def test_a_holder_gives_way_only_to_a_better_candidate_with_a_quorum(faults, sti
         ([], 0.4, True),
         ([(10, "c", "crashed")], 0.4, True),
         ([(49.5, "c", "are cut off")], 0.4, False),
+        ([Mishap(PROGRAM, "b", 10, about=("gained", "fails"))], 0.4, True),
     ],
 )
 def test_the_successor_starts_at_once_after_an_orderly_stop(faults, gap, is_wrong):
@@ -243,3 +244,30 @@ def test_only_a_candidate_can_ask_all_voters_what_it_has_forgotten(witness, expe
 def test_the_candidate_with_the_highest_score_takes_over(successor, expected):
     holdings, scores = [("a", 1, 50), (successor, 50.1, inf)], {"a": 3, "b": 1, "c": 2}
     assert complaints(holdings, Mishap(MAINTENANCE, "a", 49), scores=scores) == expected
+
+
+@pytest.mark.parametrize(
+    ("faults", "successor_at", "expected"),
+    [
+        ([], 78.9, set()),
+        ([], 79.1, {"no holder"}),
+        ([Mishap(MAINTENANCE, "a", 49, about=DRAINED)], 70, {"no holder", "slow handover"}),
+    ],
+)
+def test_a_holder_that_restarts_is_waited_for_unless_it_is_drained(faults, successor_at, expected):
+    holdings, stop = [("a", 1, 50), ("b", successor_at, inf)], (49, "a", "shuts down")
+    assert complaints(holdings, stop, *faults, wait_for_restart=20.0) == expected
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, {"disturbed holder"}),
+        ({"give_up_after": 5.0}, {"slow handover"}),
+        ({"give_up_after": 5.0, "started_at": {"b": 47}}, {"slow handover"}),
+        ({"give_up_after": 5.0, "started_at": {"b": 48}}, set()),
+    ],
+)
+def test_an_unfit_holder_may_let_go_and_hands_over_to_a_member_that_has_joined(settings, expected):
+    start = Span("a", "gained", 44, 45, has_failed=True)
+    assert complaints([("a", 1, 50), ("b", 50.8, inf)], programs=[start], **settings) == expected
