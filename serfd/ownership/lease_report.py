@@ -75,6 +75,7 @@ class LeaseReport:
             kept_because=self._why_kept() if now >= kept_at else "",
             leader=self.leader,
             minds_maintenance=members.minds_maintenance,
+            is_last_resort=self._is_last_resort(members),
         )  # fmt: skip
         if report != self._last and self._unsubscribe is not None:
             self._last = report
@@ -122,6 +123,11 @@ class LeaseReport:
         if name := older.left_to or older.elected:
             return f"{name} runs a release before 0.4.0, which would take it back: upgrade it"
         return ""
+
+    def _is_last_resort(self, members: View) -> bool:
+        me = self._known.name
+        is_candidate = me in self._known.view.order and members.may_begin and not members.is_closed
+        return is_candidate and me in members.unfit
 
     def _kept_at(self) -> float:
         """Return when a drained holder has waited long enough for the vote of a successor."""

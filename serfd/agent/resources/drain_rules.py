@@ -27,12 +27,18 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     """Return the members that may count on this node as their successor.
 
     n1 is drained, and lets go because n2 would take over. If n2 were drained while n1 is still
-    stopping, nobody would run the resource. So n2 takes it first, and then keeps it.
+    stopping, nobody would run the resource. So n2 takes it first, and then keeps it. That also
+    holds if n2 has become unfit since n1 let go.
     """
     own = reports[me]
     others = {name: report for name, report in reports.items() if name != me}
-    if not _may_run(own) or any(_may_run(it) and not it.drain for it in others.values()):
+    if any(_may_run(it) and not it.drain for it in others.values()):
         return []
+    if not _may_run(own):
+        if not own.is_last_resort:
+            return []
+        # No holder lets go for an unfit member, so only one that has done so counts on it.
+        others = {name: it for name, it in others.items() if it.state not in (HELD, TAKING)}
     what = f"{own.plugin} {own.name}"
     deciding = [name for name, it in others.items() if it.drain == DECIDING and _may_run(it)]
     if deciding:  # of two drains at the same moment, the first by name goes first

@@ -52,6 +52,8 @@ class Report(Struct, frozen=True, array_like=True):
     started what this one held; `drained`."""
     minds_maintenance: bool = False
     """Whether the resource's `tags` exclude a member that is in maintenance."""
+    is_last_resort: bool = False
+    """Whether the member is an unfit candidate: it takes the resource only if that is free."""
 
 
 class Resource(Struct, frozen=True):

@@ -110,6 +110,40 @@ def test_of_drains_of_all_candidates_one_fails_and_keeps_the_resource(operated, 
     assert [each.result().kept for each in drains.values()] == [()] * len(drains)
 
 
+@pytest.fixture
+def requiring(serf_cluster, tmp_path):
+    """n1 holds `db`, which requires a service and takes 2 s to stop; n2 stands by."""
+    cluster, names = serf_cluster(3), ["n1", "n2"]
+    site, programs = Site(cluster, [], tmp_path), Programs(cluster)
+    cluster.load(Operator, on=cluster.names)
+    for name in names:
+        site.register(name, "disk")
+    programs.load("owner", {"db": table("db", prefer=names, requires=["disk"])}, on=names)
+    cluster.run(60)
+    assert programs.running == {"db@n1"}
+    programs.seconds["-db"] = 2
+    return site, programs
+
+
+def test_a_successor_that_becomes_unfit_takes_over_before_it_is_drained(requiring):
+    site, programs = requiring
+    first = site.drain("n1", "", keep=0)
+    site.cluster.run(0.5)
+    site.agent("n2").registry.set_maintenance("disk", enable=True)
+    site.cluster.run(0.5)
+    with pytest.raises(DrainIncomplete, match="db stays on n2"):
+        site.drain("n2", "", keep=0).result()
+    assert (first.result().kept, programs.running) == ((), {"db@n2"})
+
+
+def test_the_drain_of_an_unfit_member_does_not_wait_for_a_holder_that_stays(requiring):
+    site, programs = requiring
+    site.agent("n2").registry.set_maintenance("disk", enable=True)
+    site.cluster.run(2)
+    site.drain("n1", "", force=True).result()
+    assert (site.drain("n2", "", keep=0).result().kept, programs.running) == ((), {"db@n1"})
+
+
 def test_a_successor_whose_drain_times_out_has_changed_nothing(operated):
     site = operated(2)
     site.drain("n1", "")
