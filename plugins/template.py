@@ -22,6 +22,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import islice
 from typing import Any, NamedTuple
 
 from serfd.hooks import (
@@ -69,6 +70,7 @@ POLL_INTERVAL = 5.0
 WORD_MAX = 100
 """Characters of a word, without the number that distinguishes it from others."""
 
+_PARTS_AT_A_TIME = 16
 _NO_WORD = re.compile(r"[^A-Za-z0-9_.:-]")
 
 log = logging.getLogger("serfd.plugins.template")
@@ -99,49 +101,95 @@ class Labels(dict[str, str]):
     """A member's tags or an instance's `meta`, as a template sees them."""
 
 
-class ShownInstance(dict[str, object]):
-    """An instance, as a template sees it. The sandbox hides `_instance`."""
+class ShownInstance(dict[str, Any]):
+    """An instance, as a template sees it. The sandbox hides `_original`."""
 
-    __slots__ = ("_instance",)
-    _instance: Instance
-
-    @classmethod
-    def _of(cls, each: Instance, member: Shown, weight: int) -> "ShownInstance":
-        service, host = each.service, each.host
-        made = cls(
-            id=service.id, name=service.name, member=member, host=host, port=service.port,
-            address=each.address, tags=list(service.tags), meta=Labels(service.meta),
-            weight=weight, health=each.health,
-        )  # fmt: skip
-        # One test for all texts, which nearly always pass it.
-        texts = service.id, service.name, host, *service.tags, *service.meta, *service.meta.values()
-        if not is_printable("".join(texts)):
-            made.update(
-                id=printable(service.id), name=printable(service.name), host=printable(host),
-                address=printable(each.address), tags=list(map(printable, service.tags)),
-                meta=labels(service.meta),
-            )  # fmt: skip
-        made._instance = each
-        return made
-
-    def _with(self, **changes: object) -> "ShownInstance":
-        made = ShownInstance(self, **changes)
-        made._instance = self._instance
-        return made
+    __slots__ = ("_original",)
+    _original: "Original"
 
 
 _ATTRIBUTES = frozenset(dir(ShownInstance))
+
+
+class Original:
+    """An instance, ready to be shown. Templates get copies, because they may change them."""
+
+    __slots__ = ("_fields", "has_siblings", "instance")
+
+    def __init__(self, instance: Instance, weight: int, *, has_siblings: bool) -> None:
+        """`has_siblings`: whether its member has further instances of the service."""
+        self.instance, self.has_siblings = instance, has_siblings
+        service, host, address = instance.service, instance.host, instance.address
+        self._fields: dict[str, Any] = {
+            "id": service.id, "name": service.name, "member": None, "host": host,
+            "port": service.port, "address": address, "tags": service.tags, "meta": service.meta,
+            "weight": weight, "health": instance.health,
+        }  # fmt: skip
+        # One test for all texts, which nearly always pass it.
+        texts = service.id, service.name, host, *service.tags, *service.meta, *service.meta.values()
+        if not is_printable("".join(texts)):
+            self._fields.update(
+                id=printable(service.id), name=printable(service.name), host=printable(host),
+                address=printable(address), tags=list(map(printable, service.tags)),
+                meta=labels(service.meta),
+            )  # fmt: skip
+
+    def copy(self, members: Mapping[str, Shown]) -> ShownInstance:
+        """Return it for a rendering that has these members."""
+        made = ShownInstance(self._fields)
+        made["member"] = members[self.instance.member.name]
+        made["tags"], made["meta"] = list(made["tags"]), Labels(made["meta"])
+        made._original = self
+        return made
+
+
+class Originals:
+    """Keeps the instances of the services that a template reads, until a service changes."""
+
+    def __init__(self) -> None:
+        self._read: dict[str, tuple[list[Instance], list[Original]]] = {}
+        self._read_before = self._read.copy()
+
+    def begin(self) -> None:
+        """A rendering begins: forget the services that the last one did not read."""
+        self._read_before, self._read = self._read, {}
+
+    def of(self, name: str, instances: list[Instance]) -> list[Original]:
+        """Return the healthy ones among all instances of a service."""
+        kept = self._read.get(name) or self._read_before.pop(name, None)
+        if kept is None or kept[0] != instances:
+            kept = instances, self._made(instances)
+        self._read[name] = kept
+        return kept[1]
+
+    def _made(self, instances: list[Instance]) -> list[Original]:
+        counts = Counter(each.member.name for each in instances)
+        found = [each for each in instances if each.service.is_healthy]
+        # No weight is 0, which nginx refuses. Such an instance gets the smallest share; if all
+        # are such, they share as they do while they pass.
+        weights = [each.weight for each in found]
+        if not any(weights):
+            weights = [each.service.weight for each in found]
+        return [
+            Original(each, weight or 1, has_siblings=counts[each.member.name] > 1)
+            for each, weight in zip(found, weights, strict=True)
+        ]
 
 
 class Services(Mapping[str, list[dict[str, object]]]):
     """The healthy instances of each service, as a template sees them; none for an unknown name."""
 
     def __init__(
-        self, catalog: Catalog, members: Sequence[Member], as_shown: Sequence[Shown]
+        self,
+        catalog: Catalog,
+        members: Sequence[Member],
+        as_shown: Sequence[Shown],
+        originals: Originals,
     ) -> None:
         """`as_shown` has the same members in the same order."""
         self._catalog = catalog
         self._members = members
+        self._originals = originals
         self._shown = {member.name: each for member, each in zip(members, as_shown, strict=True)}
 
     @cached_property
@@ -152,16 +200,9 @@ class Services(Mapping[str, list[dict[str, object]]]):
         return found
 
     def __getitem__(self, name: str) -> list[dict[str, object]]:
-        found = [each for each in self._by_name.get(name.lower(), ()) if each.service.is_healthy]
-        # No weight is 0, which nginx refuses. Such an instance gets the smallest share; if all
-        # are such, they share as they do while they pass.
-        weights = [each.weight for each in found]
-        if not any(weights):
-            weights = [each.service.weight for each in found]
-        return [
-            ShownInstance._of(each, self._shown[each.member.name], weight or 1)
-            for each, weight in zip(found, weights, strict=True)
-        ]
+        if (instances := self._by_name.get(name := name.lower())) is None:
+            return []
+        return [each.copy(self._shown) for each in self._originals.of(name, instances)]
 
     def __contains__(self, name: object) -> bool:
         return str(name).lower() in self._by_name
@@ -388,9 +429,8 @@ class Template:
         self._catalog = catalog
         self._path = path
         self._log = log
+        self._originals = Originals()
         self._words = Words()
-        self._counts: dict[str, Counter[str]] = {}
-        """By member and service, how many instances there are in this rendering."""
         self._no_ports: set[str] = set()
         """The values that the test `port` has refused in this rendering."""
         self._logged: set[str] = set()
@@ -425,12 +465,13 @@ class Template:
         own, as_shown = shown(me), [shown(member) for member in members]
         variables = {
             "members": as_shown,
-            "services": Services(self._catalog(), members, as_shown),
+            "services": Services(self._catalog(), members, as_shown, self._originals),
             "service": printable(self._service) or NOT_SET,
             "me": own, "name": own.name, "tags": own.tags,
         }  # fmt: skip
-        self._words, self._counts, self._no_ports = Words(), {}, set()
+        self._words, self._no_ports = Words(), set()
         self._backends.begin()
+        self._originals.begin()
         try:
             text = self._text(variables)
         except RenderError:
@@ -452,24 +493,22 @@ class Template:
         for each in given:
             if not isinstance(each, ShownInstance):
                 raise TypeError("backends expects instances, such as services.web")
-            instances.append(each._instance)
-            shown_as[id(each._instance)] = each
-        return [
-            shown_as[id(it.instance)]._with(
-                host=it.ip, port=it.port, address=it.address, weight=it.weight,
-                label=self._label(it.instance),
-            )
-            for it in self._backends.of(instances, default_port)
-        ]  # fmt: skip
+            instances.append(instance := each._original.instance)
+            shown_as[id(instance)] = each
+        found = []
+        for backend in self._backends.of(instances, default_port):
+            each = shown_as[id(backend.instance)]
+            found.append(made := ShownInstance(each))
+            made["host"], made["port"], made["weight"] = backend.ip, backend.port, backend.weight
+            made["address"], made["label"] = backend.address, self._label(each._original)
+            made._original = each._original
+        return found
 
-    def _label(self, instance: Instance) -> str:
-        member, service = instance.member, instance.service
-        if member.name not in self._counts:
-            services = self._catalog().services_of(member)
-            self._counts[member.name] = Counter(each.name.lower() for each in services)
-        if self._counts[member.name][service.name.lower()] > 1:
-            return self._words.word(f"{member.name}:{service.id}", (member.name, service.id))
-        return self._words.word_for_instance(member.name, service.id)
+    def _label(self, original: Original) -> str:
+        member, instance = original.instance.member.name, original.instance.service.id
+        if original.has_siblings:
+            return self._words.word(f"{member}:{instance}", (member, instance))
+        return self._words.word_for_instance(member, instance)
 
     def _is_port(self, value: object) -> bool:
         if is_port(str(value)):
@@ -493,17 +532,17 @@ class Template:
     def _text(self, variables: Mapping[str, object]) -> str:
         parts: list[str] = []
         length = 0
-        self._environment.deadline = deadline = time.monotonic() + RENDER_TIME_MAX
-        # Piece by piece, so that a template cannot fill the memory.
-        for part in self._environment.get_template(self._name).generate(variables):
-            parts.append(part)
-            length += len(part)
+        self._environment.deadline = time.monotonic() + RENDER_TIME_MAX
+        # A few parts at a time, so that a template cannot fill the memory.
+        coming = self._environment.get_template(self._name).generate(variables)
+        while more := list(islice(coming, _PARTS_AT_A_TIME)):
+            parts += more
+            length += sum(map(len, more))
             if length > RENDERED_MAX:
                 raise RenderError(
                     f"{self._path}: renders more than {RENDERED_MAX >> 20} Mi characters"
                 )
-            if time.monotonic() > deadline:
-                self._environment.check_time()
+            self._environment.check_time()
         return "".join(parts)
 
     def _explained(self, error: Exception) -> str:
@@ -560,6 +599,8 @@ class Words:
 
     def __init__(self) -> None:
         self._words: dict[Hashable, str] = {}
+        self._plain: dict[str, str] = {}
+        """By value, its word without a number."""
         self._taken: set[str] = set()
         self._numbers: dict[str, int] = {}
         """By word, the number up to which all its numbered forms are taken."""
@@ -580,8 +621,9 @@ class Words:
         key = value if key is None else key
         found = self._words.get(key)
         if found is None:
-            found = plain = _NO_WORD.sub("_", value)[:WORD_MAX] or "_"
-            number = self._numbers.get(plain, 1)
+            if (plain := self._plain.get(value)) is None:
+                plain = self._plain[value] = _NO_WORD.sub("_", value)[:WORD_MAX] or "_"
+            found, number = plain, self._numbers.get(plain, 1)
             while found in self._taken:
                 number += 1
                 found = f"{plain}_{number}"

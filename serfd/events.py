@@ -166,7 +166,7 @@ class Instance(Struct, frozen=True):
         return self.service.weight
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=8192)
 def ip_text(addr: bytes) -> str:
     """Return the usual notation of 4 or 16 address bytes; for other lengths, `?` and the hex."""
     addr = unmap_ipv4(addr)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from serfd.config.durations import Seconds
 from serfd.errors import ConfigError
-from serfd.events import Member, Status
+from serfd.events import Instance, Member, Status
 from serfd.hooks import RenderError, Service
 from serfd.package_files import bundled_plugins
 from tests.plugins.agents import built
@@ -382,3 +382,57 @@ def test_each_text_of_an_instance_stays_in_its_line(render, fields):
     )
     assert "a_b" in text
     assert "\n" not in text
+
+
+def serving(name: str, number: int, *services: Service) -> Member:
+    return replace(member(name, number, {}), services=services)
+
+
+WEB = Service(id="web", name="web", port=80, tags=("a",), meta={"k": "v"})
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [
+        serving("a", 2, replace(WEB, port=81)),
+        serving("a", 2, replace(WEB, health="critical")),
+        serving("a", 2, WEB, replace(WEB, id="other", health="critical")),
+        serving("a", 3, WEB),
+        replace(serving("a", 2, WEB), tags={"health": "warning"}),
+        serving("a", 2),
+    ],
+    ids=["port", "health", "sibling", "address", "tags", "gone"],
+)
+def test_a_later_rendering_shows_each_change_of_an_instance(render, tmp_path, changed):
+    text = "{{ services.web | backends }}"
+    before, expected = render(text, serving("a", 2, WEB)), render(text, changed)
+    prepared = template.Template(str(tmp_path / "t.j2"))
+    assert prepared.render([serving("a", 2, WEB)], ME, None).decode() == before
+    assert prepared.render([changed], ME, None).decode() == expected != before
+
+
+def test_what_a_template_changes_in_an_instance_is_gone_at_the_next_look(tmp_path):
+    path = tmp_path / "t.j2"
+    path.write_text(
+        "{% set it = services.web[0] %}"
+        "{% set _ = it.tags.append('b'), it.meta.clear(), it.update(port=1) %}"
+        "{% set it = services.web[0] %}"
+        "{{ it.tags }} {{ it.meta }} {{ it.port }} {{ it.member.tags }}"
+        "{% set _ = it.member.tags.update(x='y') %}"
+    )
+    prepared, members = template.Template(str(path)), [serving("a", 2, WEB)]
+    for _ in range(2):
+        assert prepared.render(members, ME, None) == b"['a'] {'k': 'v'} 80 {}"
+
+
+def test_an_unchanged_service_is_kept_for_as_long_as_each_rendering_reads_it():
+    originals = template.Originals()
+
+    def read():
+        originals.begin()
+        return originals.of("web", [Instance(serving("a", 2, WEB), WEB)])
+
+    first = read()
+    assert read() is first
+    originals.begin()
+    assert read() is not first
