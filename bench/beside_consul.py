@@ -26,8 +26,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from statistics import median
 
-from cluster import BIN, Row, row, say, until
-from rivals import Rival, consul, cpu_of, isolate, serfd, three
+from cluster import BIN, Row, free_port, row, say, until
+from rivals import Rival, bare, consul, cpu_of, isolate, serfd, three
 from services import UNPROBED
 from stand_ins import Crowd
 
@@ -117,6 +117,10 @@ def bytes_sent(work: Callable[[], object], *, except_port: int) -> int:
     return total
 
 
+def verdict_cost(agent: Rival) -> float:
+    return median(cost(agent, partial(report, agent, 0, it)) for it in ("fail", "pass") * 5)
+
+
 def _host(kind: str) -> tuple[float, ...]:
     with three(kind) as (own, reader, _):
 
@@ -131,10 +135,23 @@ def _host(kind: str) -> tuple[float, ...]:
         cost(own, lambda: add(range(100)))
         time.sleep(6)  # for the gossip about them, and for the doctor's test 5 s after the start
         sent = median(map(change, range(9000, 9005)))
-        verdict = median(cost(own, lambda it=it: report(own, 0, it)) for it in ("fail", "pass") * 5)
+        verdict = verdict_cost(own)
         added = cost(own, lambda: add(range(100, 120))) / 20
         fitting = sum(register(reader, number, labels=11) for number in range(CONTAINERS))
     return fitting, sent / 1e3, added, verdict
+
+
+def _bare_host() -> tuple[float, float]:
+    """CPU milliseconds of a registration and of a verdict in `bare_agent.py`."""
+    first, *peers = (free_port() for _ in range(3))
+    with bare(peers[0]), bare(peers[1]), bare(first, *peers) as own:
+
+        def add(numbers: range) -> None:
+            assert all(register(own, number) for number in numbers)
+
+        cost(own, lambda: add(range(100)))
+        verdict = verdict_cost(own)
+        return cost(own, lambda: add(range(100, 120))) / 20, verdict
 
 
 def host() -> None:
@@ -144,6 +161,9 @@ def host() -> None:
     row("bytes sent when one of 100 containers changes", *sent, "kB", "≤ 2")
     row("CPU of a registration beside 100 others", *added, "ms", "≤ 1")
     row("CPU of a check's new verdict there", *verdict, "ms", "≤ 1")
+    bare_added, bare_verdict = _bare_host()
+    say_floor("a registration in bare Twisted", 1e3 * added[0], 1e3 * bare_added, "µs")
+    say_floor("a verdict in bare Twisted", 1e3 * verdict[0], 1e3 * bare_verdict, "µs")
 
 
 # Checks.

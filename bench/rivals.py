@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from changes import STALLS
-from cluster import Agent, free_port, until
+from cluster import BIN, Agent, free_port, until
 
 KEY = "A" * 22 + "=="
 ONE_SERVICE = (
@@ -139,6 +139,20 @@ def consul(server: Rival | None = None, **settings: Any) -> Iterator[Rival]:
                 with closing(Rival(process.pid, Path(name), ports["http"], gossip)) as rival:
                     if server is None:
                         until(lambda: b":" in rival.read("/v1/status/leader"), "a leader")
+                    yield rival
+            finally:
+                process.kill()
+
+
+@contextmanager
+def bare(gossip: int, *peers: int) -> Iterator[Rival]:
+    """`bare_agent.py`, given the ports for gossip."""
+    http, program = free_port(), Path(__file__).with_name("bare_agent.py")
+    with tempfile.TemporaryDirectory() as name:
+        command = [BIN / "python", "-P", program, name, *map(str, (http, gossip, *peers))]
+        with subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command]) as process:
+            try:
+                with closing(Rival(process.pid, Path(name), http, f"127.0.0.1:{gossip}")) as rival:
                     yield rival
             finally:
                 process.kill()
