@@ -603,7 +603,7 @@ class FilePlugin:
 
 
 class FollowedFile(GeneratedFile):
-    """`GeneratedFile` as 0.1.0 named it, with `make` for `render`."""
+    """An earlier name of `GeneratedFile`, with `make` for `render`."""
 
     def __init__(self, agent: PluginAgent, settings: FileSettings, make: Render) -> None:
         super().__init__(agent, settings, make)

@@ -13,7 +13,7 @@ from tests.system.pages import DOCS, Reader, blocks
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 ELSEWHERE = {
-    "start/containers.md": "`make test-container`, except the command that publishes ports",
+    "start/containers.md": "`make test-container`, except those with ports or the socket",
     "start/debian.md": "`make test-deb`",
     "internals/how-we-test.md": "`make sweep`",
     "start/install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
@@ -221,7 +221,8 @@ def test_production(reader: Reader) -> None:
         reader.host.ip(command)
     here = {"init\n": "init -dir a\n", "cluster.key": "a/cluster.key -dir b", "/etc/serfd": "a"}
     here |= {"systemctl": ":", "serfd --": "command serfd --"}  # these do not stay
-    reader.follow("start/production.md", here=here, skipped={})
+    skipped = {"printf '[plugins.runner]": "needs the group serfd: systemd/test_guides.py"}
+    reader.follow("start/production.md", here=here, skipped=skipped)
     reader.host.ip("addr add 10.0.0.8/24 dev v0")
     reader.env["SERF_RPC_ADDR"] = f"unix:{reader.folder}/a.sock"
     start("a", "10.0.0.7")

@@ -68,14 +68,14 @@ def hosts(one: Machine, two: Machine, three: Machine) -> Iterator[Hosts]:
 def follow(page: str, hosts: Hosts, *, start: str = "") -> None:
     """Do each step of a guide, on the hosts that its text has named last.
 
-    The steps before the text `start` are left out. Each page gets a secret of its own.
+    The steps before the text `start` are left out.
     """
     names: list[str] = []
     for block in dropwhile(lambda it: start not in it.before, blocks(page)):
         for where in WHERE.findall(block.before):
             names = re.findall(r"host\d", where) or list(hosts)
         assert names, f"{page} does not say where to begin"
-        text = block.text.replace("10.0.0.", "10.9.0.").replace("PUT-YOUR-OWN", page)
+        text = block.text.replace("10.0.0.", "10.9.0.")
         for host in (hosts[name] for name in names):
             if block.language == "sh":
                 host.run(OFFLINE + text)
@@ -98,9 +98,18 @@ def lines(output: str) -> list[str]:
     return comparable(WAITING.sub("", DATE.sub("…", output)))
 
 
+def share_the_job_secret(hosts: Hosts) -> None:
+    page = "start/production.md"
+    secret = hosts["host1"].run(documented(page, "sh", "keygen") + "cat ~/.serfd-secret")
+    for host in hosts.values():
+        host.write("~/.serfd-secret", secret)
+        host.run(documented(page, "sh", "secret.toml"))
+
+
 def test_balancing_a_service_deploying_it_and_running_other_jobs(hosts: Hosts) -> None:
+    share_the_job_secret(hosts)
+    follow("guides/deploys.md", hosts)  # first, because it must work without a balancer
     follow("guides/load-balancer.md", hosts)
-    follow("guides/deploys.md", hosts)
     follow("guides/jobs.md", hosts)
     ((deploy, _),) = COMMAND.findall(documented("guides/deploys.md", "console", "serfctl run"))
     assert "finished the job: 2" in hosts["host1"].run(deploy)
