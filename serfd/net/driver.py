@@ -39,6 +39,7 @@ from serfd.net.alarm import Alarm, Clock
 from serfd.net.transport import ConnectFactory, StreamProtocol
 from serfd.net.wall_clock import WallClock
 from serfd.serf.node import Node
+from serfd.storage.queued_output import BATCH
 from serfd.storage.snapshot_file import SnapshotFile
 
 P = ParamSpec("P")
@@ -280,7 +281,8 @@ class Driver:
 
     def _feed(self, happened: Callable[..., object], *args: Any) -> None:
         if self._state is not _STOPPED:
-            self._input(happened, *args)
+            with BATCH:  # It ends before the effects, so the log still precedes what follows.
+                self._input(happened, *args)
             self._carry_out()
 
     def _input(

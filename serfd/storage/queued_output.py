@@ -160,6 +160,38 @@ def _may_write_without_waiting(descriptor: int) -> bool:
     return hasattr(os, "RWF_NOWAIT") and not stat.S_ISREG(os.fstat(descriptor).st_mode)
 
 
+class _Batch:
+    """A block whose output is written in one piece at its end.
+
+    Each write costs a system call or a turn of the thread, and a merge of clusters logs thousands
+    of lines. Other threads' output is not held back: it may say that the block hangs.
+    """
+
+    def __init__(self) -> None:
+        self._thread: int | None = None
+        self._held: dict[OutputQueue, list[bytes]] = {}
+
+    def __enter__(self) -> None:
+        self._thread = threading.get_ident()
+
+    def __exit__(self, *_: object) -> None:
+        self._thread = None
+        while self._held:
+            queue, pieces = self._held.popitem()
+            queue.write(b"".join(pieces))
+
+    def write(self, queue: OutputQueue, data: bytes) -> None:
+        """Pass bytes to the queue, or hold them if this thread is in the block."""
+        if self._thread == threading.get_ident():
+            self._held.setdefault(queue, []).append(data)
+        else:
+            queue.write(data)
+
+
+BATCH = _Batch()
+"""For the reactor's thread alone. It has no effect before `install`."""
+
+
 class _Raw(RawIOBase):
     """A descriptor as a file, whose bytes go into a queue."""
 
@@ -178,7 +210,7 @@ class _Raw(RawIOBase):
 
     def write(self, data: Any) -> int:
         if data := bytes(data):
-            self._queue.write(data)
+            BATCH.write(self._queue, data)
         return len(data)
 
 

@@ -26,6 +26,7 @@ from serfd.net.driver import CLOSE_GRACE, Driver, KeyringSaver
 from serfd.net.transport import PACKET_MAX, AcceptFactory, PacketProtocol
 from serfd.serf.node import Node
 from serfd.serf.query_values import EVERYBODY, QueryParams
+from serfd.storage.queued_output import BATCH
 from serfd.storage.snapshot_file import SnapshotFile
 from serfd.storage.writer import WRITE_TIME_MAX
 from serfd.wire import serf_messages
@@ -341,6 +342,25 @@ def test_a_command_ends_only_when_the_keys_that_changed_meanwhile_are_saved():
     assert ended == []
     written.callback(None)
     assert len(ended) == 1
+
+
+def test_what_a_timer_logs_is_one_write_that_precedes_its_packets():
+    class Output:
+        def write(self, data):
+            written.append((data, len(harness.udp.written)))
+
+    class Logging(Node):
+        def wake(self, now):
+            BATCH.write(output, b"one\n")
+            super().wake(now)
+            BATCH.write(output, b"two\n")
+
+    written, output = [], Output()
+    harness = Harness(kind=Logging).start()
+    harness.driver.packet_received(alive("b"), PEER)
+    harness.reactor.advance(0.1)
+    assert written[0] == (b"one\ntwo\n", 0)
+    assert harness.udp.written
 
 
 def test_a_bug_in_saving_the_keyring_is_reported_to_the_node() -> None:

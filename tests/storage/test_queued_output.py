@@ -58,6 +58,21 @@ for number in range(20_000):
     assert python(INSTALL + code, "2>&1").stdout.split() == [b"%d" % n for n in range(20_000)]
 
 
+def test_a_batch_is_written_at_its_end_even_after_an_error_and_holds_up_no_other_thread():
+    code = """
+import contextlib, threading
+with contextlib.suppress(KeyError), queued_output.BATCH:
+    print("first")
+    other = threading.Thread(target=print, args=["other"])
+    other.start()
+    other.join()
+    print("second", file=sys.stderr)
+    raise KeyError
+print("after")
+"""
+    assert python(INSTALL + code, "2>&1").stdout.split() == b"other first second after".split()
+
+
 def test_a_forked_child_writes_without_the_thread():
     code = """
 import warnings
