@@ -2,6 +2,7 @@
 
 Both clusters run at the same time and are encrypted; each serfd has three services. First they
 idle, then single members are killed, then a third at once. 150 of each need 8 GB of memory.
+The last rows show whether the cores have limited how soon that third was known.
 """
 
 import argparse
@@ -15,8 +16,11 @@ import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NamedTuple
 
 from cluster import KINDS, TABLE_HEAD, Agent, Streams, agents, row, say, until
+from floor import packets_floor
 
 OBSERVERS = 5
 SINGLE_KILLS = 3
@@ -24,6 +28,19 @@ SERFD = """
 fail_after = "1s"
 services = {web = {port = 8080}, api = {port = 8081}, metrics = {port = 9100}}
 """
+
+
+class Wave(NamedTuple):
+    """What has happened from a kill until all observers knew of all victims."""
+
+    took: list[float]
+    """For each victim, the seconds until all observers knew."""
+    seconds: float
+    cpu: float
+    """CPU seconds per survivor."""
+    received: int
+    """Packets per survivor. Like `sent`, it includes those of the other, idle cluster."""
+    sent: int
 
 
 class Fleet:
@@ -39,11 +56,12 @@ class Fleet:
         """Count failures from now on."""
         self._since = time.monotonic()
 
-    def kill(self, count: int) -> list[float]:
-        """Kill random members at once. Return for each the seconds until all observers know."""
+    def kill(self, count: int) -> Wave:
+        """Kill random members at once, and wait until all observers know."""
         victims = random.sample(self.running[OBSERVERS:], count)
         self._killed |= {victim.name for victim in victims}
-        start = time.monotonic()
+        self.running = [agent for agent in self.running if agent not in victims]
+        cpu, packets, start = self.cpu(), _udp_packets(), time.monotonic()
         for victim in victims:
             victim.process.kill()
 
@@ -53,8 +71,15 @@ class Fleet:
 
         with suppress(TimeoutError):  # the table then says "never"
             until(lambda: max(took()) < math.inf, "all observers report the failures", every=0.2)
-        self.running = [agent for agent in self.running if agent not in victims]
-        return took()
+        received, sent = (
+            (now - then) // len(self.running)
+            for now, then in zip(_udp_packets(), packets, strict=True)
+        )
+        return Wave(took(), time.monotonic() - start, self.cpu() - cpu, received, sent)
+
+    def cpu(self) -> float:
+        """Return the mean CPU seconds that the running agents have used so far."""
+        return statistics.mean(agent.cpu() for agent in self.running)
 
     @property
     def false_failures(self) -> int:
@@ -98,18 +123,41 @@ def measure(size: int, idle_seconds: float) -> None:
         idle = _idle_cpu(fleets, idle_seconds)
         row(f"{what}: idle CPU per agent and minute", *idle, "s", "≤ 2")
         single = [
-            statistics.median(fleet.kill(1)[0] for _ in range(SINGLE_KILLS)) for fleet in fleets
+            statistics.median(fleet.kill(1).took[0] for _ in range(SINGLE_KILLS))
+            for fleet in fleets
         ]
         row(f"{what}: one killed, until {OBSERVERS} observers know", *single, "s", "≤ 1 s")
-        third = []
+        waves = []
         for fleet in fleets:
-            third.append(fleet.kill(size // 3))
+            waves.append(fleet.kill(size // 3))
             time.sleep(10)  # no condition: gossip dies down, and false failures may still follow
+        third = [wave.took for wave in waves]
         killed = f"{what}: {size // 3} killed at once"
         row(f"{killed}, median", *map(statistics.median, third), "s", "≤ 1.6 s")
-        goal = min(3.0, 0.2 * max(third[0]))
-        row(f"{killed}, the last", *map(max, third), "s", f"≤ {goal:.2g} s")
+        row(f"{killed}, the last", *map(max, third), "s", "≤ 0.15")
         row(f"{what}: false failures", serf.false_failures, serfd.false_failures, "", "≤ 0 members")
+    _report_load(killed, waves, survivors=len(serfd.running))
+
+
+def _report_load(what: str, waves: Sequence[Wave], *, survivors: int) -> None:
+    """Print what the waves of both kinds have cost, and the floor for serfd's packets."""
+    per_core = survivors / len(os.sched_getaffinity(0))
+    serf, serfd = waves
+    # Serf's packets would be mostly the heartbeats of the idle serfd.
+    row(f"{what}: packets that a survivor gets", None, serfd.received, "", "")
+    row(f"{what}: packets that it sends", None, serfd.sent, "", "")
+    row(f"{what}: its CPU", 1000 * serf.cpu, 1000 * serfd.cpu, "ms", "")
+    busy = per_core * serf.cpu, per_core * serfd.cpu
+    row(f"{what}: CPU of all survivors, divided by the cores", *busy, "s", "")
+    bare = packets_floor(survivors, serfd.seconds, sent=serfd.sent, received=serfd.received)
+    row(f"{what}: the same for bare Python with as many packets", None, per_core * bare, "s", "")
+
+
+def _udp_packets() -> tuple[int, int]:
+    """Return how many datagrams all programs in this network have received and sent."""
+    lines = Path("/proc/net/snmp").read_text().splitlines()
+    names, counts = (line.split() for line in lines if line.startswith("Udp:"))
+    return int(counts[names.index("InDatagrams")]), int(counts[names.index("OutDatagrams")])
 
 
 def _join_in_turn(made: list[Agent]) -> None:
@@ -131,12 +179,9 @@ def _is_watched(agent: Agent) -> bool:
 
 
 def _idle_cpu(fleets: Sequence[Fleet], seconds: float) -> list[float]:
-    def used() -> list[float]:
-        return [statistics.mean(agent.cpu() for agent in fleet.running) for fleet in fleets]
-
-    before = used()
+    before = {fleet: fleet.cpu() for fleet in fleets}
     time.sleep(seconds)
-    return [(now - then) * 60 / seconds for now, then in zip(used(), before, strict=True)]
+    return [(fleet.cpu() - then) * 60 / seconds for fleet, then in before.items()]
 
 
 def main() -> None:
