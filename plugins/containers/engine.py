@@ -77,6 +77,8 @@ class Event(NamedTuple):
     container: str
     signal: int
     """Of Docker's `kill`; otherwise 0."""
+    time: float
+    """Seconds since 1970."""
 
 
 class Container(NamedTuple):
@@ -189,6 +191,13 @@ class Engine:
         except OSError as error:
             raise EngineError(error.strerror or str(error)) from None
 
+    async def past_events(self, until: float) -> list[Event]:
+        """Return the starts and signals among the last 256 events, which Docker keeps in memory."""
+        filters = quote('{"type":["container"],"event":["start","kill"]}')
+        body = await self._get(f"/events?since=1&until={until:.9f}&filters={filters}")
+        lines = filter(bytes.strip, body.split(b"\n"))
+        return [_event("container", _decoded(line, responses.Event)) for line in lines]
+
     async def _is_forwarded_to(self, details: responses.Details) -> bool:
         """Podman shows ports as published even if none of the container's networks can do that."""
         settings = details.network_settings
@@ -286,10 +295,10 @@ def _is_within(ip: str, subnet: str) -> bool:
 
 
 def _event(subject: str, event: responses.Event) -> Event:
-    actor, attributes = event.actor.id, event.actor.attributes or {}
+    actor, attributes, time = event.actor.id, event.actor.attributes or {}, event.time_nano / 1e9
     if subject == "network":  # its actor is the network in Docker, and the container in Podman
-        return Event(event.action, attributes.get("container", actor), 0)
-    return Event(event.action, actor, _SIGNALS.get(attributes.get("signal", ""), 0))
+        return Event(event.action, attributes.get("container", actor), 0, time)
+    return Event(event.action, actor, _SIGNALS.get(attributes.get("signal", ""), 0), time)
 
 
 def _container(identity: str, details: responses.Details) -> Container:

@@ -2,7 +2,8 @@
 
 An event only causes a comparison with the engine's whole list, and the details of its container are
 read again. So it does not matter in which order events come, what they claim, or which were missed
-while a connection was down. The exception is a stop signal, which Docker shows nowhere else.
+while a connection was down. The exception is a stop signal, which Docker shows nowhere else: each
+new connection therefore asks for the past ones.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -139,8 +140,12 @@ class Follower:
         # A stream of its own, which may be refused: then the next comparison must do.
         networks = Deferred.fromCoroutine(engine.events("network", self._happened))
         _ = networks.addErrback(lambda failure: failure.trap(EngineError, CancelledError))
+        recall: Deferred[None] = succeed(None)
         try:
             await engine.identify()
+            if not engine.is_podman:
+                recall = Deferred.fromCoroutine(self._recall_signals(engine))
+                _ = recall.addErrback(lambda failure: failure.trap(EngineError, CancelledError))
             self._stale = {*self._listed}
             self._looks.clear()
             self._compare_at = self._now
@@ -170,15 +175,29 @@ class Follower:
             self._pause = succeed(result=False)  # the end of the stream must wake nobody now
             events.cancel()
             networks.cancel()
+            recall.cancel()
+
+    async def _recall_signals(self, engine: Engine) -> None:
+        """Learn of the stops that have begun while serfd was down, or not connected."""
+        now, wall_time = self._now, self._agent.wall_clock()
+        for action, container, signal, time in await engine.past_events(wall_time):
+            at = now - (wall_time - time)
+            if action == "start":
+                self._signals.started(container, at)
+            elif signal:
+                self._signals.sent(container, None, signal, at)
+        if self.stopping():
+            self._compare_at = self._now
+            self._wake()
 
     def _happened(self, event: Event) -> None:
-        action, container, signal = event
+        action, container, signal, _ = event
         if action == "kill" and signal:
             self._signals.sent(container, (self.containers or {}).get(container), signal, self._now)
             if container in self.stopping():
                 self._changed()
         elif action == "start":
-            self._signals.started(container)
+            self._signals.started(container, self._now)
         if action in ("start", "unpause"):
             self._awaited[container] = 0
         if action == "health_status":

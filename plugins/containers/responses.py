@@ -110,6 +110,7 @@ class Event(_Json, frozen=True):
 
     action: str = ""
     actor: _Actor = _Actor()
+    time_nano: int = msgspec.field(default=0, name="timeNano")
 
 
 class Refusal(Struct, frozen=True):

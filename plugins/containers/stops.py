@@ -16,7 +16,7 @@ SURVIVAL = 60.0
 """Seconds beyond its stop timeout after which a container has survived its stop signal. The event
 does not tell `docker stop`, which ends in SIGKILL, from `docker kill --signal`, which does not."""
 SIGNALLED_MAX = 1024
-"""Containers whose signals are remembered."""
+"""Containers whose starts and signals are remembered."""
 POLL_PAUSE_MIN = 0.5
 """Seconds between two requests for Podman's list."""
 POLL_SHARE = 0.02
@@ -24,38 +24,50 @@ POLL_SHARE = 0.02
 
 
 class _Received(NamedTuple):
-    pid: int | None
+    pid: int | None = None
     """None if the container was not known to run, for example because it was paused."""
-    times: dict[int, float]
+    times: Mapping[int, float] = {}
     """When each signal was last sent."""
+    started_at: float = -inf
 
 
 class Signals:
-    """The signals that containers have got since they started."""
+    """The signals that containers have got since they started.
+
+    Starts and signals may be noted in any order, and repeatedly: past ones arrive beside new ones.
+    """
 
     def __init__(self) -> None:
         self._received: dict[str, _Received] = {}
 
-    def sent(self, container: str, known: Container | None, signal: int, now: float) -> None:
+    def sent(self, container: str, known: Container | None, signal: int, at: float) -> None:
         """Note a signal; `known` are the container's details, if there are any."""
-        times = self._received.pop(container, _Received(None, {})).times
-        self._received[container] = _Received(known.pid if known else None, times | {signal: now})
-        if len(self._received) > SIGNALLED_MAX:
-            del self._received[next(iter(self._received))]
+        pid, times, started_at = self._received.get(container, _Received())
+        if at >= max(started_at, times.get(signal, -inf)):
+            pid = known.pid if known else pid
+            self._keep(container, _Received(pid, {**times, signal: at}, started_at))
 
-    def started(self, container: str) -> None:
-        """Forget the signals of a container's earlier run."""
-        self._received.pop(container, None)
+    def started(self, container: str, at: float) -> None:
+        """Forget the signals of a container's earlier runs."""
+        pid, times, started_at = self._received.get(container, _Received())
+        later = {signal: sent_at for signal, sent_at in times.items() if sent_at > at}
+        self._keep(container, _Received(pid if later else None, later, max(at, started_at)))
 
     def stopping(self, running: Mapping[str, Container], now: float) -> dict[str, float]:
         """Return the ids of those that are being stopped, each with when it has survived that."""
         found = {}
         for identity in self._received.keys() & running.keys():
-            container, (pid, times) = running[identity], self._received[identity]
+            container, (pid, times, _) = running[identity], self._received[identity]
             sent_at = max(times.get(each, -inf) for each in (container.stop_signal, SIGKILL))
             if sent_at > -inf and pid in (None, container.pid):
                 found[identity] = sent_at + container.stop_timeout + SURVIVAL
         return {identity: until for identity, until in found.items() if now < until}
+
+    def _keep(self, container: str, received: _Received) -> None:
+        self._received.pop(container, None)
+        self._received[container] = received
+        if len(self._received) > SIGNALLED_MAX:
+            del self._received[next(iter(self._received))]
 
 
 class Polls:

@@ -73,9 +73,14 @@ def test_an_instance_follows_pauses_networks_and_stops_and_outlasts_serfd(site):
         stop = pool.submit(engine, "stop", "--time=600", "web", check=False)
         try:
             site.shows("10.9.0.1:8002")
+            kill_serfd(site.reader)
+            site.run("meanwhile", "-p=8003:80", WEB)  # proves that the new serfd has the list
+            start_serfd(site.reader, 1, CONFIG)
+            site.shows("10.9.0.1:8002", "10.9.0.1:8003")
             assert not stop.done()
         finally:
             engine("kill", "web")
+    engine("kill", "meanwhile")
     engine("start", "web")
     site.shows(address, "10.9.0.1:8002")
 

@@ -49,6 +49,9 @@ class MockEngine:
         self.is_silent = False
         """Whether events are lost."""
         self.is_listening_to_checks = True
+        self.wall_clock = lambda: 0.0
+        self.past = []
+        """The events of containers that Docker keeps in memory."""
 
     def plugin(self):
         """Return the class of the plugin, with a reactor whose unix sockets lead here."""
@@ -60,6 +63,7 @@ class MockEngine:
                 agent.reactor.connectTCP = partial(engine._connect_check, agent.reactor)
                 agent.reactor.addReader = engine.readers.add
                 agent.reactor.removeReader = engine.readers.remove
+                engine.wall_clock = agent.wall_clock
                 self.agent = agent
                 super().__init__(agent, settings)
 
@@ -97,16 +101,17 @@ class MockEngine:
         self.send_events(json.dumps({**event, "Actor": actor}).encode() + b"\n", NETWORK_EVENTS)
 
     def event(self, action, name, **more):
-        found = self.containers[name]
+        found, now = self.containers[name], self.wall_clock()
         attributes = {"containerExitCode": "0", "name": name, **found["labels"], **more}
         event = {
             "status": action, "id": found["id"], "from": "localhost/busybox:latest",
             "Type": "container", "Action": action,
             "Actor": {"ID": found["id"], "Attributes": attributes},
-            "scope": "local", "time": 1798255720, "timeNano": 1798255720570978583,
+            "scope": "local", "time": int(now), "timeNano": int(now * 1e9),
         }  # fmt: skip
+        self.past.append(json.dumps(event).encode() + b"\n")
         if not self.is_silent:
-            self.send_events(json.dumps(event).encode() + b"\n")
+            self.send_events(self.past[-1])
 
     def send_events(self, data, path=EVENTS):
         for each in self.connections:
@@ -115,6 +120,7 @@ class MockEngine:
 
     def crash(self):
         self.error = errno.ECONNREFUSED
+        self.past.clear()
         for each in list(self.connections):
             each.loseConnection()
 
@@ -126,6 +132,8 @@ class MockEngine:
                 return b"" if answer is None else _response(*answer)
         if path in (EVENTS, NETWORK_EVENTS):
             return _HEAD.format("200 OK").encode()
+        if path.startswith("/events?since=") and self.is_docker:
+            return _response(200, b"".join(self.past))
         if path == "/_ping" or (path == "/libpod/_ping" and not self.is_docker):
             return _response(200, b"OK")
         if path.startswith("/networks"):

@@ -1,8 +1,10 @@
 """A container is withdrawn when its stop begins."""
 
+from types import SimpleNamespace
+
 import pytest
 
-from plugins.containers.stops import POLL_PAUSE_MIN, POLL_SHARE, SURVIVAL
+from plugins.containers.stops import POLL_PAUSE_MIN, POLL_SHARE, SURVIVAL, Signals
 
 WEB = {"serfd.service": "web"}
 LIST = "/containers/json"
@@ -61,6 +63,45 @@ def test_a_paused_container_that_docker_wakes_to_stop_it_stays_away(host, engine
     engine.event("kill", "web-1", signal="15")
     engine.change("web-1", "unpause", state="running")
     assert host.health() == {}
+
+
+@pytest.mark.parametrize("begins_before", [False, True])
+def test_a_stop_is_not_lost_in_a_restart_of_serfd(host, engine, begins_before):
+    host.use_docker()
+    for name in ("web-1", "stops", "restarted", "reloaded"):
+        engine.run(name, WEB, config={"StopTimeout": 30})
+    host.instances()
+    if begins_before:
+        engine.event("kill", "stops", signal="15")
+        host.cluster.run(1)
+    host.cluster.stop("n1")
+    engine.connections.clear()
+    if not begins_before:
+        engine.event("kill", "stops", signal="15")
+    engine.event("kill", "restarted", signal="15")
+    engine.event("start", "restarted")
+    engine.event("kill", "reloaded", signal="1")
+    host.cluster.run(20)
+    host.cluster.restart("n1")
+    assert host.instances(after=2).keys() == {"web-1", "restarted", "reloaded"}
+    assert "stops" not in host.instances(after=SURVIVAL)
+    assert "stops" in host.instances(after=10), "the time counts from the signal"
+
+
+def test_a_signal_of_an_earlier_run_does_not_count_if_it_is_recalled_late():
+    signals, running = Signals(), {"web": SimpleNamespace(pid=7, stop_signal=15, stop_timeout=10)}
+    signals.started("web", 5.0)
+    signals.sent("web", None, 15, 4.0)
+    assert signals.stopping(running, 6.0) == {}
+
+
+@pytest.mark.parametrize("answer", [None, (403, b"no"), (200, b"nonsense")])
+def test_an_engine_that_does_not_tell_its_past_is_followed_all_the_same(host, engine, answer):
+    engine.answers["/events?since="] = answer
+    host.use_docker()
+    engine.run("web-1", WEB)
+    assert host.health() == SERVED
+    assert (host.health(after=20), host.agent.problems()) == (SERVED, [])
 
 
 def test_podman_begins_a_stop_without_an_event(host, engine):
