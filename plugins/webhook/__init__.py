@@ -262,7 +262,10 @@ def format_of(agent: Agent, settings: Plugin.Settings) -> Format:
         case "slack":
             return Slack(agent.name)
         case "alertmanager":
-            return alerts.Alerts(agent, settings.labels, settings.alert_timeout)
+            return alerts.Alerts(
+                agent, settings.labels, settings.alert_timeout,
+                spares_drained=SERVICE_CHANGED in settings.events,
+            )  # fmt: skip
         case "json" if settings.body:
             return Template(agent.name, settings.body, settings.content_type)
         case "json":

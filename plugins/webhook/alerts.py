@@ -70,12 +70,18 @@ class Raised(Struct, kw_only=True):
 class Alerts(Format):
     """The bodies for `/api/v2/alerts`."""
 
-    def __init__(self, agent: Agent, labels: Mapping[str, str], timeout: float) -> None:
-        """An alert that nobody repeats or resolves ends after `timeout` seconds."""
+    def __init__(
+        self, agent: Agent, labels: Mapping[str, str], timeout: float, *, spares_drained: bool
+    ) -> None:
+        """An alert that nobody repeats or resolves ends after `timeout` seconds.
+
+        With `spares_drained`, a member that fails while it is in maintenance raises none.
+        """
         super().__init__(agent.name)
         self._agent = agent
         self._labels = labels
         self._timeout = timeout
+        self._spares_drained = spares_drained
         self._raised: dict[str, Raised] = {}
         """By the name of the member, as it is gossiped."""
         self._failed: set[str] = set()
@@ -105,7 +111,8 @@ class Alerts(Format):
             self._raised = self._file.load(_parse) or {}
             for alert in self._raised.values():
                 alert.is_listed = False
-        self._failed = {each.name for each in agent.members(status=Status.FAILED)}
+        failed = agent.members(status=Status.FAILED)
+        self._failed = {each.name for each in failed if self._is_watched(each)}
         agent.follow(self._arrived)
         self._repeat_after(CHANGE_DELAY)
 
@@ -123,7 +130,9 @@ class Alerts(Format):
 
         Alertmanager notifies of each resolved alert that is new to it, even one that never fired.
         """
-        if event == "member-failed" or member.status is Status.FAILED:
+        if event == "member-failed":
+            return self._is_watched(member)
+        if member.status is Status.FAILED and self._is_watched(member):
             return True
         return member.name in self._raised or (member.name, member.since) in self._ends
 
@@ -140,6 +149,9 @@ class Alerts(Format):
         return encode(alerts)
 
     # Alerts.
+
+    def _is_watched(self, member: Member) -> bool:
+        return not (self._spares_drained and is_withdrawn(member))
 
     def _firing(self, member: Member, since: float) -> dict[str, Any]:
         expires = self._agent.wall_clock() + self._timeout
@@ -193,7 +205,8 @@ class Alerts(Format):
             return
         for member in event.members:
             if event.name == "member-failed":
-                self._failed.add(member.name)
+                if self._is_watched(member):
+                    self._failed.add(member.name)
             elif event.name in EVENTS and member.name in self._failed:
                 self._failed.remove(member.name)
                 renew(self._ends, (member.name, member.since), None)
@@ -216,7 +229,7 @@ class Alerts(Format):
         now, alerts, finished = self._agent.wall_clock(), [], {}
         for name, alert in list(self._raised.items()):
             member = self._agent.member(name)
-            if member is not None and member.status is Status.FAILED:
+            if member is not None and member.status is Status.FAILED and self._is_watched(member):
                 alerts.append(self._firing(member, member.since or now))
             elif now >= alert.expires:
                 del self._raised[name]
@@ -250,6 +263,11 @@ class Alerts(Format):
             name.encode("utf-8", "surrogateescape").hex(): to_builtins(alert)
             for name, alert in self._raised.items()
         }
+
+
+def is_withdrawn(member: Member) -> bool:
+    """Whether a whole member is in maintenance, even if it has failed since, as in a reboot."""
+    return member.tags.get("health") == "maint"
 
 
 def check(events: Sequence[str], labels: Mapping[str, str], timeout: float) -> None:

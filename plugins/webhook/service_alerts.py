@@ -18,7 +18,7 @@ from msgspec import convert, to_builtins
 
 from serfd.hooks import Agent, Instance, Member, Rendezvous, Status, Struct, Topic, readable
 
-from .alerts import ALERTS_MAX, BACKDATING, REPEAT_INTERVAL
+from .alerts import ALERTS_MAX, BACKDATING, REPEAT_INTERVAL, is_withdrawn
 from .formats import encode, timestamp
 from .reporters import QUESTIONS_RATE, UNAWARE_MAX
 from .sentences import NAMED_MAX, plain
@@ -212,7 +212,7 @@ class ServiceAlerts:
         served = set()
         for instance in self._agent.services():
             _, service, _ = key = instance.key
-            is_critical = instance.health == "critical" and not _is_withdrawn(instance.member)
+            is_critical = instance.health == "critical" and not is_withdrawn(instance.member)
             grace_until[key] = self._grace_until.get(key, now + GRACE) if is_critical else 0.0
             if instance.health in ("passing", "warning"):
                 served.add(service)
@@ -276,7 +276,7 @@ class ServiceAlerts:
         found = []
         for (plugin, name), cause in causes.items():
             members = self._members(self._candidates[plugin, name])
-            if not (members and all(map(_is_withdrawn, members))):
+            if not (members and all(map(is_withdrawn, members))):
                 summary = f"{plain(plugin)} {plain(name)} has no holder: {plain(cause)}"
                 found.append(self._alert(RESOURCE, summary, plugin=plugin, resource=name))
         if survey.silent:  # only an answer ends an alert
@@ -292,8 +292,3 @@ class ServiceAlerts:
 
     def _members(self, names: Collection[str]) -> list[Member]:
         return list(filter(None, map(self._agent.member, names)))
-
-
-def _is_withdrawn(member: Member) -> bool:
-    """Whether a whole member is in maintenance, even if it has failed since, as in a reboot."""
-    return member.tags.get("health") == "maint"

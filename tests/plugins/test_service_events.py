@@ -16,6 +16,7 @@ CRITICAL = {
     "before": "passing", "after": "critical", "healthy": 2, "total": 3,
 }  # fmt: skip
 N2 = {"alertname": "SerfInstanceCritical", "service": "shop", "member": "n2", "instance": "shop"}
+FAILED = {"alertname": "SerfMemberFailed", "member": "n2"}
 DOWN = {"alertname": "SerfServiceDown", "service": "shop"}
 
 
@@ -182,6 +183,40 @@ def test_maintenance_a_reboot_and_a_new_instance_page_nobody(cluster, receiver, 
     change(cluster, "n3", "passing", "new")
     cluster.run(2 * GRACE)
     assert receiver.posts() == []
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_a_drained_member_may_fail_and_return_without_a_post(
+    cluster, receiver, table, alerts, once
+):
+    table["events"].append("member-failed")
+    alerts(on=["n1", "n3"], once=once)
+    cluster.update_tags("n2", health="maint")
+    cluster.fail("n2")
+    cluster.run(2 * GRACE)
+    cluster.restart("n2")
+    cluster.run(2 * GRACE)
+    assert receiver.posts() == []
+
+
+def test_a_reboot_soon_after_a_failure_does_not_raise_its_alert_again(cluster, table, alerts):
+    table["events"].append("member-failed")
+    firing = alerts()
+    cluster.fail("n2")
+    assert FAILED in firing()
+    cluster.restart("n2")
+    cluster.update_tags("n2", health="maint")
+    cluster.fail("n2")
+    cluster.run(2 * GRACE)
+    assert firing() == []
+
+
+def test_a_table_for_members_alone_reports_a_drained_member_too(cluster, table, alerts):
+    table["events"] = ["member-failed"]
+    firing = alerts()
+    cluster.update_tags("n2", health="maint")
+    cluster.fail("n2")
+    assert firing() == [FAILED]
 
 
 def test_a_new_instance_that_never_passes_fires_late(cluster, alerts):
