@@ -52,6 +52,8 @@ class Rounds:
         self._problems: dict[str, ProblemSlot] = {}
         self._flapping: dict[str, Flapping] = {}
         """For each check whose status has ever become worse."""
+        self.is_in_maintenance: Callable[[str], bool] = lambda _: False
+        """Whether a check's subject is withdrawn, so that its failures are no flapping."""
         self._reports = Reports(agent, file)
         self._checks: dict[str, Check] = {}
         """Those that serfd runs."""
@@ -191,7 +193,7 @@ class Rounds:
             log = logger.info if finding.health is Health.PASSING else logger.warning
             log("%s", text := _described(name, finding))
             self._agent.record("check", text)
-        if before is not None and verdict.status > before:
+        if before is not None and verdict.status > before and not self.is_in_maintenance(name):
             if name not in self._flapping:
                 self._flapping[name] = Flapping(self._agent, name)
             self._flapping[name].fell(finding.note)

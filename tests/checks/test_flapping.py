@@ -1,4 +1,6 @@
-from serfd.checks.flapping import FALLS_TIME
+import pytest
+
+from serfd.checks.flapping import FALLS, FALLS_TIME
 from tests.plugins.agents import agent_in
 
 
@@ -24,4 +26,17 @@ def test_a_check_that_fails_three_times_in_ten_minutes_is_flapping(serf_cluster)
     assert agent.problems() == []
     assert causes_after_a_failure(0) == [cause]
     _ = agent.registry.deregister("web")
+    assert agent.problems() == []
+
+
+@pytest.mark.parametrize("withdrawn", ["web", ""])
+def test_failures_during_maintenance_do_not_count(serf_cluster, withdrawn):
+    agent = agent_in(serf_cluster(1))
+    _ = agent.registry.register("web", {"check": {"ttl": "1h"}})
+    agent.registry.report("web")
+    for _ in range(FALLS):
+        _ = agent.registry.set_maintenance(withdrawn, enable=True)
+        agent.registry.report("web", "critical")
+        agent.registry.report("web")
+        _ = agent.registry.set_maintenance(withdrawn, enable=False)
     assert agent.problems() == []

@@ -544,6 +544,7 @@ class Registry:
         if self._rounds is None and self._all.checks:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._checked, rate=RATE_MAX, file=file)
+            self._rounds.is_in_maintenance = self._checks_withdrawn
         if self._rounds is not None:
             self._rounds.run({check: each.plan for check, each in self._all.checks.items()})
             for check, finding in self._provisions.findings().items():
@@ -562,6 +563,9 @@ class Registry:
         if settings.sets_status or inherited is None:
             return _STATUSES[settings.status]
         return inherited
+
+    def _checks_withdrawn(self, check: str) -> bool:
+        return bool(self.authors(self._all.checks[check].instance) or self.authors(NODE))
 
     def _checked(self, check: str) -> None:
         if self._status(check) is not self._statuses.get(check):
