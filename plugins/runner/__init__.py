@@ -15,6 +15,7 @@ and nothing else from the network gets into a command.
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
@@ -51,7 +52,7 @@ from serfd.hooks import (
 
 from .history import OUTPUT_MAX, History, Record
 from .jobs import Job
-from .messages import DONE, RUN, Answer, Done, Gate, NotHere, Refused, Start
+from .messages import DONE, PROGRESS, RUN, Answer, Done, Gate, NotHere, Progress, Refused, Start
 from .once import CLOCK_CHECK, OnceJob
 from .rolling import Deploys
 from .slots import Slots
@@ -161,13 +162,16 @@ class Plugin:
             self._asked(event.payload, f"event {event.ltime}", lambda outcome: None)
         elif event.name == DONE:
             try:
-                done, is_signed = self._gate.open(event.payload, Done)
-                if self._settings.secret and not is_signed:
-                    raise Refused("it is not signed")
+                done = self._gate.open_report(event.payload, Done)
             except Refused as error:
                 self._log_refusal("report", error)
             else:
                 self._slots.reported(done.id, done.node, ok=done.ok)
+        elif event.name == PROGRESS and self._deploys is not None:
+            with suppress(Refused):  # the `DONE` of the same member is logged
+                progress = self._gate.open_report(event.payload, Progress)
+                if progress.state == "working":
+                    self._slots.began(progress.id, progress.node)
 
     @hookimpl
     def query(self, query: Query) -> None:

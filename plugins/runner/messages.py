@@ -19,7 +19,7 @@ RUN: Final = "run"
 DONE: Final = "run-done"
 """The name of the user events that report the end of a member's part, for `at_once` and `drain`."""
 PROGRESS: Final = "run-progress"
-"""The name of the user events that tell `serfctl run` how far a rolling deploy has come."""
+"""The name of the user events that tell how far a rolling deploy has come."""
 AGE_MAX: Final = 60
 """Seconds by which the time of a signed request and this node's clock may differ."""
 REMEMBERED: Final = 2 * AGE_MAX
@@ -77,7 +77,7 @@ class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
     total: int | None = None
 
 
-T = TypeVar("T", Start, Done)
+T = TypeVar("T", Start, Done, Progress)
 
 
 class Gate:
@@ -133,6 +133,13 @@ class Gate:
             return msgspec.json.decode(payload, type=kind), is_signed
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise Refused(f"it is not valid: {error}") from None
+
+    def open_report(self, payload: bytes, kind: type[T]) -> T:
+        """Return another member's report. Raises Refused unless it is signed as this node's are."""
+        report, is_signed = self.open(payload, kind)
+        if self._key and not is_signed:
+            raise Refused("it is not signed")
+        return report
 
     def check(self, start: Start) -> str:
         """Return the id of a signed request. Raises Refused if it is late or was used before."""

@@ -33,6 +33,8 @@ class Slot:
         self._is_timed = True
         self._before = set(before)
         self.unfinished = {*before, *after}
+        self.taking_part: set[str] = set()
+        """The members that have said that they have a part in this rolling deploy."""
         self.failure = ""
         """Why no further member may start, even one whose verdict has come."""
         self._cancel: Callable[[], None] = lambda: None
@@ -122,6 +124,11 @@ class Slots:
             self._reports.popitem(last=False)
         if (slot := self._slots.get(run)) is not None:
             slot.ended(node, ok=ok)
+
+    def began(self, run: str, node: str) -> None:
+        """Take note that a member has begun its part of a rolling deploy."""
+        if (slot := self._slots.get(run)) is not None and node in slot.unfinished:
+            slot.taking_part.add(node)
 
     def gone(self, members: Iterable[Member]) -> None:
         """Take note that members are gone: if they had not finished, they have failed."""

@@ -100,6 +100,9 @@ class Turn:
             self._old |= await self._old_with_the_job(old)
             answers |= dict.fromkeys(old - self._old, DeployState.ABSENT)
         for name in members:
+            # One that had a part does not lack the job: its plugin has crashed, or is starting.
+            if answers.get(name) is DeployState.ABSENT and name in self._slot.taking_part:
+                answers[name] = DeployState.UNAWARE
             if name in self._slot.unfinished:
                 self._conclude(name, answers.get(name))
         return answers
@@ -109,6 +112,7 @@ class Turn:
         match state:
             case DeployState.WAITING | DeployState.WORKING | DeployState.REPAIRING:
                 self._doubted_since.pop(member, None)
+                self._slot.taking_part.add(member)
                 self._slot.advanced()
             case DeployState.OLD:
                 self._doubted_since.pop(member, None)

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from plugins.runner import Plugin
 from plugins.runner.announcer import PROGRESS_MAX
@@ -30,7 +31,8 @@ class Site:
         self.runs = []
         """For each program: its member, and the members in the list when it began."""
         self.effects = {}
-        """By member, what its program does: `fails`, or `breaks` the instances."""
+        """By member, what its program does: `fails`, `breaks` the instances, or `crashes` the
+        plugin, which then neither reports nor answers."""
         self.running, self.most_at_once = 0, 0
         site = self
 
@@ -65,6 +67,9 @@ class Site:
         self.running += 1
         self.most_at_once = max(self.most_at_once, self.running)
         effect = self.effects.get(agent.name)
+        if effect == "crashes":
+            self.cluster.plugin("runner", on=agent.name)._deploys._roll_call.close()
+            return Deferred()
         for each in agent.me.services:
             agent.registry.report(each.id, "critical")
 
@@ -204,6 +209,15 @@ def test_a_member_that_is_interrupted_stops_the_deploy_and_says_what_is_withdraw
     _ = site.agent("n3").registry.set_maintenance("web", enable=False)
     cluster.run(1)
     assert site.problems("n3") == []
+
+
+@pytest.mark.parametrize("at_once", [1, 2])
+def test_a_member_whose_plugin_has_crashed_is_not_taken_for_one_without_the_job(site, at_once):
+    site = site(4, at_once=at_once)
+    site.effects["n2"] = "crashes"
+    found = site.deploy()
+    assert found["n5"] == "it failed on n2"
+    assert len(site.runs) == at_once
 
 
 def test_the_deploy_needs_nothing_of_the_member_that_has_asked(site):
