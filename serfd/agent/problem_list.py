@@ -1,7 +1,7 @@
 """The one list of this node's current problems (docs/operate/troubleshooting.md)."""
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from typing import TYPE_CHECKING, Any
 
 from serfd.effects import Address
 from serfd.events import Status, Trust
@@ -38,10 +38,13 @@ _STREAM_ERRORS = {
 """Kind, cause and remedy by a part of the error, which may come from another kind of agent."""
 
 
-class Withdrawal:
-    """Takes a reported problem off the list when it is called."""
+class Retraction:
+    """Takes what was reported under this key off its list when it is called.
 
-    def __init__(self, reported: "dict[Withdrawal, NodeProblem]") -> None:
+    For a plugin with `own_process`, the daemon calls it when that process ends.
+    """
+
+    def __init__(self, reported: "MutableMapping[Retraction, Any]") -> None:
         self._reported = reported
 
     def __call__(self) -> None:
@@ -54,7 +57,7 @@ class ProblemList:
     def __init__(self, node: "Node", port: int, internal_errors: Callable[[], int]) -> None:
         self._node = node
         self._internal_errors = internal_errors
-        self._reported: dict[Withdrawal, NodeProblem] = {}
+        self._reported: dict[Retraction, NodeProblem] = {}
         self.bound = Address("", port)
         self.join_error = ""
         """Why the last join failed."""
@@ -71,12 +74,12 @@ class ProblemList:
         """The address that other members are given."""
         return self._node.memberlist.local.address
 
-    def report(self, problem: NodeProblem) -> Withdrawal:
+    def report(self, problem: NodeProblem) -> Retraction:
         """List a problem until the result is called."""
-        withdrawal = Withdrawal(self._reported)
+        retraction = Retraction(self._reported)
         if len(self._reported) < REPORTED_MAX:
-            self._reported[withdrawal] = self._printable(problem)
-        return withdrawal
+            self._reported[retraction] = self._printable(problem)
+        return retraction
 
     def current(self, of_plugins: Iterable[NodeProblem]) -> list[NodeProblem]:
         """Return all problems, errors first."""

@@ -10,6 +10,7 @@ from msgspec import Meta, Struct
 
 from serfd.agent.overview.reports import DeployStep, MemberReport, conclude, own_report
 from serfd.agent.overview.values import ClusterStatus
+from serfd.agent.problem_list import Retraction
 from serfd.agent.services.registry import Registry
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
 from serfd.bounded import BoundedMap
@@ -37,19 +38,16 @@ class Overview:
 
     def __init__(self, agent: _Agent) -> None:
         self._agent = agent
-        self._deploys: BoundedMap[object, DeployStep] = BoundedMap(DEPLOYS_MAX)
+        self._deploys: BoundedMap[Retraction, DeployStep] = BoundedMap(DEPLOYS_MAX)
         self._topic = LongTopic(agent, "/status", _Ask, MemberReport, self._reply)
         self.read = SharedSurvey(self._survey).read
         """Asks the living members; silent ones cost about a second, however many they are."""
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
         """List this node's step in a deploy until the result is called."""
-        self._deploys[key := object()] = DeployStep(run, job, step)
-
-        def end() -> None:
-            self._deploys.pop(key, None)
-
-        return end
+        retraction = Retraction(self._deploys)
+        self._deploys[retraction] = DeployStep(run, job, step)
+        return retraction
 
     def _reply(self, member: str, ask: _Ask) -> MemberReport:
         return own_report(self._agent.problems(), self._agent.registry, [*self._deploys.values()])

@@ -11,4 +11,5 @@ A new member of the plugins' `Agent` needs no code here if it follows these rule
   Any other object arrives as a proxy, and each access to it waits for the daemon.
 - A function that it passes to the daemon is a listener: the daemon never waits for its result.
 - A method that takes a listener returns a Deferred, or the function that ends the calls.
+- Any other method whose effect must end with the child returns a `Retraction`.
 """

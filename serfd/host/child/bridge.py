@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from serfd.agent.problem_list import Withdrawal
+from serfd.agent.problem_list import Retraction
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.child.values import Codec
 
@@ -166,7 +166,7 @@ class Bridge:
             result = Deferred.fromCoroutine(result)
         if isinstance(result, Deferred) and kind != _TELL:
             return self._follow(call_id, result)
-        if isinstance(result, Withdrawal) or (
+        if isinstance(result, Retraction) or (
             callable(result) and any(type(each) is Remote for each in (*args, *kwargs.values()))
         ):
             key = object()
