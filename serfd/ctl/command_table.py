@@ -521,7 +521,7 @@ COMMANDS = {
 
 
 TASKS = {
-    "Set up": (AGENT_ITSELF, "init", "keygen", "token", "plugin", "completion"),
+    "Set up": (AGENT_ITSELF, "init", "permissions", "keygen", "token", "plugin", "completion"),
     "See the cluster": ("members", "services", "owner", "top", "inventory", "rtt"),
     "Find a fault": ("status", "doctor", "history", "monitor", "plugins", "info", "reachability"),
     "Change this node": ("reload", "tags", "join", "leave"),

@@ -324,6 +324,7 @@ def test_at_a_terminal_the_usage_lists_each_command_once_under_its_task(run, mon
         if rows and rows[0].startswith("    ")
     }
     assert groups["Find a fault:"][:2] == ["status", "doctor"]
+    assert groups["Other:"] == ["help", "version"]
     assert sorted(name for each in groups.values() for name in each) == ["agent", *COMMANDS]
 
 
