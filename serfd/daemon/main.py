@@ -8,6 +8,9 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import time
+from _thread import start_new_thread
+from contextlib import ExitStack
 from io import TextIOWrapper
 
 from serfd import __version__, options, package_files, standard_files
@@ -188,15 +191,18 @@ def _run(argv: Sequence[str], title: str) -> int:
         return _print(f"{service.check()}\n")
     if title:
         process_title.show_as(title)
-    from serfd.storage import queued_output
-
-    queued_output.install()
     standard_files.pass_on_no_others()
     _end_on_signals()
-    tables = _tables(given)
-    # Clients can connect from here on. They are answered after the imports, which take much longer
-    # than everything before.
-    with _listen_for_rpc(tables) as rpc:
+    with ExitStack() as stack:
+        try:
+            tables = _tables(given)
+            # Clients can connect from here on. They are answered after the imports, which take much
+            # longer than everything before.
+            rpc = stack.enter_context(_listen_for_rpc(tables))
+        finally:  # The message of an error needs the queue too.
+            from serfd.storage import queued_output
+
+            queued_output.install()
         config = _checked(tables, as_serf=as_serf)
         service = _import_service()(config, read, files=files)
         return service.run(rpc, ignored=given.arguments)
@@ -215,8 +221,6 @@ def _end_on_signals() -> None:
 
     Without a handler, SIGTERM would leave a unix socket behind, and process 1 would ignore it.
     """
-    from threading import Timer
-
     statuses = {
         signal.SIGTERM: EXIT_NOT_LEFT,
         signal.SIGINT: EXIT_NOT_LEFT,
@@ -227,10 +231,15 @@ def _end_on_signals() -> None:
     def end(number: int, frame: object) -> None:
         raise _Signalled(number, statuses[signal.Signals(number)])
 
+    def repeat(number: int) -> None:
+        time.sleep(_REPEAT_AFTER)  # noqa: TID251 - in a thread of its own
+        os.kill(os.getpid(), number)
+
     def repeat_if_lost(ignored: sys.UnraisableHookArgs) -> None:
         # Python ignores what is raised within a finalizer, and each import runs one.
         if isinstance(ignored.exc_value, _Signalled):
-            Timer(_REPEAT_AFTER, os.kill, (os.getpid(), ignored.exc_value.number)).start()
+            # Not with `threading`, whose import would delay the RPC socket.
+            start_new_thread(repeat, (ignored.exc_value.number,))
         else:
             report(ignored)
 

@@ -6,6 +6,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 from pathlib import Path
 
 import msgpack
@@ -126,6 +127,25 @@ def test_a_signal_during_the_start_is_not_lost_in_a_finalizer(tmp_path):
     )
     assert (done.returncode, done.stderr) == (1, b"")
     assert not path.exists()
+
+
+def test_the_rpc_socket_waits_for_no_large_import(tmp_path):
+    code = """
+import os, sys
+before = set(sys.modules)
+def bound(event, arguments):
+    if event == "socket.bind":
+        imported = sys.modules.keys() - before
+        print(sorted(imported & {"threading", "typing", "twisted"}), flush=True)
+        os._exit(0)
+sys.addaudithook(bound)
+from serfd.daemon.main import main
+main(["-rpc-addr=127.0.0.1:0"])
+"""
+    done = subprocess.run(
+        [sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=60
+    )
+    assert done.stdout == "[]\n", done.stderr
 
 
 def test_a_failed_start_leaves_no_socket(tmp_path):
