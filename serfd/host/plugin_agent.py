@@ -210,6 +210,33 @@ class PluginAgent(ClusterAgent):
         """
         return self._topics.answer(topic, reply)
 
+    def ask_member(self, member: str, payload: bytes, *, topic: str = "") -> None:
+        """Send bytes as a question to the plugin of the same name on one member.
+
+        Unlike `ask`, this sends one packet, which may get lost, and does not wait. The answer goes
+        to the function that was given to `follow_questions` for this `topic`.
+        """
+        self._agent.ask_member(name_on_the_wire(self.plugin, topic), Question(member, payload))
+
+    def answer_member(self, question: Question, answer: bytes) -> None:
+        """Answer a question that `follow_questions` has delivered, in one packet."""
+        self._agent.answer_member(question, answer)
+
+    def follow_questions(
+        self,
+        asked: Callable[[Question], None],
+        answered: Callable[[Question, bytes | None], None],
+        *,
+        topic: str = "",
+    ) -> Callable[[], None]:
+        """Get a topic's questions, and the answers to `ask_member`, until the result is called.
+
+        `asked(question)` gets those of other members, and `answered(question, answer)` this
+        plugin's own. A question has the other `member`'s name and a `payload`. An answer is empty
+        if the member lacks the plugin, and None if it knows no questions.
+        """
+        return self._agent.follow_questions(name_on_the_wire(self.plugin, topic), asked, answered)
+
     def check_output(self, instance: Instance, *, timeout: float = 1.0) -> "Deferred[str]":
         """Ask an instance's member for the output of its worst check, up to 200 characters.
 
@@ -410,28 +437,6 @@ class PluginAgent(ClusterAgent):
     def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
         """Call `listener` with a session's votes, also during `stop`; the result ends the calls."""
         return self._agent.follow_votes(session, listener)
-
-    def ask_member(self, member: str, payload: bytes, *, topic: str = "") -> None:
-        """Send a question, once, to the plugin of the same name on a member; `ask` does more."""
-        self._agent.ask_member(name_on_the_wire(self.plugin, topic), Question(member, payload))
-
-    def answer_member(self, question: Question, answer: bytes) -> None:
-        """Answer such a question."""
-        self._agent.answer_member(question, answer)
-
-    def follow_questions(
-        self,
-        asked: Callable[[Question], None],
-        answered: Callable[[Question, bytes | None], None],
-        *,
-        topic: str = "",
-    ) -> Callable[[], None]:
-        """Get questions, and the answers to own ones, until the result is called.
-
-        An answer is empty if the member lacks the plugin, and None if it knows no questions.
-        Each `topic` is a conversation of its own.
-        """
-        return self._agent.follow_questions(name_on_the_wire(self.plugin, topic), asked, answered)
 
     def report_unfinished(self, work: Callable[[], str]) -> Callable[[], None]:
         """Let the testing kit wait while `work()` names something, until the result is called."""

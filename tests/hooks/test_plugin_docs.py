@@ -70,6 +70,7 @@ def test_the_reference_has_every_public_name_with_its_docstring():
     assert PluginAgent.member.__doc__ in entries["Agent.member"]
     assert "timeout: float | None=60.0" in entries["Agent.run"]
     assert "Agent.serve" not in entries
+    assert {"Agent.ask_member", "Agent.answer_member", "Agent.follow_questions"} <= entries.keys()
     assert "- `holder: str`: The name of the member that holds" in entries["Lease"]
     assert "Create it in the plugin's `__init__`" in entries["Owners"]
     assert "(#ownedsettings)" in entries["ResourceSettings"]
