@@ -71,6 +71,9 @@ class OwnProcess(Protocol):
     def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
         """Call a method in the process. If `blocking`, the result has fired on return."""
 
+    def first_tags(self, *, blocking: bool) -> "Deferred[Any]":
+        """Call the hook of this name there, within the time limit for loading."""
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class LoadedPlugin:

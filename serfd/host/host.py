@@ -362,7 +362,7 @@ class PluginHost:
                 with self.watchdog.loading(plugin.name, FIRST_TAGS, plugin.agent.hook_timeout):
                     tags |= first_tags_of(plugin)
             else:
-                tags |= await plugin.child.ask(FIRST_TAGS, blocking=blocking)
+                tags |= await plugin.child.first_tags(blocking=blocking)
             try:
                 self._agent.check_tags(tags)
             except CommandError as error:

@@ -18,7 +18,7 @@ from serfd.host.checking import HostKeys, split_table, typed_settings, with_proc
 from serfd.host.finding import Found, Places
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_modules import forget_module
-from serfd.host.watchdog import Watchdog
+from serfd.host.watchdog import Watchdog, load_time
 from serfd.package_files import bundled_plugins
 
 if TYPE_CHECKING:  # `host/child/` is imported only by a daemon that has such plugins
@@ -177,8 +177,11 @@ class _Loader:
                 return prepare(found, table, keys)
         from serfd.host.child.supervisor import Child
 
-        child = Child(found, table, keys, self._agent, self._state_root, self._spawn)
-        child.block_max = self._config.hook_timeout
+        hook_timeout = max(self._config.hook_timeout, keys.hook_timeout or 0)
+        load_max = load_time(self._config.load_timeout, hook_timeout)
+        child = Child(
+            found, table, keys, self._agent, self._state_root, self._spawn, load_max=load_max
+        )
         self._undo.callback(child.discard)
         await child.prepare(blocking=self._blocking)
         return child

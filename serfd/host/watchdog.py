@@ -31,10 +31,8 @@ from serfd.host.hook_calls import HookCall
 BLOCKING_MAX = Seconds(0.1)
 """Seconds for which a plugin may hold the reactor before that counts as a stall."""
 LOAD_TIME = Seconds(30.0)
-"""Seconds for which serfd expects a plugin to be imported or built, unless its hooks have more.
-
-Afterwards it kills a plugin's own process, and stops feeding the service manager's watchdog.
-"""
+"""The least that `load_time` returns without a `load_timeout`."""
+LOAD_ADVICE = "raise load_timeout if it needs longer"
 STUCK = Seconds(5.0)
 """A step that takes longer than this is logged while it goes on, and again at growing intervals."""
 LOOK_INTERVAL = Seconds(0.05)
@@ -59,6 +57,14 @@ _CALLERS = frozenset(
 log = logging.getLogger("serfd.hooks.hook_caller")
 
 
+def load_time(load_timeout: float, hook_timeout: float) -> float:
+    """Return the seconds within which serfd expects a plugin to be imported or built.
+
+    Afterwards it kills a plugin's own process, and stops feeding the service manager's watchdog.
+    """
+    return load_timeout or max(LOAD_TIME, hook_timeout)
+
+
 class Interrupted(BaseException):
     """Raised in a step that has blocked for too long. `except Exception` does not catch it."""
 
@@ -72,6 +78,8 @@ class Step:
     """Its stack when it was interrupted; empty if it was not."""
     next_report = 0.0
     report_level = logging.ERROR
+    advice = "set own_process = true"
+    """What the user can do if it is interrupted."""
 
     def __init__(self, plugin: str, call: HookCall, time_max: float, began: float) -> None:
         self.plugin = plugin
@@ -152,8 +160,9 @@ class Watchdog:
         """Run code that imports or builds a plugin. Raises UnavailableError after its time."""
         step = self.begin(plugin, HookCall(what), self._load_timeout or math.inf)
         step.report_level = logging.WARNING  # a slow start is no failure
+        step.advice = LOAD_ADVICE
         # Without a limit, only the service manager can end a daemon whose reload hangs.
-        step.fed_for = self._load_timeout or max(LOAD_TIME, hook_timeout)
+        step.fed_for = load_time(self._load_timeout, hook_timeout)
         try:
             yield
         except Interrupted as error:
@@ -234,7 +243,7 @@ class Watchdog:
             if took >= step.time_max and (error := self._safe_error(step, frame)) is not None:
                 step.last_place = _place(frame)
                 self._set_timer(_CLEANUP_TIME)
-                raise error(f"blocked the daemon for {took:.1f} s; set own_process = true")
+                raise error(f"blocked the daemon for {took:.1f} s; {step.advice}")
         if step is self._unannounced:
             wait = min(wait, LOOK_INTERVAL)  # only a look shows that it has ended
         self._set_timer(max(wait, _RETRY))

@@ -195,7 +195,8 @@ def test_code_that_blocks_while_its_plugin_is_loaded_is_interrupted(
         agent, clock, hook_timeout=Seconds(1), load_timeout=59, seconds=lambda: agent.time
     )
     config = Config(plugin_dirs=[str(plugins.own)], plugins={"a": {}})
-    with pytest.raises(UnavailableError, match=f"'a': {what} blocked the daemon .*/a.py"):
+    why = f"'a': {what} blocked the daemon .*; raise load_timeout .*/a.py"
+    with pytest.raises(UnavailableError, match=why):
         host.attach(load(config, agent, watchdog=host.watchdog))
 
 

@@ -17,7 +17,7 @@ from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
 from serfd.host.child.replica import MemberFeed, Update
 from serfd.host.finding import Found, PluginFile
 from serfd.host.plugin_agent import PluginMetrics
-from serfd.host.watchdog import LOAD_TIME
+from serfd.host.watchdog import LOAD_ADVICE, STUCK
 
 LOOK_INTERVAL, MEMORY_INTERVAL = 1.0, 0.25
 """The most seconds between two looks at a child: without a memory limit, and with one."""
@@ -36,7 +36,10 @@ class Child:
         node: Agent,
         state_root: Path | None,
         spawn: Spawn | None,
+        *,
+        load_max: float,
     ) -> None:
+        """`load_max` is the seconds for each of the import, `__init__` and `first_tags`."""
         self.found = found
         self.table = table
         self.host_keys = host_keys
@@ -48,8 +51,11 @@ class Child:
         self.may_end = False
         """Whether the process is meant to end."""
         self.setting_names: frozenset[str] = frozenset()
-        self.block_max: float = LOAD_TIME
-        """Seconds for which the process may leave a ping unanswered."""
+        self.block_max = load_max
+        """Seconds for which the process may leave a ping unanswered, unless it is loading."""
+        self._load_max = load_max
+        self._loading = ""
+        """The step of loading that is under way, if any."""
         self.ended: Callable[[str], None] = lambda why: None
         self.doing: Callable[[], str] = str
         """Returns ` during HOOK`, if a call is under way."""
@@ -66,11 +72,12 @@ class Child:
         except OSError as error:
             raise UnavailableError(f"plugin {found.name!r}: no process: {error}") from None
         self.is_alive, self.may_end, self._silence = True, False, None
-        self.block_max = max(LOAD_TIME, self.block_max, self.host_keys.hook_timeout or 0)
         self._look(0)
         file = found if isinstance(found, PluginFile) else None
         arguments = found.name, file, self.table, self.host_keys
-        self.setting_names = await self.ask("prepare", *arguments, blocking=blocking)
+        self.setting_names = await self._load(
+            "its import", "prepare", *arguments, blocking=blocking
+        )
 
     @property
     def pid(self) -> int:
@@ -79,7 +86,11 @@ class Child:
 
     def build(self, *, blocking: bool) -> "Deferred[Any]":
         """Let the process make the instance; fires with the result of `PluginServer.build`."""
-        return self.ask("build", self._state_root, blocking=blocking)
+        return self._load("__init__", "build", self._state_root, blocking=blocking)
+
+    def first_tags(self, *, blocking: bool) -> "Deferred[Any]":
+        """Fires with the result of the hook of this name."""
+        return self._load("first_tags", "first_tags", blocking=blocking)
 
     def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
         """Call a method of `PluginServer`. If `blocking`, the result has fired on return."""
@@ -87,11 +98,11 @@ class Child:
         result = process.bridge.ask(process.bridge.other, method, *args)
         if blocking and not result.called:
             seconds = self._node.reactor.seconds
-            deadline = seconds() + self.block_max
+            deadline = seconds() + self._limit
             while not result.called:
                 process.wait()
                 if seconds() > deadline:
-                    self.kill(f"blocked for {self.block_max:g} s")
+                    self._kill_as_blocked()
                 if seconds() > deadline + STACK_TIME:
                     process.end()
         return result
@@ -118,6 +129,28 @@ class Child:
             self.may_end = True
             self.process.end()
 
+    def _load(self, step: str, method: str, *args: object, blocking: bool) -> "Deferred[Any]":
+        seconds = self._node.reactor.seconds
+        began = seconds()
+
+        def ended(result: object) -> object:
+            self._loading = ""
+            self.heard()
+            if (took := seconds() - began) >= STUCK:
+                log.warning("plugin %s: %s took %.0f s", self.found.name, step, took)
+            return result
+
+        self._loading = step
+        return self.ask(method, *args, blocking=blocking).addBoth(ended)
+
+    @property
+    def _limit(self) -> float:
+        return self._load_max if self._loading else self.block_max
+
+    def _kill_as_blocked(self) -> None:
+        where = f" in {self._loading}; {LOAD_ADVICE}" if self._loading else ""
+        self.kill(f"blocked for {self._limit:g} s{where}")
+
     def _look(self, waited: float) -> None:
         """Looks are counted rather than timed, so that a stall of the daemon kills no child."""
         if not isinstance(self.process, ChildProcess):
@@ -134,8 +167,8 @@ class Child:
             _ = self.ask("ping").addBoth(self.heard)
         else:
             self._silence += waited
-            if self._silence >= self.block_max:
-                self.kill(f"blocked for {self.block_max:g} s")
+            if self._silence >= self._limit:
+                self._kill_as_blocked()
 
     def _process_ended(self, how: str, stack: str) -> None:
         self.is_alive = False

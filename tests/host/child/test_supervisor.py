@@ -1,6 +1,7 @@
 """Real children that misbehave, and their daemon."""
 
 import os
+import re
 import signal
 import socket
 from pathlib import Path
@@ -8,7 +9,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.system.processes import SERFCTL, free_port, run, until
+from tests.system.processes import SERFCTL, SERFD, free_port, run, toml, until
 from tests.system.test_plugins import send_events
 
 pytestmark = pytest.mark.daemon
@@ -132,6 +133,22 @@ def test_a_file_that_crashes_at_its_import_changes_nothing(start, tmp_path):
     agent.signal(signal.SIGHUP)
     agent.wait_for_log("nothing is changed: plugin 'unruly': its process was ended by signal 11")
     assert stats(agent) == before
+
+
+@pytest.mark.long
+def test_a_slow_first_tags_may_exceed_hook_timeout_and_is_logged(start):
+    agent = start("@hookimpl\ndef first_tags(): time.sleep(5.1)", hook_timeout="2s")
+    assert re.search(r"\[WARN\].* plugin unruly: first_tags took \d+ s", agent.log())
+
+
+@pytest.mark.long
+def test_load_timeout_limits_the_import_and_the_error_names_it(tmp_path):
+    (tmp_path / "unruly.py").write_text(UNRULY + "sleep()")
+    config = {"own_process": True, "plugin_dirs": ["."], "plugins": {"unruly": {}}}
+    config |= {"bind": "127.0.0.1:0", "load_timeout": "2s"}
+    (tmp_path / "serfd.toml").write_text(toml(config))
+    done = run(SERFD, "--check", "--config=serfd.toml", cwd=tmp_path)
+    assert "blocked for 2 s in its import; raise load_timeout if it needs longer" in done.stderr
 
 
 def test_a_streamed_response_ends_with_the_child(start):
