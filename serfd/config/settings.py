@@ -372,14 +372,15 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     looked up first beside this file, then in the working directory."""
 
     state_dir: str = ""
-    """Directory for rotated keys and the files of plugins. Empty: the one that systemd provides, if
-    any."""
+    """Directory for what must survive a restart: registrations, maintenance, the checks' last
+    results, votes, rotated keys, the history and the files of plugins. Empty: the one that systemd
+    provides, if any."""
 
     hook_timeout: Seconds = Seconds(30.0)
     """Cancel a plugin's hook that has not finished after this long."""
     load_timeout: Seconds = Seconds(0.0)
-    """Fail the start or reload if a plugin's import, `__init__` or `first_tags` blocks the daemon
-    for this long. 0: no limit."""
+    """Fail the start or reload if a plugin's import, `__init__` or `first_tags` takes this long.
+    0: no limit, except with own_process: 30s, or hook_timeout if that is longer."""
     own_process: bool = False
     """Give each plugin that is not bundled its own process, unless its table says otherwise."""
 
