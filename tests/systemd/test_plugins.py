@@ -149,7 +149,7 @@ def test_the_socket_of_a_container_engine_opens_only_with_its_permission(one: Ma
 
 def test_an_address_belongs_to_the_machine_while_serfd_runs(one: Machine) -> None:
     page = "plugins/vip.md"
-    settings = documented(page, "toml", "[plugins.vip")
+    settings = documented(page, "toml", "prefer =")
     one.configure(f'tags = {{ role = "balancer" }}\n{settings}settle = "0s"')
     one.run("systemctl start serfd")
     one.until("ip address show dev eth0 | grep 10.0.0.100/")
