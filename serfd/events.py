@@ -166,15 +166,17 @@ class Instance(Struct, frozen=True):
         return self.service.weight
 
 
-@lru_cache(maxsize=8192)
 def ip_text(addr: bytes) -> str:
     """Return the usual notation of 4 or 16 address bytes; for other lengths, `?` and the hex."""
-    addr = unmap_ipv4(addr)
-    if len(addr) == 4:
+    if len(addr) == 4:  # Not cached: that would add a fifth to the memory of each member.
         return f"{addr[0]}.{addr[1]}.{addr[2]}.{addr[3]}"
-    if len(addr) == 16:
-        return str(ipaddress.IPv6Address(addr))
-    return "?" + addr.hex()
+    return _ipv6_text(addr) if len(addr) == 16 else "?" + addr.hex()
+
+
+@lru_cache(maxsize=8192)
+def _ipv6_text(addr: bytes) -> str:
+    unmapped = unmap_ipv4(addr)
+    return ip_text(unmapped) if len(unmapped) == 4 else str(ipaddress.IPv6Address(addr))
 
 
 class MemberEventKind(Enum):
