@@ -382,7 +382,10 @@ class Owners:
             if key in self._held_back:
                 others = (name for name in view.order if name != self._agent.name)
                 view = view._replace(settled={name for name in others if name in view.settled})
-            view = view._replace(has_joined=has_joined, may_begin=may_begin, population=population)
+            view = view._replace(
+                has_joined=has_joined, may_begin=may_begin, population=population,
+                lacks_unfit_tag=UNFIT + key in self._refused,
+            )  # fmt: skip
             if not self._settings["follows"]:
                 lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
             owner = self.owner(key)
@@ -555,6 +558,8 @@ class Owners:
             pass  # the tags are announced, and the tags file reports its own problem
         except CommandError as error:
             self._refused |= new.keys()
+            if new:
+                self._plan(0)  # the leases must know that their tags are missing
             names = ", ".join(new)
             self._agent.logger.error(
                 "The tags %s cannot be set, so owners may change: %s", names, error

@@ -1,5 +1,7 @@
 """The holder is a member that works: `requires`, `give_up_after`, and `settle` at a failover."""
 
+from contextlib import contextmanager
+
 import pytest
 
 from serfd.checks.verdict import Health
@@ -63,6 +65,86 @@ def test_a_failing_holder_does_not_let_go_for_a_member_that_is_starting(serf_clu
     assert cluster.plugin("owner", on="n2").first_tags() == {"unfit-ip": "1"}
     cluster.run(20)
     assert programs.story() == ""
+
+
+def with_bystander(serf_cluster):
+    """n1 holds, and one more member is no voter."""
+    tags = {"health": "passing|critical"}
+    cluster, programs = checked(serf_cluster, requires=["proxy"], tags=tags, **MAJORITY)
+    cluster.join("bystander")
+    return cluster, programs
+
+
+@contextmanager
+def cut_off(cluster, node, others):
+    """The node stays alive for all, because members that it still reaches answer for it."""
+    with cluster.simulation.cut([node], others), cluster.simulation.cut(others, [node]):
+        yield
+
+
+def test_a_failing_candidate_takes_over_while_the_only_healthy_one_has_no_quorum(serf_cluster):
+    cluster, programs = with_bystander(serf_cluster)
+    report(cluster, "critical", "n2", "n3")
+    with cut_off(cluster, "n1", ["n2", "n3"]):
+        cluster.run(9)
+        assert programs.story() == "-ip@n1 +ip@n2"
+        cluster.run(60)
+        assert programs.story() == ""
+    cluster.run(5)
+    assert programs.story() == "-ip@n2 +ip@n1"
+
+
+def test_a_failing_holder_does_not_let_go_for_a_healthy_candidate_without_a_quorum(serf_cluster):
+    cluster, programs = with_bystander(serf_cluster)
+    report(cluster, "critical", "n3")
+    with cut_off(cluster, "n2", ["n1", "n3"]):
+        report(cluster, "critical", "n1")
+        cluster.run(60)
+        assert programs.story() == ""
+    cluster.run(5)
+    assert programs.story() == "-ip@n1 +ip@n2"
+
+
+def test_a_healthy_candidate_that_reaches_only_the_failing_one_is_passed_over(serf_cluster):
+    cluster, witnesses = serf_cluster(5), ["n3", "n4", "n5"]
+    programs, candidates = Programs(cluster), ["n1", "n2"]
+    cluster.load("health", on=candidates, checks=CHECKS, hold="0s")
+    voting = {"quorum": "majority of 5", "prefer": candidates, "witnesses": witnesses}
+    programs.load("owner", {"ip": table("ip", requires=["proxy"], **voting)}, on=candidates)
+    report(cluster, "passing", "n1")
+    report(cluster, "critical", "n2")
+    cluster.run(45)
+    assert programs.story() == "+ip@n1"
+    with cut_off(cluster, "n1", witnesses):
+        cluster.run(90)
+        assert programs.story() == "-ip@n1 +ip@n2"
+
+
+def test_a_failing_holder_without_room_for_its_tag_lets_go_unasked(serf_cluster):
+    cluster, programs = checked(serf_cluster, requires=["proxy"], **MAJORITY)
+    n1 = agent(cluster, "n1")
+    cluster.update_tags("n1", filler="x" * (n1.tags_room({"filler": "x" * 300}) + 298))
+    with cluster.errors_allowed():
+        report(cluster, "critical", "n1")
+    assert "unfit-ip" not in n1.tags
+    assert programs.story() == "-ip@n1 +ip@n2"
+
+
+def test_a_holder_that_is_waited_for_does_not_start_before_its_check_has_a_result(
+    serf_cluster, monkeypatch
+):
+    settings = {"requires": ["proxy"], "wait_for_restart": "40s", **MAJORITY}
+    cluster, programs = checked(serf_cluster, **settings)
+    cluster.stop("n1")
+    cluster.run(10)
+    # The other members keep their last results.
+    monkeypatch.setattr(type(agent(cluster, "n2").registry), "passes", lambda *_: None)
+    programs.calls.clear()
+    cluster.restart("n1")
+    cluster.run(1)
+    assert programs.calls == ["-ip@n1"]
+    cluster.run(60)
+    assert programs.story() == "-ip@n1 +ip@n2"
 
 
 def test_a_check_keeps_its_result_while_its_plugin_is_reloaded(serf_cluster):

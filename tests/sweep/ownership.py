@@ -333,8 +333,6 @@ class Ownership:
             return False
         if self._plan.scores and not self._truth.ailing(at - MEETING, at, DOWN).isdisjoint(others):
             return False  # its score is waited for until it has joined, or is known to be down
-        if self._fitness.may_be_unfit(held.who, at, at) and self._is_any_joining(others, at):
-            return False  # an unfit holder does not wait until a fit candidate asks
         # If all voters answer, it does not matter what one of them may have forgotten.
         if self._truth.ailing(at, at, DOWN).isdisjoint(others):
             return True
@@ -353,14 +351,6 @@ class Ownership:
     def _has_joined(self, key, time):
         process = [one for one in self._fleet.started if one.key == key and one.started_at <= time]
         return bool(process) and self._fleet.joined_at.get(process[-1], inf) <= time
-
-    def _is_any_joining(self, keys, time):
-        """A join goes on after its first exchange of states, while another address is silent."""
-        return any(
-            one.started_at <= time < min(one.started_at + MEETING, self._end_of(one))
-            for one in self._fleet.started
-            if one.key in keys
-        )
 
     def _has_quorum(self, key, time, *, is_lucky=False):
         linked = [self._links(key, other, time, is_lucky=is_lucky) for other in self._voters]

@@ -31,6 +31,8 @@ from tests.sweep.stand_ins import logging_to
 
 SETTLING_MAX = 180.0
 """Seconds after the story until all must be well."""
+CATCH_UP = 300.0
+"""The default of `catch_up`: seconds until a turn that waits for a quorum is logged as missed."""
 RESTORED = 60.0
 """Seconds in which a generated file comes back without a reload."""
 SETTLED = 32.0
@@ -74,10 +76,15 @@ class Run:
                 actor = next(one for one in actors if hasattr(one, step.method))
                 fleet.after(step.at, getattr(actor, step.method), *step.arguments)
         self._watch(plan.seconds)
-        deadline, calm = fleet.now + SETTLING_MAX, 0
-        while calm < 2 and fleet.now < deadline:
+        ended_at, calm = fleet.now, 0
+        while calm < 2 and fleet.now < ended_at + self._settling_max():
             self._watch(4)
             calm = 0 if any(self._unsettled(self._new_audit())) else calm + 1
+
+    def _settling_max(self):
+        up = {process.key for process in self.fleet.running} & set(self.plan.candidates)
+        lacks_quorum = self.plan.job_has_quorum and len(up) < self._quorum
+        return CATCH_UP + TURN if lacks_quorum else SETTLING_MAX
 
     def _watch(self, seconds):
         for _ in range(seconds):

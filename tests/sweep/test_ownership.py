@@ -264,10 +264,9 @@ def test_a_holder_that_restarts_is_waited_for_unless_it_is_drained(faults, succe
     [
         ({}, {"disturbed holder"}),
         ({"give_up_after": 5.0}, {"slow handover"}),
-        ({"give_up_after": 5.0, "started_at": {"b": 47}}, {"slow handover"}),
-        ({"give_up_after": 5.0, "started_at": {"b": 48}}, set()),
+        ({"give_up_after": 5.0, "started_at": {"b": 48}}, {"slow handover"}),
     ],
 )
-def test_an_unfit_holder_may_let_go_and_hands_over_to_a_member_that_has_joined(settings, expected):
+def test_an_unfit_holder_may_let_go_and_hands_over_at_once(settings, expected):
     start = Span("a", "gained", 44, 45, has_failed=True)
     assert complaints([("a", 1, 50), ("b", 50.8, inf)], programs=[start], **settings) == expected

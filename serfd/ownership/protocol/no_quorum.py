@@ -101,6 +101,15 @@ class NoQuorum:
             return 0.0
         return known.terms.term / RENEWALS + known.terms.step
 
+    def leaves_it_to_fit_rival(self) -> bool:
+        """Whether this member is unfit, and does not wait until a fit candidate asks.
+
+        Say n1 holds without a majority and loses its link: n2 takes the address, and n1 would never
+        hear of it. With a majority, nobody would ask only if n1 cannot announce that it is unfit.
+        """
+        is_asked_in_time = self._has_majority() and not self._known.view.lacks_unfit_tag
+        return not is_asked_in_time and bool(self._succession.fit_rivals())
+
     def is_outvoted(self) -> bool:
         """Whether this holder must give way to another one that it has met after a partition.
 

@@ -183,4 +183,5 @@ class Session:
         state = self.state
         if state.phase is Phase.HOLDING or now >= self._decided_by or not state.is_wanted:
             return False
-        return state.is_involved() and state.known.view.may_begin and not state.rivals
+        is_in_line = bool(state.rivals) or state.defers_to_fit_rival
+        return state.is_involved() and state.known.view.may_begin and not is_in_line

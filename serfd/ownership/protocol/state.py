@@ -155,9 +155,13 @@ class LeaseState:
     @property
     def is_wanted(self) -> bool:
         """Whether this member would hold if it could."""
-        succession = self._succession
-        gives_way = succession.is_asked() or succession.has_fit_rival() or self.older.left_to
-        return self._is_candidate() and not gives_way
+        gives_way = self._succession.is_asked() or self._no_quorum.leaves_it_to_fit_rival()
+        return self._is_candidate() and not (gives_way or self.older.left_to)
+
+    @property
+    def defers_to_fit_rival(self) -> bool:
+        """Whether this member is unfit, and bids only after a fit candidate has had its chance."""
+        return self._succession.fit_rivals_first() > 0
 
     @property
     def may_be_in_the_way(self) -> bool:
@@ -215,7 +219,7 @@ class LeaseState:
         own = self.known.own
         if own is None or not own.local.given_back_by or self.known.own_rivals():
             return False
-        return self._may_take() and not self._succession.place()
+        return self._may_take() and not (self._succession.place() or self.defers_to_fit_rival)
 
     def is_next(self) -> bool:
         """Whether the lease has been free for so long that no better candidate is going to bid."""

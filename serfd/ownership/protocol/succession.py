@@ -39,7 +39,11 @@ class Succession:
 
     def note_free(self, *, is_free: bool) -> None:
         """Record whether the lease seems to be free; the wait for a bid counts from then."""
-        self._free_since = min(self._free_since, self._known.now) if is_free else math.inf
+        # To a fit rival, the lease is not free while a leftover of this member stands.
+        if not is_free or (self.fit_rivals_first() and self._has_leftovers()):
+            self._free_since = math.inf
+        else:
+            self._free_since = min(self._free_since, self._known.now)
 
     def note_given_back(self, holder: str) -> None:
         """A holder has stopped, and has ended its request."""
@@ -87,18 +91,17 @@ class Succession:
             for name, vote in self._known.votes.items()
         )
 
-    def has_fit_rival(self) -> bool:
-        """Whether this member is unfit, and another candidate is not.
-
-        An unfit holder does not wait to be asked. Say n1 holds without a quorum and loses its link:
-        n2 takes the address, and n1 would never hear of it.
-        """
+    def fit_rivals(self) -> list[str]:
+        """If this member is unfit, return the fit candidates that may want the resource."""
         view, heard = self._known.view, self._known.heard
-        return self._known.name in view.unfit and any(
-            name not in heard or heard[name].vote.role not in (Role.VOTER, Role.STRANGER)
+        if self._known.name not in view.unfit:
+            return []
+        return [
+            name
             for name in view.order
             if name not in view.unfit
-        )
+            and (name not in heard or heard[name].vote.role not in (Role.VOTER, Role.STRANGER))
+        ]
 
     # Bids.
 
@@ -122,12 +125,24 @@ class Succession:
             return self._free_since
         # The step grows with each collision, because packets may take longer than it.
         step = Backoff(terms.step, terms.term / 2).pause(self._collisions + 1)
-        at = self._free_since + self.place() * step
+        at = self._free_since + max(self.place() * step, self.fit_rivals_first())
         # When a cluster starts, a better candidate gets a term to become ready. Otherwise n2, which
         # is up a second before n1, would take the resource only to hand it over.
         if self._known.name not in view.settled and not self.last_holder and self._better():
             return max(at, self._able_since + terms.term)
         return at
+
+    def fit_rivals_first(self) -> float:
+        """Return for how many seconds an unfit member leaves a free lease to the fit ones.
+
+        The wait ends, because a fit candidate may be alive and still reach no quorum. One that
+        answers this member nearly always does, so it gets the time to repeat a bid that has failed.
+        """
+        known, rivals = self._known, self.fit_rivals()
+        if not rivals or known.view.is_reserved:
+            return 0.0
+        is_heard = any(name in known.heard and known.is_fresh(name) for name in rivals)
+        return known.terms.term if is_heard else 2 * known.terms.step
 
     def hears_better(self) -> bool:
         """Whether a candidate that should bid before this one says that it wants the resource."""
@@ -170,9 +185,12 @@ class Succession:
             for name, (vote, asked_at) in known.heard.items()
             if vote.uptime is not None and vote.uptime + known.now - asked_at < known.terms.settle
         } - {view.chosen}
-        if not new or any(vote.leftovers for vote in known.votes.values()):
+        if not new or self._has_leftovers():
             return view.order
         return sorted(view.order, key=lambda name: (name in view.unfit, name in new))
+
+    def _has_leftovers(self) -> bool:
+        return any(vote.leftovers for vote in self._known.votes.values())
 
     def _is_outdated(self, vote: Vote) -> bool:
         known = self._known

@@ -88,6 +88,8 @@ class View(NamedTuple):
     """The candidates that have been there for `settle`."""
     unfit: Container[str] = ()
     """The candidates that should hold only if nobody else can."""
+    lacks_unfit_tag: bool = False
+    """Whether this node has no room for the tag that tells the others when it is unfit."""
     unwell: Container[str] = ()
     """The voters that only their health excludes. They may have nothing to do with the resource, so
     their votes count only if they say that they are configured for it."""
