@@ -26,8 +26,8 @@ from serfd.ownership.routine import Routine
 from serfd.wire.ballots import Ballot, Release, Role, Vote
 
 
-class _Holding(dict["Lease", None]):
-    """The leases that are held in this process. They are renewed together, to share packets."""
+class _AtRest(dict["Lease", None]):
+    """The holders and standbys in this process. They ask the voters together, to share packets."""
 
 
 class Lease:
@@ -61,7 +61,7 @@ class Lease:
         self._state, self._known = self._session.state, self._session.state.known
         self._routine = Routine(self._session)
         self._lateness = Lateness(self._state)
-        self._holding = agent.shared(_Holding)
+        self._at_rest = agent.shared(_AtRest)
         self._fail_after = math.inf
         """As it was at the last full step."""
         self._report_due = math.inf
@@ -370,10 +370,10 @@ class Lease:
             self._tell_users(change)
         ballots = session.ballots(self._now())
         self._report(has_asked_others=len(ballots) > 1)
-        if self._state.phase is Phase.HOLDING:
-            self._holding[self] = None
+        if self._state.phase in (Phase.HOLDING, Phase.STANDBY):
+            self._at_rest[self] = None
         else:
-            self._holding.pop(self, None)
+            self._at_rest.pop(self, None)
         if not (self._must_step or patience):
             self._routine.begin(self._report_due)
         self._send(ballots)
@@ -385,14 +385,25 @@ class Lease:
 
     def _time_passed(self) -> None:
         now = self._now()
-        if self._routine.renews_at > now:
+        if self._routine.renews_at <= now:
+            self._renew_all(now)
+        elif self._state.surveys_at <= now:
+            self._survey_all(now)
+        else:
             self._step(is_timed=True)
-            return
+
+    def _renew_all(self, now: float) -> None:
         # An early renewal only prolongs a lease. Half of the pause is enough for all leases with
         # one term to fall into step, and a short term at most doubles the renewals of a long one.
-        for lease in list(self._holding):
+        for lease in list(self._at_rest):
             if lease._routine.renews_at - lease.terms.term / RENEWALS / 2 <= now:
                 lease._session.is_urgent = True
+                lease._step(is_timed=True)
+
+    def _survey_all(self, now: float) -> None:
+        for lease in list(self._at_rest):
+            if lease._state.surveys_at - lease.terms.survey / 2 <= now:
+                lease._state.survey_early()
                 lease._step(is_timed=True)
 
     def _timed_step_once(self) -> None:

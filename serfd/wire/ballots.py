@@ -194,6 +194,10 @@ class _WireBallot(Struct, array_like=True):
     further: Annotated[tuple[bytes, ...], Meta(max_length=BUNDLE_MAX - 1)] | None = None
 
 
+_BALLOT, _VOTE = msgpack.Decoder(_WireBallot), msgpack.Decoder(_WireVote)
+_LIST = msgpack.Decoder(tuple[bytes, ...])
+
+
 def encode_ballot(ballot: Ballot, further: tuple[bytes, ...] | None = None) -> bytes:
     """Return the content of a ping's field; a bundle, if `further` has a list of encoded ballots.
 
@@ -205,12 +209,12 @@ def encode_ballot(ballot: Ballot, further: tuple[bytes, ...] | None = None) -> b
 
 def decode_ballot(content: bytes) -> Ballot:
     """Return the first ballot in a ping's field. Raises WireError."""
-    return _ballot(_decode(content, _WireBallot))
+    return _ballot(_decode(content, _BALLOT))
 
 
 def decode_bundle(content: bytes) -> tuple[list[Ballot], bool]:
     """Return all ballots in a ping's field, and whether they are a bundle. Raises WireError."""
-    wire = _decode(content, _WireBallot)
+    wire = _decode(content, _BALLOT)
     return [_ballot(wire), *map(decode_ballot, wire.further or ())], wire.further is not None
 
 
@@ -223,7 +227,7 @@ def decode_votes(payload: bytes) -> tuple[bytes, ...] | None:
     """Return what `encode_votes` was given; None if the ack is another one. Raises WireError."""
     if not payload.startswith(_VOTES):
         return None
-    votes = _decode(payload, tuple[bytes, ...], _VOTES)
+    votes = _decode(payload, _LIST, _VOTES)
     if not votes:
         raise WireError("an empty list of votes")
     return votes
@@ -246,7 +250,7 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     """
     if not payload.startswith(_VERSION[:1]):
         return Vote(voter, ballot, memory=math.inf)  # it has nothing to forget
-    wire = _decode(payload, _WireVote)
+    wire = _decode(payload, _VOTE)
     role, memory = None, wire.uptime  # 0.3.0 remembers nothing across a restart
     if wire.role is not None:
         # A role that a later release adds asks nothing of this node.
@@ -267,10 +271,10 @@ def _name(encoded: bytes) -> str:
     return encoded.decode("utf-8", "surrogateescape")
 
 
-def _decode(content: bytes, kind: type[T], version: bytes = _VERSION) -> T:
+def _decode(content: bytes, decoder: "msgpack.Decoder[T]", version: bytes = _VERSION) -> T:
     if not content.startswith(version):
         raise WireError("a ballot or vote of an unknown version")
     try:
-        return msgpack.decode(content[len(version) :], type=kind)
+        return decoder.decode(content[len(version) :])
     except (MsgspecError, RecursionError, UnicodeDecodeError) as error:
         raise WireError(f"an invalid ballot or vote: {error}") from None

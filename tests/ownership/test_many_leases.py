@@ -40,11 +40,12 @@ def with_keys(cluster, count):
     return plugins
 
 
-def test_ten_leases_need_hardly_more_packets_than_one(serf_cluster):
+@pytest.mark.parametrize("seconds", [2, 15], ids=["renewals", "surveys too"])
+def test_ten_leases_need_hardly_more_packets_than_one(serf_cluster, seconds):
     def packets(count):
         with_keys(cluster := serf_cluster(3), count)
         before = cluster.simulation.packets
-        cluster.run(2)
+        cluster.run(seconds)
         return cluster.simulation.packets - before
 
     assert packets(10) <= packets(1) + 4

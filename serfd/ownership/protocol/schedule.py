@@ -24,6 +24,15 @@ class Schedule:
         self._surveyed: tuple[str, ...] = ()
         """The voters at that time."""
 
+    @property
+    def surveys_at(self) -> float:
+        """When a standby next asks all voters."""
+        return self._surveyed_at + self._known.terms.survey
+
+    def survey_early(self) -> None:
+        """Let a standby ask all voters at its next step."""
+        self._surveyed_at = -math.inf
+
     def forget_expired(self) -> None:
         """Stop waiting for the voters whose requests have expired."""
         now = self._known.now
@@ -38,7 +47,7 @@ class Schedule:
         """Return the other members that get a new ballot, and record that they have it."""
         known, now, voters = self._known, self._known.now, self._known.view.voters
         if phase is Phase.STANDBY:
-            asks_all = now >= self._surveyed_at + known.terms.survey or voters != self._surveyed
+            asks_all = now >= self.surveys_at or voters != self._surveyed
         else:
             asks_all = phase is not Phase.IDLE
         others = []
@@ -57,7 +66,7 @@ class Schedule:
         if phase is Phase.HOLDING:
             return self._after(terms.term / (RENEWALS if is_calm else STEPS), phase)
         if phase is Phase.STANDBY and not self.requested:
-            return self._surveyed_at + terms.survey
+            return self.surveys_at
         if phase is Phase.IDLE and not self.requested:
             return math.inf
         is_slow = known.sent_at > known.since + terms.term

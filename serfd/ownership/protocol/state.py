@@ -90,6 +90,10 @@ class LeaseState:
         """Wait so long for votes before a ballot is repeated, as far as the phase allows."""
         self._schedule.patience = seconds
 
+    def survey_early(self) -> None:
+        """As a standby, ask the other voters at the next step."""
+        self._schedule.survey_early()
+
     def advance(self, now: float) -> None:
         """Make the transitions that are due."""
         self.known.now = now
@@ -172,6 +176,11 @@ class LeaseState:
     def expiry(self) -> float:
         """When a holder must let go unless more votes arrive."""
         return self.grants.last.until if self.known.terms.quorum else math.inf
+
+    @property
+    def surveys_at(self) -> float:
+        """When a standby next asks the other voters; infinity in the other phases."""
+        return self._schedule.surveys_at if self.phase is Phase.STANDBY else math.inf
 
     def is_confirmed(self, since: float) -> bool:
         """Whether the voters have granted a ballot that was sent since then, and to no other."""
