@@ -51,6 +51,8 @@ class _Request(Struct, eq=False):
     asked_at: float = 0.0
     told: Progress | None = None
     jobs: dict[_Reader, _Job] = {}
+    is_isolated: bool = False
+    """Whether the jobs began while this node was isolated; they are repeated afterwards."""
 
 
 class _Index:
@@ -189,10 +191,16 @@ class Readers:
         trust = self._node.trust
         if request.told is not None and request.told.outcome is Outcome.APPLIED:
             return request.told
-        if not trust:
-            # Another member that can ask is about to end the isolation; this node itself is not.
-            is_stuck = request.member == self._node.name and trust in (Trust.ISOLATED, Trust.LEFT)
+        # Another member that can ask is about to end the isolation; this node itself is not. Some
+        # of its plugins apply its own change all the same, but none can confirm it.
+        is_own = request.member == self._node.name
+        is_isolated = is_own and trust is Trust.ISOLATED
+        if not (trust or is_isolated):
+            is_stuck = is_own and trust is Trust.LEFT
             return progress(Outcome.STUCK if is_stuck else Outcome.PENDING, trust.reason)
+        if request.is_isolated is not is_isolated:
+            request.is_isolated = is_isolated
+            self._end_jobs(request, request.jobs)
         member = self._node.member(request.member)
         if member is None or not self._has_arrived(member, request.apply):
             return progress(Outcome.PENDING, "the change has not reached it")
@@ -206,7 +214,7 @@ class Readers:
             for reader, job in request.jobs.items():
                 if job.outcome is outcome:
                     return progress(outcome, f"{reader.plugin}: {job.why}")
-        return progress(Outcome.APPLIED)
+        return progress(Outcome.STUCK, trust.reason) if is_isolated else progress(Outcome.APPLIED)
 
     def _has_arrived(self, member: Member, apply: Apply) -> bool:
         # The health alone would not do. n1 is drained, returned and drained again; lb has heard

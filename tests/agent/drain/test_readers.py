@@ -188,3 +188,31 @@ def test_a_reader_does_not_confirm_by_an_earlier_maintenance(site):
         web.agent("n1").registry.set_maintenance("web", enable=enable)
     web.cluster.run(1)
     assert told[-1].outcome is Outcome.APPLIED
+
+
+@pytest.mark.parametrize(("allow_empty", "left"), [(True, []), (False, ["n1"])])
+def test_a_forced_drain_of_an_isolated_node_waits_for_its_file_unless_that_is_kept(
+    site, allow_empty, left
+):
+    web = site(size=2, webs=1)
+    listed = web.file("n1", wait="2s", allow_empty=allow_empty)
+    web.cluster.run(5)
+    assert listed() == ["n1"]
+    web.cluster.fail("n2")
+    web.cluster.run(10)
+    state = web.drain("n1", force=True).result(within=5)
+    assert listed() == left
+    assert (state.confirmed, state.unconfirmed["n1"]) == ((), "isolated: no other member answers")
+
+
+def test_what_a_plugin_has_applied_while_its_node_was_isolated_is_applied_again(site):
+    web = site(size=2, webs=1)
+    balancer = web.cluster.load(Balancer, on="n1")
+    web.cluster.fail("n2")
+    web.cluster.run(10)
+    drain = web.drain("n1", keep=0)
+    assert drain.is_open_after(3)
+    assert len(balancer.applied) == 1
+    web.cluster.restart("n2")
+    assert drain.result().confirmed == ("n1",)
+    assert len(balancer.applied) == 2
