@@ -107,9 +107,8 @@ def measure(size: int, idle_seconds: float) -> None:
         fleets = []
         for kind, options in zip(KINDS, ([key], [key, f"-config-file={config.name}"]), strict=True):
             say(f"  starting {size} agents of {kind}")
-            made = stack.enter_context(agents(kind, size, *options, joined=kind == "serf"))
-            if kind == "serfd":
-                _join_in_turn(made)
+            made = stack.enter_context(agents(kind, size, *options, joined=False))
+            (_join_in_turn if kind == "serfd" else _join_twice)(made)
             streams = stack.enter_context(Streams(made[:OBSERVERS], "member-failed"))
             fleets.append(Fleet(made, streams))
         serf, serfd = fleets
@@ -170,6 +169,14 @@ def _join_in_turn(made: list[Agent]) -> None:
         agent.join(made[0])
         for other in random.sample(made[:joined], min(joined, OBSERVERS)):
             until(lambda a=other, n=joined: a.count() == n, f"{other.name} lists {joined}")
+    for agent in made:
+        until(lambda a=agent: a.count() == len(made), f"{agent.name} lists all")
+
+
+def _join_twice(made: list[Agent]) -> None:
+    """The second join tells an agent of those whose news it has missed, which may take minutes."""
+    for agent in made[1:] * 2:
+        agent.join(made[0])
     for agent in made:
         until(lambda a=agent: a.count() == len(made), f"{agent.name} lists all")
 
