@@ -23,6 +23,7 @@ from serfd.gossip.heartbeats.monitor import (
     Role,
 )
 from serfd.gossip.heartbeats.recap import Recap
+from serfd.gossip.lag import Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import Prober
@@ -38,6 +39,8 @@ WITNESSED_MAX = 32
 """Other members that one node pings at a time because it was asked to."""
 RESERVE_TIME = 150
 """Multiples of `fail_after` for which a reserve remembers a member: over three of its reminders."""
+LAGGING_REST = 3
+"""Multiples of `fail_after` between two checks of a live member by a reserve that lags."""
 WITNESSES = 2
 """Nodes whose answers are sought if the other watchers do not answer."""
 
@@ -57,6 +60,7 @@ class Watcher:
         rumours: Rumours,
         losses: Losses,
         recap: Recap,
+        lag: Lag,
         zone: str,
     ) -> None:
         self._context = context
@@ -66,11 +70,12 @@ class Watcher:
         self._rumours = rumours
         self._losses = losses
         self._recap = recap
+        self._lag = lag
         self._zone = zone
         limit = sum(_LIMITS.values())
         self._monitors: BoundedMap[str, Monitor] = context.sizes.mapping("watched members", limit)
         self._pings = acks.open_pings("pinged watched members", limit, self._acked)
-        self._headcount = Headcount(context, table, acks=acks, prober=prober)
+        self._headcount = Headcount(context, table, acks=acks, prober=prober, lag=lag)
 
     # What this node learns of members.
 
@@ -167,14 +172,16 @@ class Watcher:
     def _notice_wave(self, lost: Peer) -> bool:
         """Return whether a loss is part of a wave, in which others may die with their watchers.
 
-        Then this node checks the members whose reserve it is, each at most once in `fail_after`.
+        Then this node checks the members whose reserve it is, each at most once in `fail_after`,
+        and less often while it lags.
         """
         if not self._losses.lost(lost):
             return False
         now, reserve = self._context.time.now, Role.RESERVE
+        rest = LAGGING_REST if self._lag.seconds else 1
         for monitor in self._monitors.values():
             if not monitor.may_accuse and monitor.role is reserve and monitor.peer.is_present:
-                self._check(monitor, max(now, monitor.heard_at + monitor.fail_after))
+                self._check(monitor, max(now, monitor.heard_at + rest * monitor.fail_after))
                 monitor.may_accuse = True
         return True
 
