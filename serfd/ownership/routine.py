@@ -62,7 +62,7 @@ class Routine:
             return False
         if state.watermark.mark < vote.mark <= state.watermark.limit:
             return False
-        if is_holding and vote.voter not in self._answering:
+        if is_holding and (vote.voter not in self._answering or self._is_last_renewal()):
             return False
         known.now = now
         if heard.vote.ballot.number < known.number:
@@ -108,6 +108,14 @@ class Routine:
             and not (vote.rivals and self._state.phase is _HOLDING)
             for vote, _ in known.heard.values()
         )
+
+    def _is_last_renewal(self) -> bool:
+        """Whether a holder has its grant, and would need a full step for the next renewal.
+
+        It is cheaper to take that step now: until a grant, each vote would need another one.
+        """
+        is_near = self._until <= self._state.due + self._known.terms.step
+        return is_near and self.renews_at < math.inf
 
     def _is_quiet_standby(self) -> bool:
         """Whether a standby awaits no votes, and is not about to repeat a ballot."""

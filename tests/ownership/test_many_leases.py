@@ -53,11 +53,12 @@ def test_ten_leases_need_hardly_more_packets_than_one(serf_cluster, seconds):
 
 def test_renewals_that_change_nothing_take_no_full_step(serf_cluster, monkeypatch):
     plugins, steps = with_keys(cluster := serf_cluster(3), 1), []
+    cluster.run(10)  # The members have settled.
     step = Lease._step_once
     monkeypatch.setattr(Lease, "_step_once", lambda lease: (steps.append(lease), step(lease)))
     cluster.run(30)
     assert [plugin.leases["0"].holder for plugin in plugins] == ["n1"] * 3
-    assert len(steps) < 20  # of 180
+    assert len(steps) == 2 * 3  # of 180: one on each member in 15 s
 
 
 def test_a_standby_whose_holder_seems_to_expire_sooner_only_moves_its_timer(
