@@ -283,7 +283,7 @@ class Agent(RunningNode):
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
         """Send a ballot about a lease to members, unless the daemon is ending."""
-        _unless_ending(self._driver.run(self._node.ask_votes, voters, ballot, self._voted))
+        self._driver.tell(self._node.ask_votes, voters, ballot, self._voted)
 
     def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
         """Call `listener` with the votes on a session's ballots; the result ends the calls."""
@@ -296,11 +296,11 @@ class Agent(RunningNode):
 
     def ask_member(self, plugin: str, question: Question, answered: Answered | None = None) -> None:
         """Send a question to a plugin of one member, once; `asking.ask` builds on this."""
-        _unless_ending(self._driver.run(self._node.ask_member, plugin, question, answered))
+        self._driver.tell(self._node.ask_member, plugin, question, answered)
 
     def answer_member(self, question: Question, answer: bytes) -> None:
         """Answer a member's question."""
-        _unless_ending(self._driver.run(self._node.answer_member, question, answer))
+        self._driver.tell(self._node.answer_member, question, answer)
 
     def follow_questions(
         self, plugin: str, asked: Callable[[Question], None], answered: Answered
@@ -308,7 +308,7 @@ class Agent(RunningNode):
         """Pass on the questions and answers for a plugin; the result ends the calls."""
 
         def follow(questioner: Questioner | None) -> None:
-            _unless_ending(self._driver.run(self._node.follow_questions, plugin, questioner))
+            self._driver.tell(self._node.follow_questions, plugin, questioner)
 
         follow(Questioner(asked, answered))
         return lambda: follow(None)
@@ -452,8 +452,3 @@ def _handlers(specs: Sequence[str]) -> dict[str, str]:
             kind, _, name = event.partition(":")
             shown[f"{kind}:{name}"] = script
     return shown
-
-
-def _unless_ending(command: "Deferred[None]") -> None:
-    """Let a command run whose only error is that the daemon is ending."""
-    _ = command.addErrback(lambda failure: failure.trap(CommandError))

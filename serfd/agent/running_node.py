@@ -53,6 +53,11 @@ class NodeDriver(Protocol):
     ) -> "Deferred[T]":
         """Run a command on the node; fires with its result, or fails with a CommandError."""
 
+    def tell(
+        self, ask: Callable[Concatenate[float, P], Command[None]], *args: P.args, **kwargs: P.kwargs
+    ) -> None:
+        """Run a command that has no result and cannot fail, unless the node has stopped."""
+
     def ask(
         self,
         ask: Callable[Concatenate[float, P], Command[T]],

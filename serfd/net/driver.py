@@ -219,6 +219,14 @@ class Driver:
         self._carry_out()
         return deferred
 
+    def tell(
+        self, ask: Callable[Concatenate[float, P], Command[None]], *args: P.args, **kwargs: P.kwargs
+    ) -> None:
+        """Run a command that has no result and cannot fail, unless the node has stopped."""
+        if self._state is not _STOPPED:
+            self._input(ask, *args, **kwargs)
+            self._carry_out()
+
     def ask(
         self,
         ask: Callable[Concatenate[float, P], Command[T]],
@@ -414,7 +422,7 @@ class Driver:
         self._answered.pop(command, None)
         deferred = self._waiting.pop(command, None)
         if deferred is None:
-            # `run` has failed already because of an internal error.
+            # It came from `tell`, or `run` has failed already because of an internal error.
             return
         if isinstance(result, CommandError):
             deferred.errback(result)

@@ -49,6 +49,12 @@ class VirtualDriver:
         """Run a command on the node; fires with its result, or fails with a CommandError."""
         return self.ask(ask, lambda answer: None, *args, **kwargs)
 
+    def tell(
+        self, ask: Callable[Concatenate[float, P], Command[None]], *args: P.args, **kwargs: P.kwargs
+    ) -> None:
+        """Run a command that has no result and cannot fail, unless the node has stopped."""
+        _ = self.run(ask, *args, **kwargs).addErrback(lambda failure: failure.trap(CommandError))
+
     def ask(
         self,
         ask: Callable[Concatenate[float, P], Command[T]],

@@ -21,6 +21,7 @@ from serfd.effects import Address, Command, SaveKeyring, SendPacket, StreamId, W
 from serfd.errors import CommandError
 from serfd.events import Event, MemberEvent, MemberEventKind, Query, QueryDone
 from serfd.gossip.peer import State
+from serfd.gossip.questions import Question
 from serfd.metrics import Metrics
 from serfd.net.driver import CLOSE_GRACE, Driver, KeyringSaver
 from serfd.net.transport import PACKET_MAX, AcceptFactory, PacketProtocol
@@ -643,6 +644,20 @@ def test_a_stop_aborts_streams_and_fails_commands():
     harness.driver.packet_received(encode(Ping(7, "a")), PEER)
     assert harness.udp.written == []
     assert harness.reactor.getDelayedCalls() == []
+
+
+def test_a_command_without_a_result_takes_effect_at_once_but_not_after_a_stop():
+    harness = Harness().start()
+    harness.driver.packet_received(alive("b"), PEER)
+
+    def packets_for_a_question():
+        harness.udp.written.clear()
+        harness.driver.tell(harness.node.ask_member, "plugin", Question("b", b"why?"))
+        return len(harness.udp.written)
+
+    assert packets_for_a_question() == 1
+    harness.driver.stop()
+    assert packets_for_a_question() == 0
 
 
 def test_a_stop_ends_connections_that_are_not_open_yet():
