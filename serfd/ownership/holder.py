@@ -170,6 +170,11 @@ class Holder:
         return self._state.error
 
     @property
+    def has_failed_start(self) -> bool:
+        """Whether the last step that has ended was `take`, and has failed."""
+        return self._state.has_failed_start
+
+    @property
     def has_acted(self) -> bool:
         """Whether any step has succeeded."""
         return self._state.has_acted

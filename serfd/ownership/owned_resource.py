@@ -411,7 +411,7 @@ class OwnedResource:
         fitness.note_start(
             is_held=lease.is_held,
             has_started=all(part._has_started() for part in parts),
-            has_failed=any(holder.error for part in parts for holder in part._holders),
+            has_failed=any(it.has_failed_start for part in parts for it in part._holders),
         )
         fitness.report(lease.view, is_held=lease.is_held, strangers=lease.strangers)
         # A node that has given up must not take the resource from one on which it works.

@@ -29,6 +29,8 @@ class HolderState:
         """Whether any step has succeeded."""
         self.error = ""
         """Why the last step failed; empty after a success."""
+        self.has_failed_start = False
+        """Whether `error` is that of a step which takes the resource."""
         self.is_abandoned = False
         """Whether a hook has given up waiting for the step in progress, which may outlast serfd."""
         self._failures = 0
@@ -87,13 +89,13 @@ class HolderState:
     def step_succeeded(self) -> None:
         """Record that the resource is taken, or released."""
         self.is_held = self.was_taken = self.is_taking
-        self.has_acted = True
+        self.has_acted, self.has_failed_start = True, False
         self.error, self._failures, self._stop_by = "", 0, None
 
     def step_failed(self, error: str) -> float:
         """Record a failure, and return the pause before the step is repeated."""
         pause = self._backoff.pause(self._failures + 1)
-        self.error = error
+        self.error, self.has_failed_start = error, self.is_taking
         self._failures = self._failures + 1 if self.is_step_wanted else 0
         return pause
 
