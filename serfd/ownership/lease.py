@@ -266,6 +266,17 @@ class Lease:
 
     # For `Owners`.
 
+    def inherit(self, *, is_chosen: bool) -> None:
+        """Take the place of a lease that has held until a reload, perhaps because of a move."""
+        self._session.overrides.inherit(self._now() + self.terms.memory)
+        if is_chosen:
+            self.choose(self.terms.memory)
+
+    @property
+    def is_heir(self) -> bool:
+        """Whether this node is about to take back what it has held until a reload."""
+        return self._session.overrides.is_heir(self._now())
+
     @property
     def is_undecided(self) -> bool:
         """Whether the first votes are still awaited."""

@@ -15,8 +15,8 @@ from serfd.errors import CommandError, NotStored
 from serfd.events import Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.candidates import DRAINED, HEALTH, STICKY, UNFIT, Candidates, key_text
-from serfd.ownership.choices import Choices
 from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
+from serfd.ownership.inheritances import Inheritance, Inheritances
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_problems import settings_digest
 from serfd.ownership.protocol.grants import MARGIN
@@ -109,7 +109,7 @@ class Owners:
         self._is_fit: dict[str, bool] = {}
         self._held_back: set[str] = set()
         """The keys for which this node replaces no holder that is fit."""
-        self._choices: Choices = agent.shared(Choices)
+        self._inheritances: Inheritances = agent.shared(Inheritances)
         self._sticky_keys: dict[str, None] = {}
         """The keys asked for so far, if they are sticky."""
         self._refused: set[str] = set()
@@ -199,7 +199,7 @@ class Owners:
 
         Returns when the functions passed to `on_change` have ended.
         """
-        self._keep_choices()
+        self._leave_inheritances()
         self._candidates.release()
         self._update_leases()
         await self._reports.run(lambda: self._agent.as_task(self._report()))
@@ -342,13 +342,14 @@ class Owners:
         self._plan(0)
         return self._leases[key]
 
-    def _keep_choices(self) -> None:
-        agent = self._agent
+    def _leave_inheritances(self) -> None:
+        agent, now = self._agent, self._agent.reactor.seconds()
+        # In a reload, one hook lets go, and another may take as long to start.
+        until = now + 2 * agent.hook_timeout
         for key, lease in self._leases.items():
-            if lease.is_held and lease.is_chosen:
-                # In a reload, one hook lets go, and another may take as long to start.
-                seconds = 2 * agent.hook_timeout
-                self._choices.keep(agent.plugin, key, now=agent.reactor.seconds(), seconds=seconds)
+            if lease.is_held or lease.is_heir:
+                inheritance = Inheritance(until, lease.is_chosen)
+                self._inheritances.leave(agent.plugin, key, inheritance, now=now)
 
     def _update_leases(self) -> None:
         # A node that acts alone is in the position of the survivor of two members.
@@ -366,15 +367,16 @@ class Owners:
                 lease.close()
                 continue
             now = self._agent.reactor.seconds()
-            if not self.is_released and self._choices.take(self._agent.plugin, key, now=now):
-                lease.choose(lease.terms.memory)
+            plugin = self._agent.plugin
+            if not self.is_released and (left := self._inheritances.take(plugin, key, now=now)):
+                lease.inherit(is_chosen=left.is_chosen)
             is_fit, last_owner = self._is_fit.get(key, True), self._last_owner.get(key, "")
             view = self._candidates.view(
                 key,
                 is_fit=is_fit and not self._is_booting,
                 last_owner=last_owner,
                 chosen=lease.chosen,
-                is_held=lease.is_held,
+                is_held=lease.is_held or lease.is_heir,
             )
             if self._is_booting:  # it comes last among the unfit too
                 order = sorted(view.order, key=lambda name: name == self._agent.name)
@@ -411,7 +413,7 @@ class Owners:
 
     def _stop(self) -> None:
         self._is_stopped = True
-        self._keep_choices()
+        self._leave_inheritances()
         self._unsubscribe()
         self._update_leases()
         self._elected.update({})

@@ -13,6 +13,9 @@ pytestmark = pytest.mark.slow
 either_way = pytest.mark.parametrize(
     "voting", [MAJORITY, {"prefer": NODES}], ids=["quorum", "none"]
 )
+either_reload = pytest.mark.parametrize(
+    "host_keys", [{}, {"hook_timeout": "20s"}], ids=["hook", "replaced"]
+)
 CHECKS = {"proxy": {"ttl": "1h"}, "disk": {"ttl": "1h"}}
 
 
@@ -234,7 +237,7 @@ def test_at_a_failover_a_settled_candidate_goes_first(serf_cluster, voting, back
     assert programs.story() == f"-db@n1 +db@{successor}"
 
 
-@pytest.mark.parametrize("host_keys", [{}, {"hook_timeout": "20s"}], ids=["hook", "replaced"])
+@either_reload
 def test_a_reload_does_not_undo_a_move(serf_cluster, host_keys):
     cluster = serf_cluster(3)
     programs = Programs(cluster)
@@ -246,6 +249,25 @@ def test_a_reload_does_not_undo_a_move(serf_cluster, host_keys):
     cluster.reload("owner", on="n3", things=things, **host_keys)
     cluster.run(60)
     assert programs.running == {"db@n3"}
+
+
+@either_way
+@either_reload
+@pytest.mark.parametrize("tags", [{}, {"health": "passing"}], ids=["any member", "healthy ones"])
+def test_a_reload_keeps_a_resource_on_the_last_drained_holder(
+    serf_cluster, host_keys, voting, tags
+):
+    cluster, programs = checked(serf_cluster, tags=tags, **voting)
+    for node in reversed(NODES):
+        agent(cluster, node).resources.set_drained(is_drained=True)
+    report(cluster, "critical", "n1")
+    things = {"ip": table("ip", tags=tags, rank_timeout="3s", **voting)}
+    cluster.reload("owner", on="n1", things=things, **host_keys)
+    cluster.run(30)
+    assert programs.story() == "-ip@n1 +ip@n1"
+    agent(cluster, "n2").resources.set_drained(is_drained=False)
+    cluster.run(5)
+    assert programs.story() == "-ip@n1 +ip@n2"
 
 
 @pytest.mark.parametrize(

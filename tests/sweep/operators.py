@@ -27,15 +27,26 @@ def complaints(fleet, truth, shares):
 
 
 def _drain(drain, fleet, truth, shares):
-    """A drained machine starts nothing, for as long as its daemon has kept running."""
+    """A drained machine starts nothing that it did not have, while its daemon keeps running."""
     end = min(drain.until, fleet.now)
     since, until = drain.since + REACTION, _first(truth, drain.who, drain.since, end, {Kind.CRASH})
     _count(
         shares, "seconds of a drain: the machine starts nothing", until - since, end - drain.since
     )
     for held in fleet.holdings:
-        if held.who == drain.who and since < held.since < until:
+        if held.who == drain.who and since < held.since < until and not _is_reloaded(held, fleet):
             yield Complaint(held.since, f"drained holder: {held.who} starts the thing")
+
+
+def _is_reloaded(held, fleet):
+    """Whether a reload has ended the holding before this one, on the same machine."""
+    last = max((one for one in fleet.holdings if one.since < held.since), key=_since, default=None)
+    if last is None or last.who != held.who:
+        return False
+    reloads = fleet.happened("reloads", about="owner")
+    ends = (one for one in fleet.programs if one.who == held.who and one.what == "lost")
+    stop = min((one.since for one in ends if one.since >= last.since), default=held.since)
+    return any(one.who == held.who and last.since <= one.time <= stop for one in reloads)
 
 
 def _rush(rush, fleet, truth, shares):

@@ -15,10 +15,10 @@ def complaints(mishaps=(), programs=(), rushes=(), history=(), shares=None, **re
     """a holds from 10 to 51; `gained` takes its first second, and `lost` its last."""
     fleet = SimpleNamespace(
         now=100,
-        holdings=[Span("a", "db", 10, 51)],
         programs=[Span("a", "gained", 10, 11), Span("a", "lost", 50, 51), *programs],
         mishaps=SimpleNamespace(all=mishaps, rushes=rushes),
-        **{"moved": [], "followings": []} | records,
+        happened=lambda what, about: [one for one in history if one.what == what],
+        **{"moved": [], "followings": [], "holdings": [Span("a", "db", 10, 51)]} | records,
     )
     found = operators.complaints(fleet, Truth(history), shares or Shares())
     return [what.partition(":")[0] for _, what in found]
@@ -32,6 +32,18 @@ def test_the_target_of_a_successful_move_holds(target, expected):
 @pytest.mark.parametrize(("since", "expected"), [(20, []), (5, ["drained holder"])])
 def test_a_drained_machine_starts_nothing(since, expected):
     assert complaints([Mishap(MAINTENANCE, "a", since, about=DRAINED)]) == expected
+
+
+@pytest.mark.parametrize(
+    ("who", "reloads_at", "is_wrong"), [("a", 50, False), ("a", 52, True), ("b", 50, True)]
+)
+def test_a_drained_holder_starts_again_only_what_a_reload_has_stopped(who, reloads_at, is_wrong):
+    found = complaints(
+        [Mishap(MAINTENANCE, who, 20, about=DRAINED)],
+        history=[Happening(reloads_at, who, "reloads", "owner")],
+        holdings=[Span("a", "db", 10, 51), Span(who, "db", 53, 60)],
+    )
+    assert found == (["drained holder"] if is_wrong else [])
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,7 @@ class Overrides:
         self._wanted_until = -math.inf
         """Until when this node tries to get the resource because it was chosen."""
         self._holds_by_choice = False
+        self._inherits_until = -math.inf
         self._chosen, self._chosen_until = "", -math.inf
         """The chosen member, according to this node's own voter."""
 
@@ -55,6 +56,14 @@ class Overrides:
         """Whether this node tries to get the resource, or holds it, because it was chosen."""
         return self._holds_by_choice or now < self._wanted_until
 
+    def inherit(self, until: float) -> None:
+        """Let a drain treat this node as the holder until then: only a reload made it let go."""
+        self._inherits_until = until
+
+    def is_heir(self, now: float) -> bool:
+        """Whether `inherit` still applies, and this node does not hold yet."""
+        return now < self._inherits_until
+
     def note_phase(self, now: float) -> None:
         """Update what depends on the phase; call it after each step of the state."""
         # This lasts for the whole drain: a bid that the tag has allowed must not take it away.
@@ -65,7 +74,9 @@ class Overrides:
         # A choice ends with the holding that it led to.
         if self._state.phase is not Phase.HOLDING:
             self._holds_by_choice = False
-        elif now < self._wanted_until:
+            return
+        self._inherits_until = -math.inf
+        if now < self._wanted_until:
             self._holds_by_choice, self._wanted_until = True, -math.inf
 
     def note_chosen(self, now: float, chosen: str) -> None:
@@ -81,7 +92,8 @@ class Overrides:
         if self.has_leader:
             return view
         state, order, chosen = self._state, view.order, self.chosen(now)
-        if self.is_drained and (state.phase is not Phase.HOLDING or self._has_successor(view)):
+        is_holder = state.phase is Phase.HOLDING or self.is_heir(now)
+        if self.is_drained and (not is_holder or self._has_successor(view)):
             order = tuple(name for name in order if name != state.known.name)
         if chosen not in order or chosen in view.unfit:
             return view if order is view.order else view._replace(order=order)

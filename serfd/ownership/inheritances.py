@@ -1,0 +1,29 @@
+"""`Inheritances`: what a lease that holds leaves to the one that replaces it in a reload."""
+
+from typing import NamedTuple
+
+
+class Inheritance(NamedTuple):
+    """This node has held the resource until its plugin let go of it."""
+
+    until: float
+    """A lease that begins later does not count as the replacement."""
+    is_chosen: bool
+    """Whether it held because of a move."""
+
+
+class Inheritances:
+    """One for each resource that this node has recently let go of, by plugin and key."""
+
+    def __init__(self) -> None:
+        self._left: dict[tuple[str, str], Inheritance] = {}
+
+    def leave(self, plugin: str, key: str, inheritance: Inheritance, *, now: float) -> None:
+        """Remember that a plugin lets go of a resource."""
+        self._left = {each: it for each, it in self._left.items() if it.until > now}
+        self._left[plugin, key] = inheritance
+
+    def take(self, plugin: str, key: str, *, now: float) -> Inheritance | None:
+        """Return what a new lease inherits, and forget it."""
+        left = self._left.pop((plugin, key), None)
+        return left if left is not None and left.until > now else None
