@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import socket
 from typing import Any
 
 from django.core.cache import cache
@@ -16,7 +17,8 @@ class Command(BaseCommand):
 
     async def follow(self) -> None:
         key, seeds = os.environ["CLUSTER_KEY"], ["10.0.0.1:7946"]
-        async with Cluster("web1", bind="0.0.0.0:7947", key=key, retry_join=seeds) as cluster:
+        name = f"{socket.gethostname()}-cache"
+        async with Cluster(name, bind="0.0.0.0:7947", key=key, retry_join=seeds) as cluster:
             async for event in cluster.events():
                 if isinstance(event, UserEvent) and event.name == "clear-cache":
                     await cache.aclear()

@@ -173,12 +173,13 @@ def test_promtool_accepts_the_configuration_and_the_rules_of_the_page(tmp_path: 
         checked = run(require("promtool"), "check", kind, name, cwd=tmp_path)
         assert checked.returncode == 0, checked.stdout + checked.stderr
         printed[kind] = checked.stdout
-    assert "3 rules found" in printed["rules"]
+    assert "4 rules found" in printed["rules"]
 
 
 @pytest.mark.parametrize(
     ("alert", "series", "minutes", "summary"),
     [
+        ("SerfdDown", 'up{job="serfd",instance="x"}', 5, "serfd on x does not answer"),
         ("SerfdIsolated", 'serfd_isolated{instance="x"}', 1, "x sees no other member"),
         ("SerfdMembersFailed", 'serfd_members{status="failed"}', 5, "1 members have failed"),
         (
@@ -192,13 +193,14 @@ def test_promtool_accepts_the_configuration_and_the_rules_of_the_page(tmp_path: 
 def test_an_alert_fires_when_it_should_and_not_before(tmp_path, alert, series, minutes, summary):
     labels = dict(re.findall(r'(\w+)="(\w+)"', series))
     kept = {} if "max by" in block("rules.yml").partition(alert)[2].partition("for:")[0] else labels
+    values = "1x9 0x20" if series.startswith("up{") else "0x9 1x20"
     tests = {
         "rule_files": ["rules.yml"],
         "tests": [
             {
                 "interval": "1m",
                 # Healthy for ten minutes, then not.
-                "input_series": [{"series": series, "values": "0x9 1x20"}],
+                "input_series": [{"series": series, "values": values}],
                 "alert_rule_test": [
                     {"eval_time": "9m", "alertname": alert, "exp_alerts": []},
                     {"eval_time": f"{9 + minutes}m", "alertname": alert, "exp_alerts": []},

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -117,13 +118,14 @@ CACHES = {{"default": {{
     code = "import django; django.setup(); from django.core.cache import cache; cache.set('a', 1)"
     subprocess.run([sys.executable, "-c", code], env={**os.environ, **env}, check=True)
     assert list(cached.iterdir())
+    name = f"{socket.gethostname()}-cache"
     with running("-m", "django", "follow", cwd=tmp_path, **env) as command:
-        all_see([daemon], web1="alive")
+        all_see([daemon], **{name: "alive"})
         with daemon.client() as client:
             client.event("clear-cache", coalesce=False)
         until("the cache is empty", lambda: not list(cached.iterdir()))
         command.send_signal(signal.SIGINT)
-        all_see([daemon], web1="left")
+        all_see([daemon], **{name: "left"})
 
 
 def test_the_service_of_twisted_leaves_when_it_stops(daemon: AgentProcess, tmp_path: Path) -> None:

@@ -36,6 +36,8 @@ TOKENS = f"""
 sha256 = "{hashlib.sha256(TOKEN.encode()).hexdigest()}"
 rights = "write"
 """
+SECRET = "correct horse battery staple"
+RUNNER = f'[plugins.runner]\nsecret = "{SECRET}"\n'
 OFTEN = '[plugins.health]\ninterval = "1s"\n'
 
 
@@ -169,8 +171,8 @@ def test_runner(reader: Reader) -> None:
     deploy = reader.folder / "deploy"
     deploy.write_text('#!/bin/sh\necho "installing $1"\necho done\n')
     deploy.chmod(0o755)
-    config = first("plugins/runner.md").replace("/usr/local/bin/deploy", str(deploy))
-    (reader.folder / "secret").write_text("correct horse battery staple\n")
+    config = RUNNER + first("plugins/runner.md").replace("/usr/local/bin/deploy", str(deploy))
+    (reader.folder / "secret").write_text(f"{SECRET}\n")
     (reader.folder / "request.py").write_text(first("plugins/runner.md", "python"))
     reader.start("web1", "10.0.0.7", f"{config}[plugins.http]{TOKENS}")
     reader.start("web2", "10.0.0.8", config)
@@ -179,14 +181,14 @@ def test_runner(reader: Reader) -> None:
 
 def test_from_an_alert_to_the_repair(reader: Reader) -> None:
     reader.env |= {"USER": "ada", "SUDO_USER": ""}
-    (reader.folder / ".serfd-secret").write_text("correct horse battery staple\n")
+    (reader.folder / ".serfd-secret").write_text(f"{SECRET}\n")
     (reader.folder / "web2.broken").touch()
     for number in (1, 2, 3):
         broken = reader.folder / f"web{number}.broken"
         check = f"test ! -e {broken} || (echo 503 no free database connection; exit 2)"
         config = first("operate/alerts.md").replace("/usr/local/bin/check-shop", check)
         config = config.replace('"systemctl", "restart", "shop"', f'"rm", "-f", "{broken}"')
-        reader.start(f"web{number}", f"10.0.0.{number + 6}", config)
+        reader.start(f"web{number}", f"10.0.0.{number + 6}", config + RUNNER)
     reader.follow("operate/alerts.md", skipped={})
 
 

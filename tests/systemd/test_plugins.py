@@ -71,9 +71,7 @@ def test_a_job_starts_a_unit(one: Machine) -> None:
         "/etc/systemd/system/deploy@.service",
         "[Service]\nType=oneshot\nExecStart=sh -c 'test %i != 6.6.6 && echo %i > /srv/deployed'\n",
     )
-    secret = documented("plugins/runner.md", "toml", "secret =").partition("[plugins.runner.jobs")[
-        0
-    ]
+    secret = '[plugins.runner]\nsecret = "correct horse battery staple"\n'
     one.configure(secret + documented("plugins/runner.md", "toml", "deploy@"))
     one.run("systemctl start serfd")
     run = "SERFD_RUNNER_SECRET='correct horse battery staple' serfctl run deploy version="
@@ -108,7 +106,7 @@ def test_haproxy_follows_the_members(one: Machine, two: Machine) -> None:
     two.run("systemctl start serfd")
     one.until("grep -w 10.9.0.2:80 /etc/haproxy/haproxy.cfg")
     since_its_start = "INVOCATION_ID=$(systemctl show -P InvocationID haproxy)"
-    one.until(f"journalctl {since_its_start} | grep 'Reloaded haproxy'")
+    one.until(f"journalctl {since_its_start} | grep 'Reloading HAProxy'")
 
 
 def test_the_hosts_file_lists_the_members(one: Machine) -> None:
