@@ -147,7 +147,7 @@ def test_the_second_example_works(agent, clock, host, plugins, caplog):
     assert agent.responses == [(before, b"nothing"), (after, b"1.2: exit status 3")]
     assert other not in dict(agent.responses)
     assert "n2 has 1.2: exit status 3" in caplog.text
-    assert "1 nodes have answered" in caplog.text
+    assert "1 members have answered" in caplog.text
 
 
 def test_the_third_example_writes_its_file_and_logs_a_member_without_a_port(serf_cluster, tmp_path):

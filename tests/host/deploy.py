@@ -25,4 +25,4 @@ class Plugin:
         answers = self._agent.query("deployed", tags={"role": "web"}, timeout=5)
         async for answer in answers:
             self._agent.logger.info("%s has %s", answer.sender, answer.payload.decode())
-        self._agent.logger.info("%d nodes have answered", answers.done.responses)
+        self._agent.logger.info("%d members have answered", answers.done.responses)

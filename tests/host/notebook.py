@@ -1,4 +1,4 @@
-"""Write down which nodes failed, and when that was noticed."""
+"""Write down which members failed, and when that was noticed."""
 
 from collections.abc import Sequence
 from datetime import UTC, datetime

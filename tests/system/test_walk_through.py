@@ -112,19 +112,19 @@ def test_two_agents_join_leave_fail_and_return(terminals):
     assert output(members) == members_output
     two.process.send_signal(signal.SIGINT)
     assert two.process.wait(LIMIT) == 0
-    until("agent-two has left", lambda: status("agent-two") == "left")
+    until("web2 has left", lambda: status("web2") == "left")
     # Start it again, join again, and end it with `kill -9`.
     two = terminals.run(second)
     assert output(join) == join_output
-    until("agent-two is alive", lambda: status("agent-two") == "alive")
+    until("web2 is alive", lambda: status("web2") == "alive")
     two.process.kill()
     two.process.wait()
-    until("agent-two has failed", lambda: status("agent-two") == "failed")
+    until("web2 has failed", lambda: status("web2") == "failed")
     # Started once more, it is found without a join.
     terminals.run(second)
-    until("agent-two is back", lambda: status("agent-two") == "alive")
+    until("web2 is back", lambda: status("web2") == "alive")
     for event in ("Join", "Leave", "Failed"):
-        one.shows(f"EventMember{event}: agent-two 127.0.0.1")
+        one.shows(f"EventMember{event}: web2 127.0.0.1")
 
 
 def test_serfctl_help_lists_the_other_commands():
@@ -154,7 +154,7 @@ def test_the_example_plugin_greets_every_node_that_joins(terminals):
     (terminals.folder / "my.toml").write_text(settings)
     first, second = DAEMONS
     one = terminals.run(f"{first} --config my.toml")
-    one.shows("agent-one greets agent-one at 127.0.0.1:7946")
+    one.shows("web1 greets web1 at 127.0.0.1:7946")
     terminals.run(second)
     output("serfctl join 127.0.0.1:7947")
-    one.shows("agent-one greets agent-two at 127.0.0.1:7947")
+    one.shows("web1 greets web2 at 127.0.0.1:7947")
