@@ -13,13 +13,13 @@ from tests.system.pages import DOCS, Reader, blocks
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 ELSEWHERE = {
-    "start/containers.md": "`make test-container`, except those with ports or the socket",
+    "start/containers.md": "`make test-container`, systemd/test_containers.py",
     "start/debian.md": "`make test-deb`",
     "internals/how-we-test.md": "`make sweep`",
     "start/install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
     "operate/migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
     "operate/permissions.md": "systemd/test_permissions.py",
-    "guides/containers.md": "system/test_containers.py; its permissions: systemd/test_plugins.py",
+    "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
     "guides/redis.md": "interop/test_redis.py",
     "operate/resources.md": "system/test_owner_command.py, with other names",
     "upgrading.md": "systemd/test_guides.py; not the commands for the Debian package",

@@ -42,8 +42,8 @@ def installation() -> tuple[str, str]:
 
 
 @pytest.fixture(scope="session")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
-    """Three machines, all as docs/start/install.md's commands have left them."""
+def can_boot(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Skip the test, or fail if it must run, where no machine can be booted."""
     if os.geteuid():
         unavailable("needs root: systemd-nspawn boots machines")
     try:
@@ -51,6 +51,11 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine
             pass
     except CannotBoot as error:
         unavailable(f"systemd-nspawn cannot boot a machine here: {error}")
+
+
+@pytest.fixture(scope="session")
+def installed(can_boot: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
+    """Three machines, all as docs/start/install.md's commands have left them."""
     files, start = installation()
     with booted(tmp_path_factory.mktemp("machines"), files + MORE) as machines:
         for machine in machines:

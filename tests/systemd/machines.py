@@ -42,10 +42,11 @@ class CannotBoot(Exception):
 class Machine:
     """A running machine. Scripts run in it as root, with `sh -e`, and fail after LIMIT seconds."""
 
-    def __init__(self, name: str, address: str) -> None:
+    def __init__(self, name: str, address: str, groups: str) -> None:
+        """`groups` is how the names of its control groups start."""
         self.name = name
         self.address = address
-        group = f"{GROUP}-{name}"
+        group = f"{groups}-{name}"
         self._groups = [Path(top, group) for top in CONTROL_GROUPS if Path(top, PROCESSES).exists()]
 
     def run(self, script: str, *, limit: float = LIMIT) -> str:
@@ -138,16 +139,18 @@ def booted(
 ) -> Iterator[list[Machine]]:
     """Boot three machines from `root`, after running `install` for all. Raises CannotBoot."""
     variables, options = (FOR_AN_ENGINE, [ENGINE_CALLS]) if with_engine else ((), [])
+    groups = f"{GROUP}-{directory.name}"  # other machines of this process may still be running
     console = directory / "console.log"
     view = directory / "machines"
     view.mkdir()
     with console.open("wb") as output:
         boot = subprocess.Popen(
             [*OWN_NAMESPACES, "env", *variables,
-             "bash", BOOT, view, SOURCE, install, GROUP, root, *options],
+             "bash", BOOT, view, SOURCE, install, groups, root, *options],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output,
         )  # fmt: skip
-    machines = [Machine(name, f"10.9.0.{n}") for n, name in enumerate(("one", "two", "three"), 1)]
+    names = ("one", "two", "three")
+    machines = [Machine(name, f"10.9.0.{n}", groups) for n, name in enumerate(names, 1)]
     try:
         until(
             "all machines are up",
