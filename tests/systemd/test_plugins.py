@@ -105,7 +105,7 @@ def test_haproxy_follows_the_members(one: Machine, two: Machine) -> None:
     two.configure('start_join = ["10.9.0.1"]\ntags = { role = "web", port = "80" }')
     two.run("systemctl start serfd")
     one.until("grep -w 10.9.0.2:80 /etc/haproxy/haproxy.cfg")
-    since_its_start = "INVOCATION_ID=$(systemctl show -P InvocationID haproxy)"
+    since_its_start = "_SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID haproxy)"
     one.until(f"journalctl {since_its_start} | grep 'Reloading HAProxy'")
 
 
