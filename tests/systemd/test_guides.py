@@ -123,6 +123,16 @@ def test_balancing_with_nginx(hosts: Hosts) -> None:
     follow("plugins/template.md", hosts, start="## nginx")
     balancer = hosts["host1"]
     balancer.until("curl --silent --fail http://10.9.0.1/health")
+
+    # A balancer that has an instance itself drops that instance while its host shuts down.
+    balancer.write("/etc/serfd/web.toml", web)
+    balancer.run("systemctl reload serfd; systemctl enable --now serfd-drain")
+    balancer.until("serfctl services -healthy web | grep host1")
+    balancer.run("serfctl maint -disable -wait")  # nginx has loaded the file
+    balancer.reboot()
+    log = balancer.run("journalctl --boot -1 --output cat").rpartition("Stopping serfd-drain")[2]
+    assert "confirmed by host1" in log, log
+
     balancer.run("echo 'nonsense;' >> /etc/serfd/nginx.conf.j2")
     balancer.until("journalctl -u nginx-check | grep 'unknown directive'")
     balancer.until("serfctl status | grep nginx-check")
