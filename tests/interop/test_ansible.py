@@ -23,7 +23,7 @@ def ansible(agents, tmp_path):
     cluster = agents.cluster(
         {"web1": "serfd", "evil": "serfd", "localhost": "serfd"},
         LOCAL,
-        options_of={"web1": ["-tag=role=web"], "evil": [attack]},
+        options_of={"web1": ["-tag=role=web", "-tag=ssh_port=2222"], "evil": [attack]},
     )
     all_see([cluster["web1"]], web1="alive", evil="alive", localhost="alive")
     found = re.search(r"^```sh\n(#!/bin/sh\n.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
@@ -61,6 +61,16 @@ def test_ansible_finds_groups_and_variables_and_evaluates_no_tag(ansible):
     )
     assert '"msg": "web"' in shown
     assert "\"msg\": \"{{ lookup('pipe', 'touch " in shown
+
+
+def test_group_variables_can_use_tags(ansible, tmp_path):
+    (text,) = re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
+    path = tmp_path / text.partition("\n")[0].removeprefix("# ")
+    path.parent.mkdir()
+    path.write_text(text)
+    message = "msg={{ inventory_hostname }}={{ ansible_user }}:{{ ansible_port }}"
+    shown = ansible("ansible", "serf", "-c", "local", "-m", "debug", "-a", message)
+    assert sorted(re.findall(r'"msg": "(.*)"', shown)) == ["evil=deploy:22", "web1=deploy:2222"]
 
 
 def test_ansible_runs_modules_on_the_members(ansible):
