@@ -164,8 +164,11 @@ def test_traefik_routes_to_containers_and_a_deploy_replaces_them_without_a_faile
     edge.run("systemd-run --unit load sh /srv/requests.sh")
     edge.until("[ -s /srv/requests ]")
     ((deploy, _),) = COMMAND.findall(documented(DEPLOYS, "console", "serfctl run"))
-    assert "finished the job: 2" in edge.run(deploy, limit=DEPLOY_LIMIT)
+    printed = edge.run(deploy, limit=DEPLOY_LIMIT)
+    assert "finished the job: 2" in printed
     assert set(edge.run("systemctl stop load; cat /srv/requests").split()) == {"200"}
+    # Requests can succeed without a drain too, because a stopping container is withdrawn.
+    assert sorted(re.findall(r"(\w+): draining ", printed)) == ["app1", "app2"]
     for app in apps:
         assert app.run("docker ps --all --format '{{.Image}}'") == "busybox:1.2\n"
     see(edge, documented(GUIDE, "console", "curl"))
