@@ -152,9 +152,11 @@ class Scores:
             _ = self._ask(comparison.better[0], offer, timeout=ASK_INTERVAL)
 
     def _candidates(self) -> list[str]:
-        view = self._lease.view
+        """Return the fit candidates, or all if none of those would take the resource."""
+        view, heard = self._lease.view, self._lease.heard
         fit = [name for name in view.order if name not in view.unfit]
-        return fit or list(view.order)
+        is_any_willing = any(it not in heard or heard[it].vote.role is not Role.VOTER for it in fit)
+        return fit if is_any_willing else list(view.order)
 
     def _unanswered(self, comparison: _Comparison) -> list[str]:
         return [name for name in self._candidates() if name not in comparison.scores]

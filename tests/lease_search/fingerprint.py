@@ -24,9 +24,9 @@ FIELDS = {
     "NoQuorum": "_known _succession woke_at",
     "Schedule": "_known requested patience _surveyed_at _surveyed",
     "Overrides": "_state drained_at _is_unheard has_leader _wanted_until _holds_by_choice "
-    "_chosen _chosen_until",
+    "_inherits_until _chosen _chosen_until",
     "HolderState": "_timeout _backoff is_wanted is_held is_busy is_taking was_taken has_acted "
-    "error is_abandoned _failures _stop_by",
+    "error has_failed_start is_abandoned _failures _stop_by",
 }
 """Those that have been considered here; a test compares them with the classes. Some never change in
 the search, follow from others, or only matter beside older releases or before a member has

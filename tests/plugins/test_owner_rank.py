@@ -4,6 +4,7 @@ import math
 
 import pytest
 
+from serfd.checks.verdict import Health
 from tests.plugins.resources import MAJORITY, NODES, Programs, table
 
 pytestmark = pytest.mark.slow
@@ -23,6 +24,11 @@ def programs(cluster):
     with cluster.errors_allowed():
         yield made
     assert made.overlaps == []
+
+
+class Bystander:
+    def __init__(self, agent):
+        self.agent = agent
 
 
 def score(programs, **scores):
@@ -48,6 +54,24 @@ def test_only_the_candidate_with_the_highest_score_starts(cluster, programs, quo
     cluster.stop("n1")
     cluster.run(0.4)
     assert programs.story() == f"-db@n1 +db@{best}"
+
+
+@pytest.mark.parametrize("quorum", [2, 0])
+@pytest.mark.parametrize("is_first_drained", [False, True], ids=["all unfit", "fit but drained"])
+def test_scores_also_decide_among_candidates_that_are_unfit(
+    cluster, programs, quorum, is_first_drained
+):
+    """A check that passes only on the holder makes all of them unfit after a power cut."""
+    cluster.load("health", on=NODES, checks={"primary": {"ttl": "1h"}}, hold="0s")
+    score(programs, n1=1, n2=2, n3=3)
+    if is_first_drained:
+        agent = cluster.load(Bystander, on=["n1"])[0].agent
+        agent.resources.set_drained(is_drained=True)
+        agent.registry.node_checks("health").report("primary", Health.PASSING)
+    settings = {**MAJORITY, "quorum": quorum, "rank": ["?", "db"], "requires": ["primary"]}
+    programs.load("owner", {"db": table("db", **settings)})
+    cluster.run(60)
+    assert programs.story() == "+db@n3"
 
 
 def test_scores_are_taken_after_the_last_holder_has_stopped(cluster, programs):

@@ -95,10 +95,10 @@ class Overrides:
         is_holder = state.phase is Phase.HOLDING or self.is_heir(now)
         if self.is_drained and (not is_holder or self._has_successor(view)):
             order = tuple(name for name in order if name != state.known.name)
-        if chosen not in order or chosen in view.unfit:
+        if chosen not in order:
             return view if order is view.order else view._replace(order=order)
-        others = (name for name in order if name != chosen)
-        return view._replace(order=(chosen, *others), chosen=chosen)
+        order = tuple(sorted(order, key=lambda name: (name in view.unfit, name != chosen)))
+        return view._replace(order=order, chosen=chosen)
 
     def _has_successor(self, view: View) -> bool:
         """Whether another candidate has answered since the drain began, and would take over."""

@@ -68,9 +68,11 @@ class Succession:
     def may_replace(self, name: str, holder: str) -> bool:
         """Whether a candidate may ask a holder for the resource; both of them check this."""
         view, is_sticky = self._known.view, self._known.terms.is_sticky
-        if name == holder or name in view.unfit:
+        if name == holder:
             return False
-        if holder in view.unfit and name in view.order and name not in view.unfit:
+        if name in view.unfit:  # If all are, as after a power cut, `rank` must still decide.
+            return name == view.chosen and holder in view.unfit
+        if holder in view.unfit and name in view.order:
             return True
         return name == view.chosen or (not is_sticky and view.outranks(name, holder))
 
