@@ -5,7 +5,7 @@
     target = "/etc/haproxy/haproxy.cfg"
     tags = { role = "web" }
     check = ["haproxy", "-c", "-f", "{}"]
-    reload = ["systemctl", "reload", "haproxy"]
+    reload = ["systemctl", "kill", "--kill-who=main", "--signal=USR2", "haproxy"]
 
 After each change of the members, the plugin renders the file, checks it, replaces the old file
 atomically, and reloads the program. After a failure the old file stays, and the plugin tries again.

@@ -72,13 +72,13 @@ class Plugin:
         """IP address and port for UDP and TCP."""
 
         allow: tuple[str, ...] = ()
-        """Networks whose clients may ask, such as `10.0.0.0/8`. This machine always may."""
+        """Networks whose clients may ask, such as `10.0.0.0/8`. This host always may."""
 
         recursors: Annotated[tuple[str, ...], Meta(max_length=RECURSORS_MAX)] = ()
         """DNS servers to ask for other names, in order: `10.0.0.53`, `[fd00::53]:5353`."""
 
         allow_recursion: tuple[str, ...] = PRIVATE_NETWORKS
-        """Of the clients in `allow`, those for which recursors are asked. This machine always
+        """Of the clients in `allow`, those for which recursors are asked. This host always
         counts."""
 
         domain: str = "serf.internal"

@@ -56,7 +56,7 @@ class Plugin:
         """A status gets better after this many consecutive results that say so."""
 
         hold: Seconds = Seconds(30.0)
-        """A new status other than critical is announced this long after the one before."""
+        """A new status other than critical is announced no sooner than this after the last."""
 
         services: bool = False
         """Announce each check that is not passing in a tag of its own too, `health-NAME`."""

@@ -102,7 +102,7 @@ class Plugin:
         """Serve the dashboard."""
 
         when_isolated: Literal["fail", "answer"] = "fail"
-        """While this node distrusts its view, lists of backends `"fail"` with 503, or `"answer"`
+        """While this node distrusts its view, lists of instances `"fail"` with 503, or `"answer"`
         with what it sees."""
 
         consul: ConsulSettings | None = None
@@ -112,7 +112,7 @@ class Plugin:
         """Tokens by the name of their owner, each a table."""
 
         users: Mapping[str, Allowed] = {}
-        """Rights of users of this machine, and of groups (`"@adm"`), over a unix socket; root and
+        """Rights of users of this host, and of groups (`"@adm"`), over a unix socket; root and
         serfd's own user may do everything."""
 
         tls: TlsFiles | None = None

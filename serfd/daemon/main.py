@@ -136,7 +136,7 @@ HELP = options.usage(
     "plugins.\nOptions take precedence over configuration files. Serf's spelling -node=NAME works "
     "too, and\nso do its JSON files and `serfd agent -node=NAME`.",
     OPTIONS,
-    example="serfd --node agent-one --bind 10.0.0.7:7946 --join 10.0.0.8",
+    example="serfd --node web1 --bind 10.0.0.7:7946 --join 10.0.0.8",
     notes="serfd --example-config prints all settings; many have no option. SIGHUP reads the files "
     "again.",
 )

@@ -41,7 +41,7 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     """The settings of an `OwnedResource`."""
 
     requires: tuple[str, ...] = ()
-    """Checks or services of the node. If one fails, it moves to a candidate on which all pass."""
+    """Checks or services. If one fails, the resource moves to a candidate on which all pass."""
 
     give_up_after: Seconds = Seconds(0.0)
     """If its start has been failing for this long, it moves to another candidate; 0: never."""
