@@ -35,7 +35,10 @@ def test_the_tables_of_settings_are_up_to_date():
 def test_the_first_example_of_a_page_loads(name):
     example = re.search(r"^```toml\n(.*?)^```$", PAGES[name], re.DOTALL | re.MULTILINE)
     assert example is not None
-    assert name in [loaded.name for loaded in built(tomllib.loads(example[1])["plugins"])]
+    tables = tomllib.loads(example[1])["plugins"]
+    if "#a-secret-for-jobs" in PAGES[name][: example.start()]:  # It has a file of its own.
+        tables["runner"]["secret"] = "the job secret of this cluster"
+    assert name in [loaded.name for loaded in built(tables)]
     assert PAGES[name].startswith(f"# {name}: ")
 
 

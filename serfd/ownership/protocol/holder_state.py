@@ -89,7 +89,8 @@ class HolderState:
     def step_succeeded(self) -> None:
         """Record that the resource is taken, or released."""
         self.is_held = self.was_taken = self.is_taking
-        self.has_acted, self.has_failed_start = True, False
+        self.has_acted = True
+        self.has_failed_start = False
         self.error, self._failures, self._stop_by = "", 0, None
 
     def step_failed(self, error: str) -> float:
