@@ -56,6 +56,7 @@ from .messages import DONE, PROGRESS, RUN, Answer, Done, Gate, NotHere, Progress
 from .once import CLOCK_CHECK, OnceJob
 from .rolling import Deploys
 from .slots import Slots
+from .view_wait import ViewWait
 
 ANSWER_MAX: Final = 800
 """Bytes of an answer to a query, so that it fits into a packet with its envelope."""
@@ -114,6 +115,7 @@ class Plugin:
         self._files: list[StateFile] = []
         self._deploys: Deploys | None = None
         """Only if a job has `drain`."""
+        self._view_wait: ViewWait
         self._gate: Gate
         self._history: History
 
@@ -140,6 +142,7 @@ class Plugin:
             raise ConfigError(str(error)) from None
         self._keep(self._gate.file)
         self._history = History(directory / "runs")
+        self._view_wait = ViewWait(self._agent)
         if any(job.drain for job in self._settings.jobs.values()):
             self._deploys = Deploys(self._agent, self._settings.jobs, self._slots, self._gate)
         for name, job in self._settings.jobs.items():
@@ -237,7 +240,7 @@ class Plugin:
             start, job, is_signed = self._checked(payload)
             identity = start.id if is_signed and start.id else _digest(payload, start, occasion)
             if self._deploys is not None and job.drain:
-                self._deploys.announce(identity, job)
+                self._view_wait.call(partial(self._deploys.announce, identity, job))
             argv = job.argv(start.args)
             stored = self._gate.admit(start) if is_signed else succeed("")
         except NotHere as error:
@@ -248,11 +251,14 @@ class Plugin:
             return ""
 
         def begin(error: str) -> None:
+            deadline = self._agent.reactor.seconds() + HANDOVER_WAIT
+            go_on = partial(self._begin_if_here, identity, start.job, argv, answer, deadline)
             if error:
                 self._refuse(Refused(error), answer)
+            elif job.drain or job.at_once:
+                self._view_wait.call(go_on)
             else:
-                deadline = self._agent.reactor.seconds() + HANDOVER_WAIT
-                self._begin_if_here(identity, start.job, argv, answer, deadline)
+                go_on()
 
         self._watch(stored.addCallback(begin), f"Job {start.job!r}")
         return identity

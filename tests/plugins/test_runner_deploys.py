@@ -1,6 +1,7 @@
 """Jobs with `drain`: rolling deploys in a simulated cluster."""
 
 import json
+from contextlib import contextmanager
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -8,13 +9,16 @@ from twisted.internet.defer import Deferred
 from plugins.runner import Plugin
 from plugins.runner.announcer import PROGRESS_MAX
 from plugins.runner.jobs import Job
+from plugins.runner.view_wait import VIEW_WAIT
 from serfd.ctl.commands.run import request
 from serfd.ctl.deploy_progress import Deploy
-from serfd.hooks import ProcessResult, Seconds
+from serfd.hooks import ProcessResult, Seconds, Status, Trust
 from tests.plugins.agents import Idle
 
 pytestmark = pytest.mark.slow
 
+ALIVE = Status.ALIVE
+WEB = {"role": "web"}
 JOB_TIME = 3.0
 JOB = {
     "command": ["deploy"], "unsigned": True, "drain": "web",
@@ -41,6 +45,7 @@ class Site:
                 super().__init__(agent, settings, run=lambda *_, **__: site.program(agent))
 
         jobs = {"deploy": {**JOB, **job}, "other": {**JOB, **job}}
+        jobs["in_turn"] = {"command": ["deploy"], "unsigned": True, "at_once": 1, "tags": WEB}
         for name in cluster.names:
             cluster.load(Idle, on=name)
         for name in self.webs:
@@ -257,6 +262,48 @@ def test_a_second_deploy_of_the_service_is_refused_and_the_first_goes_on(site, s
     assert found["n2"]["skipped"].startswith("it failed on")
     assert set(site.ends().values()) == {"done"}
     assert [name for name, _ in site.runs] == ["n2", "n3", "n4"]
+
+
+@contextmanager
+def asked_while_returning(site, name, job):
+    """Send a request once all list this member again; it still lacks the newest services."""
+    cluster, simulation = site.cluster, site.cluster.simulation
+    with simulation.partition({name}):
+        cluster.run(40)
+        for other in ("n1", "n3"):
+            _ = site.agent(other).registry.register("new", {"name": "new", "check": {"ttl": "1h"}})
+        cluster.run(2)
+    with simulation.slow(name, 0.2):
+        simulation.run_until(
+            lambda: {cluster.member(name, seen_by=it).status for it in cluster.names} == {ALIVE}, 30
+        )
+        site.payload = request(job, {}, "")
+        simulation.user_event("n1", "run", site.payload, coalesce=False)
+        yield
+
+
+@pytest.mark.parametrize("job", ["deploy", "in_turn"])
+@pytest.mark.parametrize("late", ["n2", "n4"])
+def test_a_request_waits_for_a_member_that_is_completing_its_view(site, late, job):
+    site = site()
+    for name in site.webs:
+        site.cluster.update_tags(name, **WEB)
+    with asked_while_returning(site, late, job):
+        site.cluster.simulation.run_until(lambda: site.cluster.user_events(late), 1)
+        assert site.agent(late).trust is Trust.FETCHING
+    found = site.ends()
+    assert ([name for name, _ in site.runs], site.most_at_once) == (site.webs, 1)
+    assert found == (dict.fromkeys(site.webs, "done") if job == "deploy" else {})
+
+
+def test_a_deploy_stops_if_the_view_of_a_member_stays_incomplete(site):
+    site = site()
+    simulation = site.cluster.simulation
+    with asked_while_returning(site, "n2", "deploy"), simulation.network.without_streams("n2"):
+        simulation.pass_time(VIEW_WAIT - 1)
+        assert "stops the deploy" not in site.cluster.log
+        simulation.pass_time(2)
+    assert (site.ends()["n2"], site.runs) == (Trust.FETCHING.reason, [])
 
 
 def test_a_service_that_tags_imply_is_drained_with_its_member(site):
