@@ -6,7 +6,13 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).absolute().parents[2]
-COMMITS = {"0.1.0": "25cac00", "0.2.0": "1514534", "0.3.0": "b4647b7", "0.4.0": "1c5f72d9"}
+COMMITS = {
+    "0.1.0": "25cac00",
+    "0.2.0": "1514534",
+    "0.3.0": "b4647b7",
+    "0.4.0": "1c5f72d9",
+    "0.5.0": "5657c834",
+}
 
 
 def extract(commit, folder, *paths):
