@@ -53,6 +53,7 @@ from serfd.installation import install_command
 from serfd.limits import Backoff, Bucket
 from serfd.metrics import METRICS, Metrics
 from serfd.net.netlink import netlink_request
+from serfd.net.timer import Timer
 from serfd.net.wakeup import Wakeup
 from serfd.permissions.needs import Needs
 from serfd.problems import HistoryEntry, NodeProblem, ProblemSlot
@@ -113,6 +114,7 @@ __all__ = [
     "Encoding",
     "NoAnswer",
     "Wakeup",
+    "Timer",
     "KeyResult",
     "Coordinate",
     "Address",
