@@ -13,7 +13,7 @@ from serfd.ownership.rendezvous import hash_of, rank
 from tests.plugins.agents import agent_in
 from tests.sim.clusters import seeds
 
-pytestmark = pytest.mark.series  # together they take several seconds
+pytestmark = pytest.mark.slow  # together they take several seconds
 
 KEYS = [f"key {number}" for number in range(20)]
 NODES = [f"n{number}" for number in range(1, 6)]

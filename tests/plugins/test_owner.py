@@ -10,7 +10,7 @@ from serfd.sim.cluster import Cluster
 from tests.plugins.http_clients import TOKENS, get
 from tests.sim.clusters import seeds
 
-pytestmark = pytest.mark.series  # together they take several seconds
+pytestmark = pytest.mark.slow  # together they take several seconds
 
 NODES = [f"n{number}" for number in range(1, 6)]
 THINGS = ("backup", "report", "sync")

@@ -5,7 +5,7 @@ import pytest
 from serfd.hooks import ConfigError
 from tests.plugins.resources import MAJORITY, NODES, Programs, table
 
-pytestmark = pytest.mark.series
+pytestmark = pytest.mark.slow
 
 ADDRESS = {"address": table("address", follows="role")}
 

@@ -9,7 +9,7 @@ from tests.plugins.http_clients import TOKENS, Client
 from tests.plugins.resources import Programs, table
 from tests.plugins.test_runner import as_release_0_2_0
 
-pytestmark = pytest.mark.series
+pytestmark = pytest.mark.slow
 
 MAJORITY = {"quorum": "majority of 3"}
 RUNNING, STARTS, FAILING = set(), [], set()
