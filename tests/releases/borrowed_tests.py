@@ -24,6 +24,8 @@ PUBLIC = {
     "serfd.client", "serfd.client.aio", "serfd.client.tx",
 }  # fmt: skip
 """The modules that no name may leave."""
+HARM = re.compile(r"\bharm: \S")
+"""Only a result that harmed a user counts as wrong. Users rely on all others."""
 SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.bundled_plugins())"
 
 _import = builtins.__import__
@@ -66,6 +68,12 @@ def pytest_sessionstart():
     for table in listed().values():
         if lacking := [entry for entry, reason in table.items() if not reason.strip()]:
             raise pytest.UsageError(f"left_out.toml has no reason for {', '.join(lacking)}")
+    corrected = listed().get("wrong_result", {})
+    if harmless := [entry for entry, reason in corrected.items() if not HARM.search(reason)]:
+        raise pytest.UsageError(
+            f"left_out.toml does not say how the result of {', '.join(harmless)} harmed a user: "
+            "add '; harm: ...' to the reason, or keep the released result"
+        )
     if stale := [each for each in left_out() if not (TREE / each.partition("::")[0]).exists()]:
         raise pytest.UsageError(f"left_out.toml: nothing matches {', '.join(stale)}")
 

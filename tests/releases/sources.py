@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.programs import unavailable
+
 ROOT = Path(__file__).absolute().parents[2]
 COMMITS = {
     "0.1.0": "25cac00",
@@ -28,11 +30,14 @@ def extract(commit, folder, *paths):
 
 
 def code_of(version, folder):
-    """Put a release's code into a folder, and return that. Without git's history, skip the test."""
+    """Put a release's code into a folder, and return that.
+
+    Without git's history the test is skipped, or fails if it must run.
+    """
     try:
         extract(COMMITS[version], folder, "serfd", "plugins")
     except LookupError as error:
-        pytest.skip(str(error))
+        unavailable(f"{error}; a shallow clone needs `git fetch --unshallow`")
     return folder
 
 

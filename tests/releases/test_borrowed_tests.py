@@ -41,8 +41,10 @@ def test_listed_not():
     pass
 """
 LEFT_OUT = """
-wrong_result = { "tests/test_old.py::test_listed" = "why", "tests/test_old.py::test_typo" = "why" }
+[wrong_result]
+"tests/test_old.py::test_listed" = "expects 1; harm: requests fail"
 [uses_internals]
+"tests/test_old.py::test_typo" = "why"
 "tests/test_internals.py" = "why"
 """
 
@@ -79,6 +81,11 @@ def test_only_the_use_of_a_lost_name_fails_and_an_entry_that_matches_no_test(run
 def test_an_entry_that_matches_no_file_is_an_error(run, tmp_path):
     (tmp_path / "tests/test_internals.py").unlink()
     assert "ERROR: left_out.toml: nothing matches tests/test_internals.py" in run()
+
+
+def test_a_wrong_result_is_left_out_only_with_the_harm_that_it_did(run, tmp_path):
+    (tmp_path / "left_out.toml").write_text(LEFT_OUT.replace("; harm: requests fail", ""))
+    assert "does not say how the result of tests/test_old.py::test_listed harmed a user" in run()
 
 
 def test_another_serfd_is_refused(run, tmp_path):
