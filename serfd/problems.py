@@ -1,6 +1,6 @@
 """What the operator is told: current problems, and entries of the history."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterable
 from typing import Literal, TypeAlias
 
 from msgspec import Struct
@@ -25,6 +25,15 @@ class NodeProblem(Struct, frozen=True):
     """With an error, the node does not work as a member should."""
     nodes: tuple[str, ...] = ()
     """Where to apply the remedy; two nodes if either may be at fault."""
+    subject: str = ""
+    """What the problem is about, such as the name of a job or a resource.
+
+    The kind, the subject and the member identify a problem even if its cause is reworded.
+    """
+    is_outage: bool = False
+    """Whether something that should run does not. `serfctl status -all -strict` then fails."""
+    may_pass: bool = True
+    """Whether the problem can end by itself, so that a person need not be told at once."""
 
 
 class HistoryEntry(Struct, frozen=True, gc=False):
@@ -83,10 +92,56 @@ class ProblemSlot:
                 self.connect(self._report)
 
 
+class ProblemSet:
+    """The problems that a component has at a time, each under a key of the component's choice."""
+
+    def __init__(self, report: Report) -> None:
+        """`report` lists one problem; a plugin passes `agent.report_problem`."""
+        self._report = report
+        self._slots: dict[Hashable, ProblemSlot] = {}
+
+    @property
+    def current(self) -> dict[Hashable, NodeProblem]:
+        """The problems that are listed now, by their keys."""
+        return {key: it.current for key, it in self._slots.items() if it.current is not None}
+
+    def set(self, key: Hashable, problem: NodeProblem | None) -> None:
+        """List a problem in place of the one that had this key; None ends that one."""
+        if problem is not None:
+            self._slots.setdefault(key, ProblemSlot(self._report)).set(problem)
+        elif key in self._slots:
+            self._slots.pop(key).set(None)
+
+    def replace(self, problems: Iterable[NodeProblem]) -> None:
+        """List these problems and end all others. Each problem is its own key.
+
+        A problem that is listed already stays listed without an interruption.
+        """
+        wanted = dict.fromkeys(problems)
+        for key in [key for key in self._slots if key not in wanted]:
+            self.set(key, None)
+        for problem in wanted:
+            self.set(problem, problem)
+
+
 def printable(text: str) -> str:
     """Return a cause, a remedy or an entry as it is kept."""
     is_fine = len(text) <= TEXT_MAX and is_printable(text)
     return text if is_fine else cut(escape_line(text), TEXT_MAX)
+
+
+def with_printable_text(problem: NodeProblem, nodes: Iterable[str]) -> NodeProblem:
+    """Return the problem with these `nodes`, and with its texts as `printable` returns them."""
+    return NodeProblem(
+        printable(problem.kind), printable(problem.cause), printable(problem.remedy),
+        problem.severity, tuple(nodes), printable(problem.subject),
+        bool(problem.is_outage), bool(problem.may_pass),
+    )  # fmt: skip
+
+
+def urgency(problem: NodeProblem) -> tuple[bool, bool]:
+    """Return the key that sorts errors before warnings, and outages first among each of them."""
+    return problem.severity != "error", not problem.is_outage
 
 
 def unwritable(cause: str) -> NodeProblem:

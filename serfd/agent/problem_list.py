@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 from serfd.effects import Address
 from serfd.events import Status, Trust
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
-from serfd.problems import NodeProblem, printable
+from serfd.problems import NodeProblem, urgency, with_printable_text
 from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
@@ -85,7 +85,7 @@ class ProblemList:
         """Return all problems, errors first."""
         of_node = (*self._of_network(), *self._of_view(), *self._of_process())
         found = map(self._printable, (*of_node, *of_plugins))
-        return sorted((*found, *self._reported.values()), key=lambda each: each.severity)
+        return sorted((*found, *self._reported.values()), key=urgency)
 
     def on_loopback(self) -> NodeProblem | None:
         """Return the problem if members on other machines cannot reach this node's address."""
@@ -97,9 +97,7 @@ class ProblemList:
     def _printable(self, problem: NodeProblem) -> NodeProblem:
         if problem.severity not in ("error", "warning"):
             raise ValueError(f"the severity is {problem.severity!r}, expected error or warning")
-        kind, cause, remedy = map(printable, (problem.kind, problem.cause, problem.remedy))
-        nodes = tuple(map(escape_line, problem.nodes or [self._node.name]))
-        return NodeProblem(kind, cause, remedy, problem.severity, nodes)
+        return with_printable_text(problem, map(escape_line, problem.nodes or [self._node.name]))
 
     def _of_network(self) -> Iterator[NodeProblem]:
         if problem := self.on_loopback():

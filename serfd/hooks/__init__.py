@@ -56,7 +56,7 @@ from serfd.net.netlink import netlink_request
 from serfd.net.timer import Timer
 from serfd.net.wakeup import Wakeup
 from serfd.permissions.needs import Needs
-from serfd.problems import HistoryEntry, NodeProblem, ProblemSlot
+from serfd.problems import HistoryEntry, NodeProblem, ProblemSet, ProblemSlot
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.patterns import matcher
@@ -100,6 +100,7 @@ __all__ = [
     "MemberEvent",
     "NodeProblem",
     "ProblemSlot",
+    "ProblemSet",
     "HistoryEntry",
     "differences",
     "UserEvent",

@@ -17,7 +17,7 @@ from serfd.agent.services.node_health import TAG
 from serfd.agent.services.registry import Registry
 from serfd.agent.services.withdrawals import WHOLE_NODE
 from serfd.events import Member, Status
-from serfd.problems import NodeProblem, printable
+from serfd.problems import NodeProblem, printable, urgency, with_printable_text
 
 LISTED_MAX = 64
 """Problems, withdrawals and deploys, of each, in one member's answer."""
@@ -103,13 +103,14 @@ def _problems(reports: Mapping[str, MemberReport]) -> list[ClusterProblem]:
     for name, report in reports.items():
         for each in report.problems:
             nodes = () if each.nodes == (printable(name),) else tuple(map(printable, each.nodes))
-            kind, cause, remedy = map(printable, (each.kind, each.cause, each.remedy))
-            members[NodeProblem(kind, cause, remedy, each.severity, nodes)][name] = None
-    found = [
-        ClusterProblem(it.kind, it.cause, it.remedy, it.severity, list(names), list(it.nodes))
-        for it, names in members.items()
-    ]
-    return sorted(found, key=lambda each: (each.severity, -len(each.members)))
+            members[with_printable_text(each, nodes)][name] = None
+    return [
+        ClusterProblem(
+            it.kind, it.cause, it.remedy, it.severity, list(members[it]), list(it.nodes),
+            it.subject, it.is_outage, it.may_pass,
+        )
+        for it in sorted(members, key=lambda each: (urgency(each), -len(members[each])))
+    ]  # fmt: skip
 
 
 def _maintenance(withdrawn: Mapping[str, Sequence[Withdrawn]]) -> list[ClusterMaintenance]:

@@ -16,6 +16,12 @@ class ClusterProblem(Struct, frozen=True):
     """Those that report it."""
     nodes: list[str]
     """Where to apply the remedy, if either may be at fault; empty: on each of `members`."""
+    subject: str = ""
+    """What the problem is about, such as the name of a job or a resource."""
+    is_outage: bool = False
+    """Whether something that should run does not."""
+    may_pass: bool = True
+    """Whether the problem can end by itself."""
 
 
 class ClusterMaintenance(Struct, frozen=True):

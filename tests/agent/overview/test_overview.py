@@ -44,6 +44,16 @@ def test_equal_problems_are_one_entry_and_end_with_their_cause(site):
     assert status_on(site, "n3").problems[1:] == [expected]
 
 
+def test_an_outage_keeps_its_fields_and_is_not_crowded_out_by_warnings(site):
+    site = site(2)
+    for number in range(LISTED_MAX):
+        site.agent("n2").report_problem(NodeProblem("file", f"disk {number} is full", "free it"))
+    more = {"subject": "back\nup", "is_outage": True, "may_pass": False}
+    site.agent("n2").report_problem(NodeProblem("job", "it has failed", "run it", **more))
+    first = status_on(site).problems[0]
+    assert (first.subject, first.is_outage, first.may_pass) == ("back\\nup", True, False)
+
+
 def test_maintenance_has_its_author_and_reason_and_a_deploy_its_steps(site):
     site = site(4, webs=4)
     for name in ("n1", "n2"):
