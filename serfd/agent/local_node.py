@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from random import Random
 from typing import Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
@@ -67,6 +68,9 @@ class LocalNode:
         self._reactor = reactor
         keyring, self._key_file = _keyring(config, self._in_thread, reactor)
         tags = load_tags(config.tags_file) if config.tags_file else None
+        if only_check:  # a plugin's `__init__` may change tags or keys
+            config = replace(config, tags_file="")
+            self._key_file = KeyringFile("", self._in_thread, reactor)
         self._config = config
         self._bound = bound = bind_address(config)
         snapshot: SnapshotFile | None = None

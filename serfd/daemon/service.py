@@ -33,6 +33,7 @@ from serfd.daemon.setup import (
     warn_of_settings,
 )
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
+from serfd.daemon.state_directories import StateDirectories, foreign_directories
 from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.doctor.doctor import Doctor
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, SerfdError
@@ -101,6 +102,7 @@ class Service:
         self._daemon: Daemon
         self._joining: ClusterJoin
         self._pending_restart: PendingRestart
+        self._state_directories: StateDirectories
         self._status_report: systemd.StatusReport
         self._rpc: RpcFactory
         self._rpc_port: Any
@@ -148,6 +150,8 @@ class Service:
 
         Returns a line for the user. Raises SerfdError.
         """
+        from serfd.host.dry_run import no_bytecode, scratch_state
+
         logs.set_up("WARN", sys.stderr)
         config = self._config
         server_tls(config)
@@ -156,12 +160,15 @@ class Service:
         else:
             self._rpc_host, _ = rpc_address(config.rpc_addr)
         self._warn()
+        for warning in foreign_directories(config):
+            _log.warning("%s", warning)
         agent = LocalNode(
             config, self._reactor, self._metrics, stop=lambda reason: None, only_check=True
         ).agent
         ClusterJoin(agent, config, self._reactor, rng=Random())
         agent.registry.prepare(config.services)
-        names = ", ".join(plugin.name for plugin in load_plugins(config, agent))
+        with no_bytecode(), scratch_state(config) as scratch:
+            names = ", ".join(plugin.name for plugin in load_plugins(scratch, agent))
         return f"The configuration is good. Plugins: {names or 'none'}."
 
     def _warn(self) -> None:
@@ -200,6 +207,8 @@ class Service:
         doctor = Doctor(agent, config.gossip, joining, Random())
         agent.examine = doctor.examine
         doctor.start()
+        self._state_directories = StateDirectories(agent, config)
+        self._state_directories.start()
         daemon.load()
 
         self._rpc = RpcFactory(agent, ring, auth=config.rpc_auth, clock=reactor)
@@ -397,6 +406,7 @@ class Service:
         waiting = self._pending_restart.review(config, switches_tls=switches_tls)
         if self._tls is not None and tls is not None:
             self._tls.replace_by(tls)
+        self._state_directories.reloaded(config)
         await change()
         use_seeds()  # last, so that the new members meet this node with its new tags
         systemd.notify("READY=1")

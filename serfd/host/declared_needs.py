@@ -7,6 +7,7 @@ from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.host.building import Prepared
 from serfd.host.checking import NEEDED_PERMISSIONS, hook_options
+from serfd.host.dry_run import no_bytecode
 from serfd.host.finding import run_plugin_code
 from serfd.host.loader import prepare_all
 from serfd.permissions.needs import Needs, Reasons
@@ -20,10 +21,11 @@ def declared_needs(config: Config) -> Reasons:
         declare_own_needs(config, Needs("serfd", reasons))
     except ValueError as error:
         raise ConfigError(str(error)) from None
-    for plugin in prepare_all(config):
-        name = plugin.found.name
-        ask = partial(_ask, plugin, Needs(f"[plugins.{name}]", reasons))
-        run_plugin_code(ask, f"plugin {name!r}: {NEEDED_PERMISSIONS} failed", None)
+    with no_bytecode():
+        for plugin in prepare_all(config):
+            name = plugin.found.name
+            ask = partial(_ask, plugin, Needs(f"[plugins.{name}]", reasons))
+            run_plugin_code(ask, f"plugin {name!r}: {NEEDED_PERMISSIONS} failed", None)
     return reasons
 
 

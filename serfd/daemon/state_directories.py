@@ -1,0 +1,115 @@
+"""Finds the directories in `state_dir` that the daemon cannot use, and names the remedy."""
+
+import logging
+import os
+import pwd
+import shlex
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from serfd.agent.running_node import RunningNode
+from serfd.config.settings import Config
+from serfd.denials import REMEDY
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, ProblemSlot
+from serfd.text import cut
+
+LOOK_INTERVAL = 2.0
+"""Seconds between two looks at the directories while one of them is unusable."""
+
+_log = logging.getLogger("serfd.agent")
+
+
+class StateDirectories:
+    """Lists a problem for as long as `state_dir` or a plugin's directory in it is unusable."""
+
+    def __init__(self, node: RunningNode, config: Config) -> None:
+        """`config` is the configuration of the start. No directory is examined yet."""
+        self._node = node
+        self._root = config.state_dir
+        self._plugins = list(config.plugins)
+        self._problem = ProblemSlot(node.report_problem)
+        self._timer = Timer(node.reactor, self._look)
+
+    def start(self) -> None:
+        """Examine the directories before the plugins are built, and replace the empty bad ones.
+
+        `serfd --check` of 0.5.0, typed by root, left empty directories that belong to root.
+        """
+        if not self._root:
+            return
+        for name in self._plugins:
+            if not _is_usable(own := Path(self._root, name)):
+                with suppress(OSError):  # it has files, or does not exist
+                    own.rmdir()
+                    _log.warning("Removed the empty directory %s, which serfd could not use", own)
+        self._show(_problem(self._root, self._plugins))
+
+    def reloaded(self, config: Config) -> None:
+        """Examine the directories of the plugins that a reload has enabled or kept."""
+        self._plugins = list(config.plugins)
+        if self._root:
+            self._look()
+
+    def _look(self) -> None:
+        _ = self._node.in_thread(_problem, self._root, self._plugins).addCallback(self._show)
+
+    def _show(self, problem: NodeProblem | None) -> None:
+        if problem is not None:
+            self._timer.set(LOOK_INTERVAL)
+            if problem != self._problem.current:
+                _log.error("%s; %s", problem.cause, problem.remedy)
+        self._problem.set(problem)
+
+
+def foreign_directories(config: Config) -> Iterator[str]:
+    """Yield a warning for each plugin's directory that the owner of `state_dir` cannot use.
+
+    This is for `--check`, whose user is seldom the daemon's. It takes that owner for the daemon's.
+    """
+    for name in config.plugins if config.state_dir else ():
+        own = Path(config.state_dir, name)
+        with suppress(OSError):
+            user, status = own.parent.stat().st_uid, own.stat()
+            is_shared = status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+            if not stat.S_ISDIR(status.st_mode):
+                yield f"{own} is not a directory: move it away"
+            elif user not in (0, status.st_uid) and not is_shared:
+                owner = _name_of(status.st_uid)
+                yield f"{own} belongs to {owner}, unlike state_dir: {_chown(user, [own])}"
+
+
+def _problem(root: str, plugins: list[str]) -> NodeProblem | None:
+    """Return the problem of the directories that this process cannot use. This may block."""
+    top = Path(root)
+    paths = [top / name for name in plugins] if _is_usable(top) else [top]
+    bad = [path for path in paths if os.path.lexists(path) and not _is_usable(path)]
+    if not bad:
+        return None
+    user = os.geteuid()
+    cause = f"the user {_name_of(user)} cannot write to {cut(', '.join(map(str, bad)), 400)}"
+    remedy = f"check the mode, and that the file system is writable; {REMEDY}"
+    with suppress(OSError):
+        if files := [path for path in bad if not path.is_dir()]:
+            remedy = f"move {files[0]} away, which is not a directory"
+        elif foreign := [path for path in bad if path.stat().st_uid != user]:
+            remedy = _chown(user, foreign)
+    return NodeProblem("file", f"state_dir: {cause}", remedy)
+
+
+def _is_usable(path: Path) -> bool:
+    wanted = os.R_OK | os.W_OK | os.X_OK
+    return os.path.isdir(path) and os.access(path, wanted, effective_ids=True)
+
+
+def _chown(user: int, paths: list[Path]) -> str:
+    return f"as root, type {shlex.join(['chown', '-R', _name_of(user), *map(str, paths)])}"
+
+
+def _name_of(user: int) -> str:
+    try:
+        return pwd.getpwuid(user).pw_name
+    except KeyError:
+        return str(user)

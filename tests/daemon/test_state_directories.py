@@ -1,0 +1,139 @@
+"""Commands that only read leave no files, and a daemon names a directory that it cannot use."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from serfd.config.settings import Config
+from serfd.daemon.state_directories import LOOK_INTERVAL, StateDirectories, foreign_directories
+from serfd.host import dry_run
+from tests.host.idle import Idle
+
+NOBODY = 65534
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to act as two users")
+
+EAGER = """
+from serfd.hooks import hookimpl
+from . import part
+class Plugin:
+    def __init__(self, agent):
+        if agent.plugin == "old":
+            assert (agent.state_dir / "kept").read_text() == "before"
+        (agent.state_dir / "kept").write_text("after")
+        (agent.state_dir / "cache").mkdir()
+        agent.update_tags({"built": "yes"})
+    @hookimpl
+    def start(self): pass
+"""
+
+
+@pytest.mark.daemon
+@pytest.mark.parametrize("own_process", ["false", "true"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("serfd", "--check", "--config-dir"),
+        ("serfd", "--print-config", "--config-dir"),
+        ("serfctl", "permissions", "-dir"),
+    ],
+    ids=lambda command: command[1],
+)
+def test_a_command_that_only_reads_changes_no_file(tmp_path, command, own_process):
+    for folder in ("plugins/eager", "state/old", "tmp"):
+        (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / "plugins/eager/__init__.py").write_text(EAGER)
+    (tmp_path / "plugins/eager/part.py").touch()
+    (tmp_path / "state/old/kept").write_text("before")
+    (tmp_path / "serfd.toml").write_text(
+        f"""
+        bind = "127.0.0.1"
+        own_process = {own_process}
+        state_dir = "{tmp_path}/state"
+        tags_file = "{tmp_path}/state/tags.json"
+        snapshot_path = "{tmp_path}/state/snapshot"
+        plugin_dirs = ["{tmp_path}/plugins"]
+        plugins.old.plugin = "eager"
+        plugins.new.plugin = "eager"
+        plugins.owner.things.db = {{ gained = "true", lost = "true" }}
+        """
+    )
+
+    def files():
+        return {path: path.is_file() and path.read_bytes() for path in tmp_path.rglob("*")}
+
+    before = files()
+    program = Path(sys.executable).with_name(command[0])
+    env = {"PATH": os.environ["PATH"], "TMPDIR": f"{tmp_path}/tmp"}
+    subprocess.run([program, *command[1:], tmp_path], env=env, check=True)
+    assert files() == before
+
+
+def test_files_beyond_the_limit_are_readable_without_being_copied(tmp_path):
+    (tmp_path / "big").mkdir()
+    with open(tmp_path / "big/file", "w") as file:
+        file.truncate(dry_run.COPIED_BYTES_MAX + 1)
+    with dry_run.scratch_state(Config(state_dir=str(tmp_path), plugins={"big": {}})) as config:
+        assert Path(config.state_dir, "big/file").readlink() == tmp_path / "big/file"
+    assert (tmp_path / "big/file").exists()
+
+
+@pytest.fixture
+def state():
+    """A `state_dir` of the user nobody, in which root has made the directory `owner`."""
+    with tempfile.TemporaryDirectory() as folder:
+        os.chown(folder, NOBODY, NOBODY)
+        Path(folder, "owner").mkdir(mode=0o700)
+        yield Path(folder)
+
+
+@contextmanager
+def as_nobody():
+    os.seteuid(NOBODY)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+
+
+def watched(serf_cluster, state):
+    cluster = serf_cluster(1)
+    node = cluster.load(Idle, "idle").agent._agent
+    directories = StateDirectories(node, Config(state_dir=str(state), plugins={"owner": {}}))
+    with as_nobody():
+        directories.start()
+    return cluster, node
+
+
+@as_root
+def test_a_daemon_removes_an_empty_directory_that_it_cannot_use(serf_cluster, state):
+    _, node = watched(serf_cluster, state)
+    assert not (state / "owner").exists()
+    assert not node.problems()
+
+
+@as_root
+def test_another_one_is_a_problem_until_the_remedy_is_followed(serf_cluster, state):
+    (state / "owner/file").touch()
+    cluster, node = watched(serf_cluster, state)
+    with as_nobody():
+        cluster.run(2 * LOOK_INTERVAL)
+    [problem] = node.problems()
+    assert f"cannot write to {state}/owner" in problem.cause
+    subprocess.run(problem.remedy.removeprefix("as root, type "), shell=True, check=True)
+    with as_nobody():
+        cluster.run(2 * LOOK_INTERVAL)
+    assert not node.problems()
+
+
+@as_root
+def test_a_check_as_root_warns_of_such_a_directory(state):
+    config = Config(state_dir=str(state), plugins={"owner": {}, "absent": {}})
+    [warning] = foreign_directories(config)
+    assert f"{state}/owner belongs to root" in warning
+    os.chown(state / "owner", NOBODY, NOBODY)
+    assert not list(foreign_directories(config))
