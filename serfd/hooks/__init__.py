@@ -17,9 +17,9 @@ from serfd.agent.overview.values import (
     ClusterProblem,
     ClusterStatus,
 )
+from serfd.agent.services.checks import CheckStatus
 from serfd.agent.services.node_checks import CheckResult, NodeChecks
 from serfd.agent.services.provisions import ProvidedInstance
-from serfd.agent.services.registry import CheckStatus
 from serfd.agent.services.withdrawals import Withdrawal
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.differences import differences

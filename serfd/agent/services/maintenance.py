@@ -50,6 +50,13 @@ class Maintenance:
         by_hand = {NODE: ""} if self._health.is_in_maintenance else {}
         return by_hand | {k: it.reason for k, it in self.withdrawals.by_instance().items()}
 
+    def authors(self, instance: str) -> set[str]:
+        """Return who has withdrawn an instance or `NODE`, except those who are ending that."""
+        covering = self.withdrawals.covering(instance)
+        if not covering and instance == NODE and self._health.is_in_maintenance:
+            return {"operator"}
+        return {each.author for each in covering if not each.is_ending}
+
     def ending(self) -> list[Withdrawal]:
         """Return the withdrawals that end as soon as the checks pass; the node's come last."""
         return [each for each in self.withdrawals if each.is_ending][::-1]

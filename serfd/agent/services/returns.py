@@ -1,0 +1,73 @@
+"""`Returns`: ends the withdrawals that wait for checks, as soon as those checks pass."""
+
+from collections.abc import Callable
+
+from serfd.agent.services.checks import Checks
+from serfd.agent.services.definitions import NODE
+from serfd.agent.services.maintenance import Maintenance
+from serfd.agent.services.registrations import Registrations
+from serfd.agent.services.withdrawals import WHOLE_NODE, Withdrawal
+
+
+class Returns:
+    """Decides when an instance, a service or the whole node comes back from maintenance."""
+
+    def __init__(
+        self,
+        registrations: Registrations,
+        checks: Checks,
+        maintenance: Maintenance,
+        store: Callable[[], None],
+    ) -> None:
+        """`store` is called after each change of `maintenance`."""
+        self._registrations = registrations
+        self._checks = checks
+        self._maintenance = maintenance
+        self._store = store
+        self.health_tag_users: list[object] = []
+        """One entry for each resource that this node cannot take while it has health=maint."""
+
+    def deciding(self, instance: str) -> list[str]:
+        """Return the ids whose checks must pass for an instance, or `NODE`, to come back.
+
+        The node needs its own checks and those of all instances that do not stay in maintenance.
+        """
+        return [NODE, *self._instances_in_service()] if instance == NODE else [instance]
+
+    def fault(self, instance: str) -> str:
+        """Return why an instance, or `NODE`, cannot come back yet; empty if it can."""
+        return next(filter(None, map(self._checks.fault, self.deciding(instance))), "")
+
+    def review(self) -> None:
+        """End each withdrawal that waits for checks which pass now."""
+        for withdrawal in self._maintenance.ending():
+            instances = self._maintenance.withdrawals.instances_in(withdrawal.scope)
+            if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
+                self._review_shutdown(withdrawal)
+            elif instances and not any(map(self.fault, instances)):
+                self._maintenance.end(withdrawal)
+                self._store()
+
+    def _instances_in_service(self) -> list[str]:
+        """Return the ids of all instances but those that stay in maintenance."""
+        authors = self._maintenance.authors
+        return [each for each in self._registrations.defined.instances if not authors(each)]
+
+    def _review_shutdown(self, shutdown: Withdrawal) -> None:
+        """Once the node's own checks pass, let each instance return by its checks.
+
+        The check of a database may pass only where it is held, so the node must be able to take
+        resources before that. It keeps health=maint while it serves nothing, for readers that
+        select by tags, unless that tag would keep it from a resource.
+        """
+        maintenance = self._maintenance
+        if self._checks.fault(NODE):
+            return
+        instances = self._instances_in_service()
+        failing = [each for each in instances if self._checks.fault(each)]
+        if not failing or failing != instances or self.health_tag_users:
+            maintenance.hand_down(shutdown, failing)
+            self._store()
+        elif maintenance.is_drained and not maintenance.authors(NODE):
+            maintenance.set_drained(is_drained=False)
+            self._store()
