@@ -25,6 +25,7 @@ from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.differences import differences
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.view.watches import Watch
+from serfd.bounded import BoundedMap
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.services import ServiceSettings
 from serfd.config.settings import TlsFiles
@@ -61,6 +62,7 @@ from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.patterns import matcher
 from serfd.storage.atomic_file import write_atomically
+from serfd.storage.disk_deadline import DiskDeadline
 from serfd.storage.state_file import StateFile
 from serfd.subprocesses.command import argv_of
 from serfd.subprocesses.process import ProcessResult, inherited_environment, last_lines
@@ -116,6 +118,7 @@ __all__ = [
     "NoAnswer",
     "Wakeup",
     "Timer",
+    "BoundedMap",
     "KeyResult",
     "Coordinate",
     "Address",
@@ -152,6 +155,7 @@ __all__ = [
     "readable",
     "write_atomically",
     "StateFile",
+    "DiskDeadline",
     "read_text",
     "is_litter",
     "install_command",

@@ -74,9 +74,13 @@ class StateFile:
             return None
 
     def save(self) -> Deferred[str]:
-        """Write the current value; fires with why that failed, which is logged, or with ""."""
-        if self._path is None:
-            return succeed("")
+        """Write the current value; fires with why that failed, which is logged, or with "".
+
+        A write counts as failed after 5 s, and continues all the same. After `stop`, the result
+        waits for the disk however long that takes.
+        """
+        if self._path is None or not self._writer.is_stopped:
+            return self.save_in_time()
         return self._writer.written().addCallback(self._with_path)
 
     def save_soon(self) -> None:
@@ -85,7 +89,7 @@ class StateFile:
             self._writer.write_now()
 
     def save_in_time(self) -> Deferred[str]:
-        """Like `save`, but a write that hangs counts as failed. Writing continues all the same."""
+        """Like `save`, but a write counts as failed after 5 s even after `stop`."""
         if self._path is None:
             return succeed("")
         return self._writer.answered().addCallback(self._with_path)

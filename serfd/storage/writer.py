@@ -11,16 +11,14 @@ from threading import Event
 from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.python.failure import Failure
 
+from serfd.storage.disk_deadline import WRITE_TIME_MAX as WRITE_TIME_MAX
+from serfd.storage.disk_deadline import DiskDeadline
 from serfd.storage.patience import Patience
-
-WRITE_TIME_MAX = 5.0
-"""Seconds after which a write counts as hanging: it is a problem, and no command waits for it."""
 
 InThread: TypeAlias = Callable[..., Deferred[Any]]
 """Calls a function with its arguments in another thread; fires with its result in this one."""
-
-_HANGS = f"the disk has not answered for {WRITE_TIME_MAX:g} s"
 
 _log = logging.getLogger("serfd.agent")
 
@@ -49,13 +47,13 @@ class Writer:
         self._clock = clock
         self._retry_after = retry
         self._retry: Any = None
-        self._is_stopped = False
+        self.is_stopped = False
+        """Whether `stop` or `finish` has been called."""
         self._is_wanted = False
         """Whether something has changed since the last write began."""
         self._waiting: list[Deferred[str]] = []
-        """Those that wait for the next write."""
-        self._impatient: list[Deferred[str]] = []
-        """Those that wait for this write or the next, but not for one that hangs."""
+        """The results of `written` that the next write will fire."""
+        self._deadline = DiskDeadline(clock, self._report_hanging)
         self._is_writing = False
         self.failure = ""
         """Why the last write failed, or that the present one hangs; empty if neither is so."""
@@ -73,33 +71,28 @@ class Writer:
             _ = Deferred.fromCoroutine(self._write_while_wanted())
 
     def written(self) -> Deferred[str]:
-        """Like `write_now`; fires with the result of that write, however long it takes."""
+        """Write, and return why that write failed, or "". Only a stop may wait as long as this."""
         written: Deferred[str] = Deferred()
         self._waiting.append(written)
         self.write_now()
         return written
 
     def answered(self) -> Deferred[str]:
-        """Like `written`, but fires with the reason as soon as a write hangs."""
-        answered: Deferred[str] = Deferred()
-        if self._is_writing and self.failure == _HANGS:
+        """Write, and return why that write failed, or "". A write that hangs counts as failed."""
+        if self._deadline.hangs:
             self.write_now()
-            answered.callback(_HANGS)
-        else:
-            self._impatient.append(answered)
-            _ = self.written().addCallback(self._answer, answered)
-        return answered
+        return self._deadline.wait(self.written).addErrback(_why_it_hangs)
 
     def note(self, failure: str) -> None:
         """Take the result of a write, or of another use of the file; repeat what has failed."""
         self.failure = failure
         self._report(failure)
-        if failure and not (self._is_wanted or self._is_stopped):
+        if failure and not (self._is_wanted or self.is_stopped):
             self._retry = self._clock.callLater(self._retry_after, self.write_now)
 
     def stop(self) -> None:
         """Repeat no failed write from now on."""
-        self._is_stopped = True
+        self.is_stopped = True
         self._cancel_retry()
 
     def finish(self) -> Deferred[str]:
@@ -117,7 +110,7 @@ class Writer:
         try:
             while self._is_wanted:
                 waiting, self._waiting, self._is_wanted = self._waiting, [], False
-                failure = await self._write_once()
+                failure = await self._deadline.watch(Deferred.fromCoroutine(self._write_once()))
                 self.note(failure)
                 for written in waiting:
                     written.callback(failure)
@@ -125,30 +118,28 @@ class Writer:
             self._is_writing = False
 
     async def _write_once(self) -> str:
-        overdue = self._clock.callLater(WRITE_TIME_MAX, self._hangs)
         try:
             return await self._write()
         except Exception:  # noqa: BLE001 - those who wait must get an answer
             _log.exception("A file was not written because of an internal error")
             return "internal error, see the log"
-        finally:
-            if overdue.active():
-                overdue.cancel()
 
-    def _hangs(self) -> None:
-        self.failure = _HANGS
-        self._report(_HANGS)
-        for answered in self._impatient.copy():
-            self._answer(_HANGS, answered)
+    def _report_hanging(self, why: str) -> None:
+        if why:  # when the write ends, its result is reported
+            self.failure = why
+            self._report(why)
 
-    def _answer(self, failure: str, answered: Deferred[str]) -> None:
-        if answered in self._impatient:  # otherwise it was answered when a write hung
-            self._impatient.remove(answered)
-            answered.callback(failure)
+
+def _why_it_hangs(failure: Failure) -> str:
+    failure.trap(TimeoutError)
+    return failure.getErrorMessage()
 
 
 def eagerly(in_thread: InThread) -> InThread:
-    """Return an `InThread` whose result is there at once, unless that takes too much `Patience`."""
+    """Return an `InThread` that briefly blocks the reactor, until quick work has ended.
+
+    `Patience` limits the blocking. The result of slower work arrives later, as usual.
+    """
     patience = Patience()
 
     def run(function: Callable[..., object], *args: object) -> Deferred[Any]:
