@@ -8,7 +8,7 @@ import re
 import signal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address, ip_interface, ip_network
 from itertools import chain
 from math import inf
 from typing import Any, Literal, NamedTuple, TypeVar
@@ -66,8 +66,9 @@ class Binding(NamedTuple):
     ip: str
     """Empty: at all addresses."""
     port: int
-    is_in_bridge: bool = False
-    """Whether `ip` is the host's in one of the engine's own networks, such as 172.17.0.1."""
+    gateway_of: str = ""
+    """The subnet of the engine's bridge network whose gateway is `ip`, as 172.17.0.1 is that of
+    172.17.0.0/16. Empty for any other address: the engine gives the host only that one."""
 
 
 class Event(NamedTuple):
@@ -119,8 +120,8 @@ class Engine:
         self.is_podman = False
         self._forwarding: dict[str, bool] = {}
         """By the name of one of Podman's networks, whether ports can be published from it."""
-        self._in_bridge: dict[str, bool] = {}
-        """`Binding.is_in_bridge`, by IP address."""
+        self._gateways: dict[str, str] = {}
+        """`Binding.gateway_of`, by IP address."""
 
     async def identify(self) -> None:
         """Find out which engine it is. Call it first, and again when it may have restarted."""
@@ -131,7 +132,7 @@ class Engine:
         """Forget the networks and addresses that none of these uses: only those can change."""
         bindings = (it for each in containers for it in chain(*each.published.values()))
         bound = {each.ip for each in bindings}
-        self._in_bridge = {ip: it for ip, it in self._in_bridge.items() if ip in bound}
+        self._gateways = {ip: it for ip, it in self._gateways.items() if ip in bound}
         used = {name for each in containers for name in each.networks}
         self._forwarding = {name: it for name, it in self._forwarding.items() if name in used}
 
@@ -169,7 +170,7 @@ class Engine:
         published = {}
         for port, bindings in found.published.items():
             published[port] = [
-                each._replace(is_in_bridge=await self._is_in_bridge(each.ip)) for each in bindings
+                each._replace(gateway_of=await self._gateway_of(each.ip)) for each in bindings
             ]
         return found._replace(published=published)
 
@@ -220,16 +221,17 @@ class Engine:
             return "name=rootless" in (info.security_options or ())
         return True
 
-    async def _is_in_bridge(self, ip: str) -> bool:
-        if ip not in EVERYWHERE and ip not in self._in_bridge:
+    async def _gateway_of(self, ip: str) -> str:
+        if ip not in EVERYWHERE and ip not in self._gateways:
             networks = await self._optional("/networks", list[responses.NetworkDetails]) or ()
-            self._in_bridge[ip] = any(
-                _is_within(ip, each.subnet)
+            subnets = (
+                each.subnet
                 for network in networks
                 for each in network.ipam.config or ()
-                if network.driver == "bridge"
+                if network.driver == "bridge" and _is_gateway(ip, each)
             )
-        return self._in_bridge.get(ip, False)
+            self._gateways[ip] = next(subnets, "")
+        return self._gateways.get(ip, "")
 
     async def _optional(self, path: str, kind: type[T]) -> T | None:
         """Ask for something that the plugin can do without."""
@@ -287,10 +289,14 @@ def _decoded(body: bytes, kind: type[T]) -> T:
         raise EngineError(f"the response is not that of Docker's API: {error}") from None
 
 
-def _is_within(ip: str, subnet: str) -> bool:
+def _is_gateway(ip: str, addresses: responses.AddressRange) -> bool:
+    """Docker names no gateway if it has chosen one itself: the first address that it may assign."""
     try:
-        return ip_address(ip) in ip_network(subnet, strict=False)
-    except ValueError:
+        if addresses.gateway:
+            return ip_address(ip) == ip_interface(addresses.gateway).ip
+        assigned = ip_network(addresses.ip_range or addresses.subnet, strict=False)
+        return ip_address(ip) in (assigned[0], assigned[1])
+    except (ValueError, IndexError):
         return False
 
 

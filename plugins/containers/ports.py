@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
 from .engine import EVERYWHERE, Binding, Container
@@ -99,7 +99,10 @@ class Ports:
             if self._is_other_family(binding):
                 return f"at {ip}, but this node's address is {self._node}"
             return ""
-        is_private = _is_loopback(ip) or (binding.is_in_bridge and ip != self._node)
+        # A bridge that has the node's own address in its subnet is the LAN.
+        is_private = _is_loopback(ip) or (
+            bool(binding.gateway_of) and not _is_within(self._node, binding.gateway_of)
+        )
         return f"at {ip}, for this host" if is_private and not _is_loopback(self._node) else ""
 
     def _is_other_family(self, binding: Binding) -> bool:
@@ -119,6 +122,13 @@ def _parsed(label: str, port: str) -> tuple[int, str]:
     if found is None or (label and int(found[1]) > 65_535):
         raise LabelError(f"{label} is {port[:40]!r}, expected a port like '80' or '53/udp'")
     return int(found[1]), found[2] or ""
+
+
+def _is_within(ip: str, subnet: str) -> bool:
+    try:
+        return ip_address(ip) in ip_network(subnet, strict=False)
+    except ValueError:
+        return False
 
 
 def _is_loopback(ip: str) -> bool:

@@ -68,12 +68,16 @@ class _NetworkSettings(_Json, frozen=True):
     networks: dict[str, _Attachment] | None = None
 
 
-class _Range(_Json, frozen=True):
+class AddressRange(_Json, frozen=True):
+    """One subnet of a network."""
+
     subnet: str = ""
+    ip_range: str = msgspec.field(default="", name="IPRange")
+    gateway: str = ""
 
 
 class _Ipam(_Json, frozen=True):
-    config: list[_Range] | None = None
+    config: list[AddressRange] | None = None
 
 
 class NetworkDetails(_Json, frozen=True):

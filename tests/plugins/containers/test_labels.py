@@ -270,3 +270,23 @@ def test_each_of_traefiks_ports_becomes_the_published_one(host, engine):
     assert host.instances()["c"].tags == (
         f"{SERVER_PORT}=4443", f"{TCP_PORT}=8000", f"{udp_port}=5300",
     )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("addresses", "ip", "is_reached"),
+    [
+        ({"Subnet": "10.0.0.0/8", "Gateway": "10.0.0.50"}, "10.0.0.50", True),
+        ({"Subnet": "10.0.0.0/8"}, "10.0.0.50", True),
+        ({"Subnet": "192.168.7.0/24", "Gateway": "192.168.7.1"}, "192.168.7.50", True),
+        ({"Subnet": "192.168.7.0/24", "Gateway": "192.168.7.50"}, "192.168.7.50", False),
+        ({"Subnet": "192.168.7.0/24"}, "192.168.7.1", False),
+        ({"Subnet": "192.168.7.0/24", "IPRange": "192.168.7.128/25"}, "192.168.7.128", False),
+    ],
+)
+def test_a_port_on_a_bridge_counts_if_that_bridge_is_a_lan(host, engine, addresses, ip, is_reached):
+    assert host.ip.startswith("10.")
+    engine.answers["/networks"] = 200, [{"Driver": "bridge", "IPAM": {"Config": [addresses]}}]
+    host.use_docker()
+    engine.run("web-1", WEB, ports={"80/tcp": (ip, 8080)})
+    assert [each.address for each in host.instances().values()] == ([ip] if is_reached else [])
+    assert bool(host.problems("container")) != is_reached
