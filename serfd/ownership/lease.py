@@ -249,6 +249,11 @@ class Lease:
         heard = self.heard if self._state.phase is Phase.HOLDING else {}
         return [name for name, it in heard.items() if it.vote.role is Role.STRANGER]
 
+    def await_restart(self) -> None:
+        """Leave the request standing for `Terms.restart_wait` from now, for the next daemon."""
+        self._state.restarts_until = self._now() + self.terms.restart_wait
+        self._step()
+
     def set_leader(self, name: str) -> None:
         """Make the resource a follower in a group: moves and drains then concern its leader."""
         self._problems.leader = self._listing.leader = name
@@ -261,7 +266,7 @@ class Lease:
         session.term, session.witnesses = leader._session.term, leader._session.witnesses
         self._known.terms = leader.terms._replace(
             allowance=allowance, memory=MARGIN * session.term + allowance,
-            start_max=own.start_max, digest=own.digest,
+            start_max=own.start_max, digest=own.digest, restart_wait=0.0,
         )  # fmt: skip
 
     # For `Owners`.

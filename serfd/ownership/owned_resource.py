@@ -158,7 +158,7 @@ class OwnedResource:
             )  # fmt: skip
         self._restart: RestartWait | None = None
         if common.wait_for_restart:
-            self._restart = RestartWait(agent, self._lease, common.wait_for_restart)
+            self._restart = RestartWait(agent, self._lease)
         self._fitness = Fitness(
             agent, name, self._update, requires=common.requires, give_up_after=common.give_up_after
         )

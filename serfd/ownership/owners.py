@@ -288,7 +288,9 @@ class Owners:
         """
         self._settings |= {"rank": is_ranked, "follows": follows}
         self._settings["wait_for_restart"] = float(wait_for_restart)
-        self._terms = self._terms._replace(awaits_restart=bool(wait_for_restart))
+        self._terms = self._terms._replace(
+            awaits_restart=bool(wait_for_restart), restart_wait=float(wait_for_restart)
+        )
         self._view_changed = view_changed
         return self._add_lease(key, "", changed, start_max)
 

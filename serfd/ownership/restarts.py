@@ -2,7 +2,8 @@
 
 The daemon that stops leaves its request standing, as it does after a stop that has failed. That
 request is in the way of all members but its own. The next daemon ends it as any leftover, but only
-when it holds again or is known not to want the resource.
+when it holds again or is known not to want the resource. The voters end the wait themselves if the
+member leaves or is forced to (`gossip/leases/voter.py`).
 """
 
 from serfd.host.plugin_agent import PluginAgent
@@ -12,8 +13,8 @@ from serfd.ownership.lease import Lease
 class RestartWait:
     """Carries out the setting `wait_for_restart`, as one more user of the lease."""
 
-    def __init__(self, agent: PluginAgent, lease: Lease, seconds: float) -> None:
-        self._agent, self._lease, self._seconds = agent, lease, seconds
+    def __init__(self, agent: PluginAgent, lease: Lease) -> None:
+        self._agent, self._lease = agent, lease
         self._was_held = self._is_stopping = False
         self._is_back = False
         """Whether the request of an earlier daemon has served its purpose."""
@@ -25,15 +26,12 @@ class RestartWait:
         was_held, self._was_held = self._was_held, lease.is_held
         if was_held and lease.view.is_closed and resources.is_stopping and not resources.is_drained:
             self._is_stopping = True
-            self._keep_request()  # at once: a slow stop may outlast the daemon
+            lease.await_restart()  # at once: a slow stop may outlast the daemon
         elif self._is_stopping and not is_running:
             self._is_stopping = False
-            self._keep_request()  # the wait counts from here
+            lease.await_restart()  # the wait counts from here
         view = lease.view
         is_out = bool(view.voters) and self._agent.name not in view.order
         if not self._is_back and (lease.holder or is_out or has_failing_check):
             self._is_back = True
             lease.set_acted(self, has_acted=True)
-
-    def _keep_request(self) -> None:
-        self._lease.use(self, is_running=False, stuck_for=self._seconds)

@@ -387,6 +387,7 @@ class SerfLayer:
         """It is certain that a member has left, so this node no longer looks for it."""
         self.search.settled(name)
         self.memberlist.contact.settled(name)
+        self.memberlist.votes.member_left(name)
         if self.snapshot is not None:
             self.snapshot.settled(name)
 

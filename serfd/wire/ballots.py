@@ -102,6 +102,9 @@ class Ballot(Struct, frozen=True):
     long. Other voters may know that the request has ended."""
     announced: int = 0
     """The watermark of work that this session is about to begin, or has begun."""
+    restart_wait: float = 0.0
+    """Seconds at the end of the request that only wait for the member's daemon to restart. A holder
+    says for how long it would be waited for; its `duration` does not include that time."""
     local_role: LocalRole | None = None
     """Only for this node's own voter; it is not sent."""
 
@@ -192,6 +195,7 @@ class _WireBallot(Struct, array_like=True):
     waits_for: bytes = b""
     announced: _Number = 0
     further: Annotated[tuple[bytes, ...], Meta(max_length=BUNDLE_MAX - 1)] | None = None
+    restart_wait: Annotated[float, Meta(ge=0)] = 0.0
 
 
 _BALLOT, _VOTE = msgpack.Decoder(_WireBallot), msgpack.Decoder(_WireVote)
@@ -203,8 +207,9 @@ def encode_ballot(ballot: Ballot, further: tuple[bytes, ...] | None = None) -> b
 
     Releases up to 0.4.0 ignore that list, and answer only the first ballot.
     """
-    *fields, _ = structs.astuple(ballot)
-    return _VERSION + msgpack.encode((*fields, further))
+    *fields, restart_wait, _ = structs.astuple(ballot)
+    fields += (further, restart_wait) if restart_wait else (further,)
+    return _VERSION + msgpack.encode(fields)
 
 
 def decode_ballot(content: bytes) -> Ballot:
@@ -264,7 +269,9 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
 
 
 def _ballot(wire: _WireBallot) -> Ballot:
-    return Ballot(*structs.astuple(wire)[:-1])
+    fields = list(structs.astuple(wire))
+    del fields[-2]  # `further`
+    return Ballot(*fields)
 
 
 def _name(encoded: bytes) -> str:

@@ -13,8 +13,8 @@ from tests.lease_search.bounds import ALLOWANCE, KEY, STAGE, START_MAX, TERM, TI
 FIELDS = {
     "Session": "state overrides term witnesses members is_urgent _work _stuck_until _has_acted "
     "_is_superseded _told _decided_by _doubted_at",
-    "LeaseState": "_key _session known work stuck_until knows_resource phase due grants watermark "
-    "older _succession _no_quorum _schedule _occasion _has_held",
+    "LeaseState": "_key _session known work stuck_until restarts_until knows_resource phase due "
+    "grants watermark older _succession _no_quorum _schedule _occasion _has_held",
     "Knowledge": "name terms view now since first number sent_at heard own own_until overdue_at",
     "Grants": "sent _granted",
     "Watermark": "mark since limit announced",

@@ -60,3 +60,66 @@ def test_a_holder_that_returns_drained_ends_the_wait(programs):
     cluster.plugin("owner", on="n1").agent.resources.set_drained(is_drained=True)
     cluster.run(8)
     assert programs.running == {"db@n2", "ip@n2"}
+
+
+def force_leave(cluster, name, *, prune=False):
+    cluster.plugin("owner", on="n2").agent.force_leave(name, prune=prune)
+
+
+@pytest.mark.parametrize("prune", [False, True])
+@pytest.mark.parametrize("voters_restart", [False, True])
+def test_force_leave_ends_the_wait(programs, prune, voters_restart):
+    cluster = programs.cluster
+    cluster.stop("n1")
+    for name in ("n2", "n3") if voters_restart else ():
+        cluster.restart(name)
+    cluster.run(12)
+    assert programs.running == set()
+    force_leave(cluster, "n1", prune=prune)
+    cluster.run(3)
+    assert programs.running == {"db@n2", "ip@n2"}
+
+
+def test_force_leave_does_not_shorten_the_wait_for_a_stop_that_has_failed(serf_cluster):
+    programs = Programs(cluster := serf_cluster(3))
+    programs.load("owner", {"db": table("db", wait_for_restart="10m", **MAJORITY)})
+    cluster.run(45)
+    programs.failing.add("-db@n1")
+    with cluster.errors_allowed():
+        cluster.stop("n1")
+    cluster.run(12)
+    force_leave(cluster, "n1")
+    cluster.run(15)
+    assert programs.running == {"db@n1"}
+    cluster.run(6)
+    assert "db@n2" in programs.running
+
+
+@pytest.mark.parametrize("order", ["n2 n3 n1", "n2 n1 n3", "n1 n2 n3"])
+def test_the_wait_survives_a_restart_of_all_daemons(programs, order):
+    cluster = programs.cluster
+    for name in order.split():
+        cluster.stop(name)
+    cluster.run(8)
+    cluster.restart("n2")
+    cluster.restart("n3")
+    cluster.run(12)
+    cluster.restart("n1")
+    cluster.run(20)
+    assert programs.story() == "-ip@n1 -db@n1 +db@n1 +ip@n1"
+
+
+@pytest.mark.parametrize("how", ["crash", "leave"])
+def test_a_voter_that_was_stopped_learns_that_the_holder_is_not_restarting(serf_cluster, how):
+    programs = Programs(cluster := serf_cluster(3))
+    programs.load("owner", {"db": table("db", wait_for_restart="10m", **MAJORITY)})
+    cluster.run(45)
+    cluster.stop("n2")
+    if how == "crash":
+        programs.crash("n1")
+    else:
+        cluster.leave("n1")
+    cluster.run(10)
+    cluster.restart("n2")
+    cluster.run(5)
+    assert programs.running in ({"db@n2"}, {"db@n3"})

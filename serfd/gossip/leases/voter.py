@@ -49,6 +49,8 @@ class _Request(NamedTuple):
     """Whether it was not kept here. It may stand with other voters, for an unknown time."""
     arrived_at: float = -math.inf
     announced: int = 0
+    restart_wait: float = 0.0
+    """As in the ballot."""
 
 
 _NO_REQUEST = _Request(0, -math.inf)
@@ -104,6 +106,8 @@ class RememberedRequest(Struct):
     session: int
     number: int
     remaining: Annotated[float, Meta(ge=0, le=DURATION_MAX)]
+    restart_wait: Annotated[float, Meta(ge=0, le=DURATION_MAX)] = 0.0
+    """Seconds at the end of `remaining` that only wait for the member's daemon to restart."""
 
 
 class RememberedKey(Struct):
@@ -169,11 +173,7 @@ class Voter:
                 ]
         elif ballot.duration or before.until > now:
             given_back_by = member if is_given_back else ""
-            news = [
-                self._answer(now, entry, self._name, local.ballot, given_back_by)
-                for local in entry.local.values()
-                if local.until > now and not local.ballot.duration
-            ]
+            news = self._news_for_standbys(now, entry, given_back_by)
         elif ballot.chosen_for or before.chosen_until > now:
             move = LocalNews(chosen=_chosen(now, entry))
             news = [
@@ -200,6 +200,31 @@ class Voter:
         alive = {(name, session) for session, local in entry.local.items() if local.until > now}
         return replace(ballot, ended=tuple(each for each in ballot.ended if each[:2] not in alive))
 
+    def end_restart_waits(self, now: float, member: str) -> list[Vote]:
+        """Stop waiting for the restart of a member that has left, or was forced to leave.
+
+        Its requests stand for as long as the resource may still run there. Returns new votes for
+        the leases of this node.
+        """
+        news = []
+        for entry in self._entries.values():
+            waits = {
+                whose: it
+                for whose, it in entry.requests.items()
+                if whose[0] == member and it.restart_wait and it.until > now and not it.is_holding
+            }
+            for whose, it in waits.items():
+                # With a higher number, its end also counts for voters that have missed the leave.
+                entry.requests[whose] = it._replace(
+                    number=min(it.number + 1, ANY_MARK),
+                    until=max(now, it.until - it.restart_wait),
+                    restart_wait=0.0,
+                )
+            if waits:
+                entry.renewal = None
+                news += self._news_for_standbys(now, entry)
+        return news
+
     @property
     def askers(self) -> set[str]:
         """The members whose ballots this voter remembers, on any lease."""
@@ -215,13 +240,10 @@ class Voter:
         keys = []
         for key, entry in self._entries.items():
             requests = [
-                RememberedRequest(
-                    member.encode("utf-8", "surrogateescape"), session, request.number,
-                    min(max(0.0, request.until - now), DURATION_MAX),
-                )
+                _remembered(now, member, session, request)
                 for (member, session), request in entry.requests.items()
                 if self._is_remembered(now, member, request)
-            ]  # fmt: skip
+            ]
             if requests or entry.knows_holder:
                 keys.append(RememberedKey(key, entry.knows_holder, requests))
         return Memory(now - self._remembers_since, keys)
@@ -236,7 +258,7 @@ class Voter:
                 member = request.member.decode("utf-8", "surrogateescape")
                 until = stopped_at + request.remaining
                 entry.requests[member, request.session] = _Request(
-                    request.number, until, arrived_at=stopped_at
+                    request.number, until, arrived_at=stopped_at, restart_wait=request.restart_wait
                 )
 
     def _is_remembered(self, now: float, member: str, request: _Request) -> bool:
@@ -273,7 +295,7 @@ class Voter:
         """Do what `vote` would do with a ballot that `_repeats`: only times and numbers change."""
         entry.requests[last.member, ballot.session] = _Request(
             ballot.number, now + min(ballot.duration, DURATION_MAX), is_holding=True, has_held=True,
-            arrived_at=now, announced=ballot.announced,
+            arrived_at=now, announced=ballot.announced, restart_wait=ballot.restart_wait,
         )  # fmt: skip
         if last.member == self._name and (role := ballot.local_role) is not None:
             entry.local[ballot.session] = _Local(ballot, role, now + role.lasts)
@@ -307,7 +329,7 @@ class Voter:
         entry.requests[own] = _Request(
             ballot.number, now + duration, ballot.is_holding, has_held, is_question, chosen_until,
             is_refused=ballot.duration > 0 and not duration, arrived_at=now,
-            announced=ballot.announced,
+            announced=ballot.announced, restart_wait=ballot.restart_wait,
         )  # fmt: skip
 
     def _catch_up(self, now: float, entry: _Entry, ballot: Ballot) -> None:
@@ -391,6 +413,14 @@ class Voter:
             local=news,
         )
 
+    def _news_for_standbys(self, now: float, entry: _Entry, given_back_by: str = "") -> list[Vote]:
+        """Return a new vote for each lease on this node that makes no request."""
+        return [
+            self._answer(now, entry, self._name, local.ballot, given_back_by)
+            for local in entry.local.values()
+            if local.until > now and not local.ballot.duration
+        ]
+
     def _local_news(
         self, now: float, entry: _Entry, session: int, ahead: dict[str, float], given_back_by: str
     ) -> LocalNews:
@@ -425,6 +455,21 @@ class Voter:
         if member == self._name:
             return ended
         return tuple(each for each in ended if each[0] == ballot.waits_for)[-RIVALS_MAX:]
+
+
+def _remembered(now: float, member: str, session: int, request: _Request) -> RememberedRequest:
+    """Return what a voter that stops now must assume about a request when it is back.
+
+    All daemons are restarted, and the voter n2 stops just before the holder n1. It misses the
+    ballot with which n1 asks to be waited for, so it assumes that n1 sends one. If n1 crashes
+    instead, n3 sees the request expire, and tells n2. That ends only a request with a lower number.
+    """
+    number, remaining = request.number, max(0.0, request.until - now)
+    wait = min(request.restart_wait, DURATION_MAX) if remaining else 0.0
+    if wait and request.is_holding:
+        number, remaining = max(0, number - 1), remaining + wait
+    name = member.encode("utf-8", "surrogateescape")
+    return RememberedRequest(name, session, number, min(remaining, DURATION_MAX), wait)
 
 
 def _is_undisputed(now: float, entry: _Entry, ballot: Ballot) -> bool:

@@ -132,6 +132,10 @@ class Votes:
             payload = encode_votes(votes) if is_bundle else votes[0]
             self._sender.send((encode(Ack(ping.seq, payload)),), peer.address)
 
+    def member_left(self, name: str) -> None:
+        """Stop waiting for the restart of a member that has left, or was forced to leave."""
+        self._tell_own_leases(self.voter.end_restart_waits(self._context.time.now, name))
+
     def stop(self, now: float) -> Memory:
         """Vote no more, so that the result is all that this node has promised."""
         self._is_stopped = True
@@ -152,10 +156,13 @@ class Votes:
         except TableFullError as error:
             self._dropped.add("ballot", member.address, error)
             return None
-        if news and (voted := self._listeners.get(ballot.key)) is not None:
-            for each in news:
-                self._context.effects.append(Notify(partial(voted, each)))
+        self._tell_own_leases(news)
         return vote
+
+    def _tell_own_leases(self, news: Iterable[Vote]) -> None:
+        for vote in news:
+            if (voted := self._listeners.get(vote.ballot.key)) is not None:
+                self._context.effects.append(Notify(partial(voted, vote)))
 
     def _votes_for_one_ack(self, member: Peer, ballots: Sequence[Ballot]) -> list[bytes]:
         """Return the encoded votes on the first ballots: as many as fit, and at least one."""

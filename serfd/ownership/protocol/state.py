@@ -29,6 +29,7 @@ class _Occasion(NamedTuple):
     phase: Phase
     work: Work
     stuck_until: float
+    restarts_until: float
     role: Role
     mark: int
     term: float
@@ -50,6 +51,8 @@ class LeaseState:
         """An input: what this member does with the resource."""
         self.stuck_until = -math.inf
         """An input: until when a stop that has failed counts as running."""
+        self.restarts_until = -math.inf
+        """An input: until when the request stands because this member's daemon is restarting."""
         self.knows_resource = False
         """An input: whether this member has started or stopped the resource, and so knows what
         runs on its machine."""
@@ -261,9 +264,14 @@ class LeaseState:
 
     def has_stopped(self) -> bool:
         """Whether nothing that began under the lease is running any more."""
-        return not (self._has_held and (self.work or self.known.now < self.stuck_until))
+        return not (self._has_held and (self.work or self.known.now < self._kept_until))
 
     # Phases.
+
+    @property
+    def _kept_until(self) -> float:
+        """Until when the request stands although no step is in progress."""
+        return max(self.stuck_until, self.restarts_until)
 
     def _count_grants(self) -> None:
         known = self.known
@@ -309,8 +317,8 @@ class LeaseState:
                 return known.own_until if known.own_rivals() else self._bid_time()
             case Phase.STANDBY | Phase.ASKING:
                 return min(known.own_until, known.overdue_at)
-            case Phase.STOPPING if known.now < self.stuck_until:
-                return self.stuck_until
+            case Phase.STOPPING if known.now < self._kept_until:
+                return self._kept_until
             case _:
                 return math.inf
 
@@ -335,6 +343,7 @@ class LeaseState:
             phase=self.phase,
             work=self.work,
             stuck_until=self.stuck_until,
+            restarts_until=self.restarts_until,
             role=self._role(),
             mark=self.watermark.mark,
             term=known.terms.term,
@@ -351,6 +360,13 @@ class LeaseState:
 
     def _new_ballots(self) -> list[tuple[list[str], Ballot]]:
         known, watermark, duration = self.known, self.watermark, self._duration()
+        restart_wait = 0.0
+        if self.phase is Phase.HOLDING:
+            restart_wait = known.terms.restart_wait
+        elif self.phase is Phase.STOPPING and known.now < self.restarts_until:
+            needed = duration if self.work else max(0.0, self.stuck_until - known.now)
+            duration = max(duration, self.restarts_until - known.now)
+            restart_wait = duration - needed
         known.note_ballot()
         self.grants.note_ballot(known.now, known.number, known.terms.term)
         self.older.forget_former_voters()
@@ -366,6 +382,7 @@ class LeaseState:
             ended=(*missed_ends(known), *self._ends_of_leftovers())[:RIVALS_MAX],
             waits_for=self._awaited().encode("utf-8", "surrogateescape"),
             announced=watermark.announced,
+            restart_wait=restart_wait,
         )
         own = [known.name], replace(ballot, local_role=self._local_role())
         others = self._schedule.address(self.phase, duration)
@@ -375,7 +392,7 @@ class LeaseState:
         return [own, (others, ballot)] if others else [own]
 
     def _duration(self) -> float:
-        """Return for how long the voters are to keep the request."""
+        """Return for how long the voters are to keep the request, unless the daemon restarts."""
         if self.phase not in REQUESTING:
             return 0.0
         stuck = self.stuck_until - self.known.now

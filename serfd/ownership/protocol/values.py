@@ -71,6 +71,8 @@ class Terms(NamedTuple):
     """A candidate whose daemon is younger lets the others bid first."""
     awaits_restart: bool = False
     """Whether a holder whose daemon stops in good order leaves its request standing."""
+    restart_wait: float = 0.0
+    """For how long it does so. A follower in a group has 0, because it gives its lease back."""
 
     @property
     def step(self) -> float:
