@@ -50,7 +50,7 @@ from serfd.hooks import (
     problem,
 )
 
-from .history import OUTPUT_MAX, History, Record
+from .history import OUTPUT_MAX, KeptRuns, Record
 from .jobs import Job
 from .messages import DONE, PROGRESS, RUN, Answer, Done, Gate, NotHere, Progress, Refused, Start
 from .once import CLOCK_CHECK, OnceJob
@@ -117,7 +117,7 @@ class Plugin:
         """Only if a job has `drain`."""
         self._view_wait: ViewWait
         self._gate: Gate
-        self._history: History
+        self._runs: KeptRuns
 
     @staticmethod
     @hookimpl
@@ -141,11 +141,13 @@ class Plugin:
         except OSError as error:
             raise ConfigError(str(error)) from None
         self._keep(self._gate.file)
-        self._history = History(directory / "runs")
+        self._runs = KeptRuns(self._agent, directory / "runs")
         self._view_wait = ViewWait(self._agent)
         if any(job.drain for job in self._settings.jobs.values()):
             self._deploys = Deploys(self._agent, self._settings.jobs, self._slots, self._gate)
         for name, job in self._settings.jobs.items():
+            # serfd reads a pid file only once, and without a thread: now, not when the job is due.
+            self._agent.running_for(str(self._file(name, "pid")))
             if job.once:
                 self._once[name] = OnceJob(
                     self._agent, name, job, file=self._file(name, "json"), now=self._now,
@@ -212,7 +214,10 @@ class Plugin:
         if request.method == "POST" and _REQUESTS.fullmatch(request.path):
             return await self._pass_on(request.body)
         if request.method in ("GET", "HEAD") and (found := _RESULT.fullmatch(request.path)):
-            record = await self._agent.in_thread(self._history.read, found[1])
+            try:
+                record = await self._runs.read(found[1])
+            except OSError as error:
+                return problem(503, f"cannot read the run's record: {error.strerror or error}")
             if record is None and found[1] in self._running.values():
                 return _json(200, {"id": found[1], "running": True})
             if record is None:
@@ -366,7 +371,7 @@ class Plugin:
         if not path.exists() or path.read_bytes() != boot:
             file = StateFile(path, lambda: boot, agent.in_thread, agent.reactor, encode=bytes)
             self._keep(file)
-            # On a full disk the job runs all the same; the file is written when there is room.
+            # If the disk is full or hangs, the job runs all the same, and the file follows later.
             await file.save()
             self._begin_occurrence(name, self._now())
 
@@ -467,10 +472,7 @@ class Plugin:
         )  # fmt: skip
         if not is_good:
             self._agent.failed(f"job {name!r}: {_ending(record)}")
-        try:
-            await self._agent.in_thread(self._history.write, record)
-        except OSError as error:
-            log.error("The output of job %r is lost: %s", name, error)
+        await self._runs.keep(record)
         tail = record.stdout + record.stderr
         answer({"id": identity, "exit": record.exit, "seconds": record.seconds, "tail": tail})
         return is_good

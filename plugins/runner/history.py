@@ -1,4 +1,4 @@
-"""`History`: the whole output of past runs, in files."""
+"""The whole output of past runs, in one file for each run."""
 
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from serfd.hooks import Struct, write_atomically
+from serfd.hooks import Agent, DiskDeadline, NodeProblem, ProblemSlot, Struct, write_atomically
 
 RUNS_MAX: Final = 100
 """Runs whose records are kept."""
@@ -29,6 +29,32 @@ class Record(Struct, frozen=True, kw_only=True):
     seconds: float
     stdout: str
     stderr: str
+
+
+class KeptRuns:
+    """Writes and reads the records of runs in threads, and waits at most 5 s for the disk."""
+
+    def __init__(self, agent: Agent, directory: Path) -> None:
+        self._agent = agent
+        self._directory = directory
+        self._files = History(directory)
+        self._problem = ProblemSlot(agent.report_problem)
+        self._disk = DiskDeadline(agent.reactor, self._report_hanging)
+
+    async def keep(self, record: Record) -> None:
+        """Store the record of a run, or log why that has failed."""
+        try:
+            await self._disk.run(self._agent.in_thread, self._files.write, record)
+        except OSError as error:
+            self._agent.logger.error("The output of job %r is lost: %s", record.job, error)
+
+    async def read(self, run: str) -> bytes | None:
+        """Return the JSON of a run's record, or None if there is none. Raises OSError."""
+        return await self._disk.run(self._agent.in_thread, self._files.read, run)
+
+    def _report_hanging(self, why: str) -> None:
+        cause = f"cannot keep the output of jobs in {self._directory}: {why}"
+        self._problem.set(NodeProblem("file", cause, "check that disk") if why else None)
 
 
 class History:

@@ -303,7 +303,7 @@ class OnceJob:
     def _save_mark(self) -> None:
         if self._lease.mark and (due := self._job.next_time(self._lease.mark)) != self._saved_next:
             self._saved_next = due
-            _ = self.file.save()
+            self.file.save_soon()
 
     def _saved(self) -> _Saved:
         members, lease = self._members.by_name, self._lease

@@ -5,22 +5,28 @@ Entries wait in memory until a thread has written them. Without a file they simp
 
 import logging
 from collections import deque
+from collections.abc import Callable
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
 from serfd import __version__
 from serfd.agent.running_node import RunningNode
 from serfd.agent.view.differences import Difference, differences
 from serfd.events import Event, MemberEvent, MemberEventKind
 from serfd.problems import HistoryEntry, ProblemSlot, printable, unwritable
+from serfd.storage.disk_deadline import DiskDeadline
 from serfd.storage.open_files import LOOK_INTERVAL
 
 if TYPE_CHECKING:
     from serfd.storage.history_file import HistoryFile
+
+T = TypeVar("T")
 
 FILE = "history.sqlite"
 MEMORY_MAX = 4096
@@ -42,18 +48,23 @@ class History:
     def __init__(self, agent: RunningNode) -> None:
         self._agent = agent
         self._memory: deque[HistoryEntry] = deque(maxlen=MEMORY_MAX)
+        self._batch: deque[HistoryEntry] = deque()
+        """The entries that a thread is writing."""
         self._file: HistoryFile | None = None
+        self._path = Path()
         self._lock = DeferredLock()
         self._is_writing = False
         self._next_look: IDelayedCall | None = None
         self._problem = ProblemSlot(agent.report_problem)
+        self._disk = DiskDeadline(agent.reactor, self._report_hanging)
 
     def start(self, state_dir: str) -> None:
         """Follow the node, and keep the entries in `state_dir` if there is one."""
         if state_dir:
             from serfd.storage.history_file import HistoryFile  # SQLite takes 1 MB
 
-            self._file = HistoryFile(Path(state_dir) / FILE)
+            self._path = Path(state_dir) / FILE
+            self._file = HistoryFile(self._path)
             self._look_later()
         self._agent.subscribe(self._happened)
         self._agent.problem_list.symptoms.subscribe(self.add)
@@ -85,23 +96,39 @@ class History:
         if since is not None and not since > 0:
             raise ValueError("since must be longer than 0")
         start = 0.0 if since is None else self._agent.wall_clock() - since
-        # Cancelling must not release the lock while the thread uses the file.
-        result: Deferred[list[HistoryEntry]] = Deferred()
-        reading = Deferred.fromCoroutine(self._read(printable(member), start, limit))
-        _ = reading.addCallbacks(result.callback, result.errback)
-        return result
+        member = printable(member)
+
+        def from_memory(failure: Failure) -> list[HistoryEntry]:
+            failure.trap(OSError)
+            why = printable(f"incomplete: {failure.value}")
+            gap = HistoryEntry(self._agent.wall_clock(), "problem", "", why)
+            return [gap, *self._unwritten(member, start)]
+
+        # Cancelling `wait` leaves `_read` running, which keeps the lock while its thread works.
+        found = self._disk.wait(lambda: Deferred.fromCoroutine(self._read(member, start, limit)))
+        return found.addErrback(from_memory).addCallback(lambda entries: entries[-limit:])
 
     async def _read(self, member: str, start: float, limit: int) -> list[HistoryEntry]:
         found = []
         async with self._lock:
-            try:
-                if self._file is not None:
-                    found = await self._agent.in_thread(self._file.read, member, start, limit)
-            except OSError as error:
-                now = self._agent.wall_clock()
-                found = [HistoryEntry(now, "problem", "", printable(f"incomplete: {error}"))]
-            found += [it for it in self._memory if it.time >= start and member in ("", it.member)]
-        return found[-limit:]
+            if self._file is not None:
+                found = await self._on_disk(self._file.read, member, start, limit)
+            return found + self._unwritten(member, start)
+
+    def _unwritten(self, member: str, start: float) -> list[HistoryEntry]:
+        entries = chain(self._batch, self._memory)
+        return [each for each in entries if each.time >= start and member in ("", each.member)]
+
+    def _on_disk(self, function: Callable[..., T], *args: object) -> Deferred[T]:
+        return self._disk.watch(self._agent.in_thread(function, *args))
+
+    def _report_hanging(self, why: str) -> None:
+        self._report(why and f"cannot keep the history in {self._path}: {why}")
+
+    def _report(self, error: str) -> None:
+        if error and self._problem.current is None:
+            _log.warning("%s", error)
+        self._problem.set(unwritable(error) if error else None)
 
     def _look_later(self) -> None:
         self._next_look = self._agent.reactor.callLater(
@@ -111,7 +138,7 @@ class History:
     async def _look(self) -> None:
         """Bring a deleted file back even while nothing happens in the cluster."""
         async with self._lock:
-            is_gone = self._file is not None and await self._agent.in_thread(self._file.is_gone)
+            is_gone = self._file is not None and await self._on_disk(self._file.is_gone)
         if is_gone:
             await self._write()
         if self._file is not None:
@@ -131,16 +158,16 @@ class History:
         async with self._lock:
             if self._file is None:
                 return
-            batch, self._memory = self._memory, deque(maxlen=MEMORY_MAX)
+            self._batch, self._memory = self._memory, deque(maxlen=MEMORY_MAX)
             try:
-                await self._agent.in_thread(self._file.append, batch)
+                await self._on_disk(self._file.append, self._batch)
             except OSError as error:
-                self._memory = batch + self._memory
-                if self._problem.current is None:
-                    _log.warning("%s", error)
-                self._problem.set(unwritable(str(error)))
+                self._memory = self._batch + self._memory
+                self._report(str(error))
             else:
-                self._problem.set(None)
+                self._report("")
+            finally:
+                self._batch = deque()
 
     def _happened(self, event: Event) -> None:
         if not isinstance(event, MemberEvent):

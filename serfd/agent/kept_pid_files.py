@@ -1,4 +1,4 @@
-"""`KeptPidFiles`: the daemon's pid files, which neither need a working disk nor a caller."""
+"""`KeptPidFiles`: the daemon's pid files, kept in memory so that no program waits for a disk."""
 
 import time
 from pathlib import Path

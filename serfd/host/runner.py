@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 
 from serfd.agent.agent import PluginStats
-from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox
+from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox, Pending
 from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.host.building import LoadedPlugin
@@ -536,14 +536,17 @@ class PluginRunner:
                 return
             self._set_aside += 1
             self._metrics.count(f"plugin.lost.{self.plugin.name}")
-            log.error(
-                "plugin %s: its process has ended %d times during %s; the event is set aside%s",
-                self.plugin.name, CRASHES_MAX, call_for(delivery.pending),
-                set_aside(delivery.pending, self.plugin.agent),
-            )  # fmt: skip
+            _ = Deferred.fromCoroutine(self._put_aside(delivery.pending))
         self._crashes_in_event = 0
         delivery.done()
         self._record(self._events, result)
+
+    async def _put_aside(self, pending: Pending) -> None:
+        log.error(
+            "plugin %s: its process has ended %d times during %s; the event is set aside%s",
+            self.plugin.name, CRASHES_MAX, call_for(pending),
+            await set_aside(pending, self.plugin.agent),
+        )  # fmt: skip
 
     def _record(self, streak: FailureStreak, result: HookResult) -> None:
         """Lengthen the streak by a failure or end it by a success, and log what follows."""

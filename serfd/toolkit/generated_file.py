@@ -13,10 +13,10 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
-from typing import Annotated, Any, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
-from twisted.internet.defer import CancelledError, Deferred, TimeoutError
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError, ensureDeferred
 from twisted.python.failure import Failure
 
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
@@ -30,11 +30,15 @@ from serfd.limits import Backoff
 from serfd.permissions.needs import Needs
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage import atomic_file
+from serfd.storage.disk_deadline import DiskDeadline
+from serfd.storage.writer import eagerly
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
 from serfd.toolkit.file_reader import FileReader
 from serfd.toolkit.kept_list import KeptList
+
+T = TypeVar("T")
 
 RENDER_TIME_MAX = Seconds(20.0)
 """Rendering is given up after this long."""
@@ -195,6 +199,8 @@ class GeneratedFile:
         """The logged reason for leaving the file unchanged."""
         self._problem = ProblemSlot(agent.report_problem)
         self._outdated = ProblemSlot(agent.report_problem)
+        self._hanging = ProblemSlot(agent.report_problem)
+        self._disk = DiskDeadline(agent.reactor, self._report_hanging)
         self._is_outdated = False
         self._has_failed = False
         self._reload_due = False
@@ -302,12 +308,13 @@ class GeneratedFile:
         """Bring the file back if another program has deleted or changed it."""
         self._follow()
         if self._expected is not None and self._work is _Work.NONE and self._stop_timer is None:
-            is_damaged = await self._is_damaged()
-            if is_damaged and self._used is not None:
-                self.changed()
+            with suppress(OSError):  # the disk hangs, which is a problem already
+                is_damaged = await self._disk.wait(lambda: ensureDeferred(self._is_damaged()))
+                if is_damaged and self._used is not None:
+                    self.changed()
 
     async def _is_damaged(self) -> bool:
-        found = await self._agent.in_thread(_content_hash, self._settings.target)
+        found = await self._on_disk(_content_hash, self._settings.target)
         return self._unedited(found) != self._expected
 
     def _unedited(self, found: int | None) -> int | None:
@@ -389,7 +396,7 @@ class GeneratedFile:
         self._used = self._inputs()
         self._reader.run_begins()
         trust, is_complete = agent.trust, self._watch.is_complete
-        path, has_content = await agent.in_thread(_found, settings.target)
+        path, has_content = await self._on_disk(_found, settings.target)
         is_refused = self._refuses(members, trust, would_lose=has_content and not is_complete)
         self._report_outdated(trust, has_content=has_content)
         self._is_outdated = is_refused and has_content
@@ -412,7 +419,7 @@ class GeneratedFile:
         try:
             can_replace = False
             if settings.check or old is None or not settings.in_place:
-                can_replace = await agent.in_thread(
+                can_replace = await self._on_disk(
                     _write_beside, beside, path, new, mode=int(settings.mode, 8),
                     must=bool(settings.check),
                 )  # fmt: skip
@@ -420,13 +427,13 @@ class GeneratedFile:
                 await self._run("check", settings.check, settings.check_timeout, beside)
             if settings.in_place and old is not None:
                 can_replace = False
-            is_done = await agent.in_thread(
+            is_done = await self._on_disk(
                 _replace, path, old, new, beside if can_replace else "", marker
             )
         finally:
-            # Not in a thread: this must happen before anything else, and is one system call.
-            with suppress(OSError):
-                os.unlink(beside)
+            # Eagerly: after a cancellation, a successor may use the same name at once.
+            removed = self._disk.watch(eagerly(agent.in_thread)(_remove, beside))
+        await removed
         if not is_done:
             agent.logger.info("%s was changed by another program in the meantime", path)
             return settings.wait_max
@@ -524,6 +531,21 @@ class GeneratedFile:
         remedy = f"correct that; serfd keeps trying{permission_hint(error)}"
         self._problem.set(NodeProblem("file", cause, remedy))
 
+    def _on_disk(self, function: Callable[..., T], *args: object, **kwargs: object) -> Deferred[T]:
+        """Call a function in a thread, and report a problem while the disk hangs.
+
+        The work waits for the real end: a write that was given up could replace a later one.
+        """
+        return self._disk.watch(self._agent.in_thread(function, *args, **kwargs))
+
+    def _report_hanging(self, why: str) -> None:
+        cause = f"cannot keep {self._settings.target} up to date: {why}"
+        self._hanging.set(NodeProblem("file", cause, "check that disk") if why else None)
+        if why:
+            self._agent.logger.error("%s", cause)
+            if self._work is not _Work.NONE:
+                self._reader.run_failed(cause)
+
     # The programs.
 
     async def _reload(self) -> float | None:
@@ -532,7 +554,7 @@ class GeneratedFile:
         if not (self._reload_due and settings.reload):
             self._reload_due = False
             return None
-        before = await agent.in_thread(_content_hash, settings.target)
+        before = await self._on_disk(_content_hash, settings.target)
         try:
             await self._run("reload", settings.reload, settings.reload_timeout)
         except (RenderError, OSError) as error:
@@ -545,10 +567,9 @@ class GeneratedFile:
         self._reload_failures = 0
         agent.logger.info("%s: reloaded", settings.target)
         agent.metrics.count("reloads")
-        path = await agent.in_thread(os.path.realpath, settings.target)
-        with suppress(OSError):
-            os.unlink(_beside(path, agent.plugin, "reload-due"))
-        after = await agent.in_thread(_content_hash, settings.target)
+        path = await self._on_disk(os.path.realpath, settings.target)
+        await self._on_disk(_remove, _beside(path, agent.plugin, "reload-due"))
+        after = await self._on_disk(_content_hash, settings.target)
         if settings.target == self._settings.target:
             self._edit = _Edit(before, after)
         return None
@@ -636,6 +657,11 @@ def _found(target: str) -> tuple[str, bool]:
         return path, os.path.getsize(path) > 0
     except OSError:
         return path, False
+
+
+def _remove(path: str) -> None:
+    with suppress(OSError):
+        os.unlink(path)
 
 
 def _content(path: str) -> bytes | None:

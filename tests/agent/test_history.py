@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, execute
 
 from serfd.agent.history import FILE, MEMORY_MAX, READ_MAX, RETRY_GAP
 from serfd.problems import TEXT_MAX
+from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX
 from serfd.storage.open_files import LOOK_INTERVAL
 from tests.agent.test_joining import Network
 from tests.plugins.http_clients import ask, get
@@ -142,3 +143,22 @@ def test_http_shows_checks_owners_and_files(serf_cluster, tmp_path):
     assert problems() == []
     for query in ("since=-1s", "since=x", "limit=0", "limit=x", "limit=10001"):
         assert ask(cluster, "GET", f"/v1/history?{query}").status == 400
+
+
+def test_a_hanging_disk_is_a_problem_and_holds_up_no_reader(agent, tmp_path):
+    agent.history.start(str(tmp_path))
+    agent.reactor.run(1)
+    thaw = Deferred()
+    agent.in_thread = lambda function, *args: thaw.addCallback(lambda _: function(*args))
+    agent.record("k", "being written", "m")
+    agent.reactor.run(1)
+    agent.record("k", "waiting", "m")
+    read = agent.history.read("m", None, READ_MAX)
+    agent.reactor.run(WRITE_TIME_MAX)
+    assert [it.text for it in read.result] == [f"incomplete: {HANGS}", "being written", "waiting"]
+    (problem,) = agent.problems()
+    assert problem.cause == f"cannot keep the history in {tmp_path / FILE}: {HANGS}"
+    agent.in_thread = execute
+    thaw.callback(None)
+    agent.reactor.run(RETRY_GAP)
+    assert (agent.problems(), texts(agent)) == ([], ["being written", "waiting"])

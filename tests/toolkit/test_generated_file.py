@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 from serfd.config.durations import Seconds
 from serfd.hooks import FileSettings, GeneratedFile, RenderError
 from serfd.logs.formats import details_of
+from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX
 from serfd.subprocesses.process import ProcessResult
 from serfd.testing import SerfCluster
 from serfd.toolkit.generated_file import RENDER_TIME_MAX, RETRY, _beside
@@ -340,6 +341,30 @@ def test_a_failed_render_keeps_the_old_file_and_is_retried(generated, caplog, er
     assert one.content == "good\n"
     one.cluster.run(10 * RETRY)
     assert one.renders == 3
+
+
+@pytest.mark.parametrize("step", ["_found", "_write_beside", "_replace", "_remove"])
+def test_a_hanging_disk_is_a_problem_until_the_file_has_caught_up(generated, step):
+    one = generated()
+    one.start()
+    in_thread, thaw = one.agent.in_thread, Deferred()
+
+    def hang(function, *args, **kwargs):
+        if function.__name__ != step.replace("_remove", "work"):  # `eagerly` wraps `_remove`
+            return in_thread(function, *args, **kwargs)
+        return thaw.addCallback(lambda _: function(*args, **kwargs))
+
+    one.agent.in_thread = hang
+    with one.cluster.errors_allowed():
+        one.settle("first")
+        one.cluster.run(WRITE_TIME_MAX)
+    one.settle("second")
+    (problem,) = one.agent.problems()
+    assert problem.cause == f"cannot keep {one.target} up to date: {HANGS}"
+    one.agent.in_thread = in_thread
+    thaw.callback(None)
+    one.cluster.run(1)
+    assert (one.content, one.agent.problems()) == ("n1\nfirst\nsecond\n", [])
 
 
 def test_a_slow_render_is_abandoned_and_not_started_again_while_it_runs(generated, caplog):
