@@ -155,7 +155,7 @@ class Originals:
         self._read_before, self._read = self._read, {}
 
     def of(self, name: str, instances: list[Instance]) -> list[Original]:
-        """Return the healthy ones among all instances of a service."""
+        """Return those among all instances of a service that should get requests."""
         kept = self._read.get(name) or self._read_before.pop(name, None)
         if kept is None or kept[0] != instances:
             kept = instances, self._made(instances)
@@ -165,14 +165,12 @@ class Originals:
     def _made(self, instances: list[Instance]) -> list[Original]:
         counts = Counter(each.member.name for each in instances)
         found = [each for each in instances if each.service.is_healthy]
-        # No weight is 0, which nginx refuses. Such an instance gets the smallest share; if all
-        # are such, they share as they do while they pass.
-        weights = [each.weight for each in found]
-        if not any(weights):
-            weights = [each.service.weight for each in found]
+        # nginx refuses the weight 0, so an instance that has it is left out. If all have it, they
+        # share the requests as they do while they pass.
+        weighted = [(each, each.weight) for each in found if each.weight]
         return [
-            Original(each, weight or 1, has_siblings=counts[each.member.name] > 1)
-            for each, weight in zip(found, weights, strict=True)
+            Original(each, weight, has_siblings=counts[each.member.name] > 1)
+            for each, weight in weighted or [(each, each.service.weight or 1) for each in found]
         ]
 
 

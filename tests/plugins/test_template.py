@@ -290,7 +290,7 @@ def test_one_instance_shares_its_members_word_and_labels_stay_unique(render):
     ("healths", "weights", "backends"),
     [
         (("passing", "passing"), "10 20 ", "10 20 "),
-        (("warning", "passing"), "1 20 ", "20 "),
+        (("warning", "passing"), "20 ", "20 "),
         (("warning", "warning"), "10 20 ", "1 1 "),
         (("warning", "critical"), "10 ", "1 "),
     ],
