@@ -90,6 +90,7 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     def owners(self, agent: PluginAgent) -> Owners:
         """Return who owns the resource."""
         common = _common(self)
+        agent.registry.note_resource()
         return Owners(
             agent, tags=self.tags, settle=self.settle, quorum=self.quorum, prefer=self.prefer,
             sticky=self.sticky, lease=common.lease, allowance=common.allowance,

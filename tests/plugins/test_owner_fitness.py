@@ -5,7 +5,10 @@ from contextlib import contextmanager
 import pytest
 
 from serfd.checks.verdict import Health
+from serfd.config.load import convert
+from serfd.config.services import ServiceSettings
 from serfd.hooks import ConfigError, OwnedResource, ResourceSettings
+from tests.plugins.agents import Idle
 from tests.plugins.resources import MAJORITY, NODES, Programs, table
 
 pytestmark = pytest.mark.slow
@@ -174,6 +177,45 @@ def test_a_required_service_needs_one_instance_that_serves(serf_cluster):
         agent(cluster, "n1").registry.set_maintenance(instance, enable=True)
         cluster.run(3)
         assert programs.running == {f"ip@{holder}"}
+
+
+@pytest.mark.parametrize(
+    ("first_result", "story"), [("passing", ""), ("critical", "-db@n1 +db@n2")]
+)
+def test_a_check_that_a_reload_adds_counts_from_its_first_result(serf_cluster, first_result, story):
+    cluster = serf_cluster(3, services={"volume": {}})
+    programs = Programs(cluster)
+    programs.load("owner", {"db": table("db", requires=["volume"], sticky=True, **MAJORITY)})
+    cluster.run(45)
+    assert programs.story() == "+db@n1"
+    registry = agent(cluster, "n1").registry
+    registry.prepare({"volume": convert({"check": {"ttl": "1h"}}, ServiceSettings)})()
+    cluster.run(20)
+    assert programs.story() == ""
+    registry.report("volume", first_result)
+    cluster.run(20)
+    assert programs.story() == story
+
+
+def test_a_check_without_a_result_does_not_hide_one_that_fails(serf_cluster):
+    cluster = serf_cluster(1)
+    cluster.load(Idle)
+    registry = cluster.plugin("idle").agent.registry
+    registry.register("web", {"checks": [{"id": name, "ttl": "1h"} for name in "ab"]})
+    assert (registry.passes("web"), registry.passes("a")) == (None, None)
+    registry.report("a", "critical")
+    assert (registry.passes("web"), registry.passes("a")) == (False, False)
+
+
+def test_a_resource_stays_if_the_same_reload_changes_it_and_adds_a_check(serf_cluster):
+    cluster = serf_cluster(3, services={"volume": {}})
+    programs, settings = Programs(cluster), {"requires": ["volume"], "sticky": True, **MAJORITY}
+    programs.load("owner", {"db": table("db", **settings)})
+    cluster.run(45)
+    agent(cluster, "n1").registry.register_check("volume", {"id": "new", "ttl": "1h"})
+    cluster.reload("owner", on="n1", things={"db": table("db", rank_timeout="3s", **settings)})
+    cluster.run(20)
+    assert programs.running == {"db@n1"}
 
 
 def test_without_requires_a_critical_holder_warns_while_another_is_healthy(serf_cluster):

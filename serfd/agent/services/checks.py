@@ -1,9 +1,9 @@
 """`Checks`: runs all health checks of this node, and knows the status of each."""
 
 import logging
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, gatherResults
@@ -15,11 +15,11 @@ from serfd.agent.services.definitions import NODE, RATE_MAX, DefinedCheck, chang
 from serfd.agent.services.last_health import LastHealth
 from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_checks import NodeChecks
-from serfd.agent.services.node_health import NodeHealth
+from serfd.agent.services.node_health import MAINTENANCE, NodeHealth
 from serfd.agent.services.registrations import Registrations
 from serfd.checks.verdict import Health, one_line
 from serfd.errors import CommandError
-from serfd.events import Query
+from serfd.events import Query, Service
 
 if TYPE_CHECKING:
     from serfd.checks.rounds import Rounds
@@ -46,6 +46,13 @@ class CheckStatus(Struct, frozen=True):
     output: str
     name: str
     notes: str
+
+
+class _BeforeResult(NamedTuple):
+    inherited: Health | None
+    """The check's status before a restart of serfd."""
+    has_joined_passing: bool
+    """Whether the check was added to an instance that passed, as a reload may do."""
 
 
 class Checks:
@@ -75,7 +82,8 @@ class Checks:
             registrations: defines the checks.
             health: gets the status of the node's own checks.
             maintenance: says whose failures are expected, and so do not count as flapping.
-            announce: is called when a result changes a status, or may end a withdrawal.
+            announce: is called for a result that is a check's first, changes its status, or may end
+                a withdrawal.
             node_checked: is called after results of a plugin's checks.
             deregister: removes an instance that has been critical for its `deregister_after`.
         """
@@ -94,8 +102,10 @@ class Checks:
         self._rounds: Rounds | None = None
         self._of_plugins: dict[str, NodeChecks] = {}
         self._last_health: LastHealth | None = None
-        self._inherited: dict[str, Health | None] = {}
-        """For each check, its status before a restart of serfd."""
+        self._instances = registrations.instances
+        """The instances at the latest call of `follow_definitions`."""
+        self._before_result: dict[str, _BeforeResult] = {}
+        """What stands in for the result of each check that has had none."""
         self.statuses: dict[str, Health] = {}
         """The status of each defined check at the latest call of `update_statuses`."""
         self._outdated: dict[str, None] = {}
@@ -105,13 +115,15 @@ class Checks:
 
     def follow_definitions(self) -> None:
         """Run exactly the checks that are defined now."""
-        before, self._defined = self._defined, self._registrations.defined.checks
-        for check in changed_keys(before, self._defined):
+        defined = self._registrations.defined.checks
+        changed = changed_keys(self._defined, defined)
+        new = [check for check in changed if check not in self._defined]
+        self._before_result |= {it: self._before_first_result(it, defined[it]) for it in new}
+        for check in changed:
             self._outdated[check] = None
-            if check not in self._defined:
-                del self._inherited[check]
-            elif check not in self._inherited:
-                self._inherited[check] = self._inherit(check)
+            if check not in defined:
+                self._before_result.pop(check, None)
+        self._defined, self._instances = defined, self._registrations.instances
         if self._rounds is None and self._defined:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
@@ -234,18 +246,21 @@ class Checks:
                 return f"check {check!r} has no result yet"
         return ""
 
-    def passes(self, name: str, of_instances: bool | None) -> bool | None:  # noqa: FBT001
-        """Answer `Registry.passes`; `of_instances` is the verdict on the instances of that name."""
-        verdicts = [] if of_instances is None else [of_instances]
-        if name in self.statuses:
-            verdicts.append(self.statuses[name] is not Health.CRITICAL)
+    def passes(self, name: str, instances: Sequence[Service]) -> bool | None:
+        """Answer `Registry.passes`; `instances` are the announced ones with that id or name."""
+        verdicts: list[bool | None] = []
+        if instances:
+            found = set(map(self._instance_passes, instances))
+            verdicts.append(next(best for best in (True, None, False) if best in found))
+        if name in self._defined:
+            verdicts.append(self._check_passes(name))
         for checks in self._of_plugins.values():
             if checks.rounds is not None and (verdict := checks.rounds.verdicts.get(name)):
                 if verdict.health is None:
                     return None
                 verdicts.append(verdict.health is not Health.CRITICAL)
         if verdicts:
-            return all(verdicts)
+            return _all_pass(verdicts)
         if any(checks.is_expected for checks in self._of_plugins.values()):
             return None
         raise LookupError(f"this node has no check or service {one_line(name)!r}")
@@ -271,9 +286,14 @@ class Checks:
             self._last_health = LastHealth(self._node, self._path(last_health.FILE))
         return self._last_health
 
-    def _inherit(self, check: str) -> Health | None:
+    def _before_first_result(self, check: str, defined: DefinedCheck) -> _BeforeResult:
         earlier = self._opened_last_health().take(check)
-        return earlier if self._defined[check].plan.check.ttl is None else None
+        others = self._instances.checks.get(defined.instance, ())
+        return _BeforeResult(
+            inherited=earlier if defined.plan.check.ttl is None else None,
+            has_joined_passing=defined.instance in self._instances.passing
+            and all(map(self._check_passes, others)),
+        )
 
     def _checks_of(self, instances: Iterable[str]) -> Iterator[tuple["Rounds", str]]:
         for instance in instances:
@@ -288,20 +308,37 @@ class Checks:
         assert self._rounds is not None
         if (health := self._rounds.verdicts[check].health) is not None:
             return health
-        settings, inherited = self._defined[check].settings, self._inherited[check]
+        settings, inherited = self._defined[check].settings, self._before_result[check].inherited
         if settings.sets_status or inherited is None:
             return _STATUSES[settings.status]
         return inherited
+
+    def _instance_passes(self, instance: Service) -> bool | None:
+        if instance.health != Health.CRITICAL.text:
+            return instance.health != MAINTENANCE
+        checks = [check for check in instance.checks if check in self._defined]
+        return _all_pass([self._check_passes(check) for check in checks])
+
+    def _check_passes(self, check: str) -> bool | None:
+        """Return whether a check counts as passing for `passes`; None if that is still unknown."""
+        if self._status(check) is not Health.CRITICAL:
+            return True
+        assert self._rounds is not None
+        has_result = self._rounds.verdicts[check].health is not None
+        if has_result or self._defined[check].settings.sets_status:
+            return False
+        return True if self._before_result[check].has_joined_passing else None
 
     def _is_withdrawn(self, check: str) -> bool:
         authors = self._maintenance.authors
         return bool(authors(self._defined[check].instance) or authors(NODE))
 
     def _result_came(self, check: str) -> None:
+        is_first = self._before_result.pop(check, None) is not None
         if self._status(check) is not self.statuses.get(check):
             self._outdated[check] = None
             self._announce()
-        elif self._maintenance.ending():
+        elif is_first or self._maintenance.ending():
             self._announce()
 
     def _plan_removals(self) -> None:
@@ -318,3 +355,8 @@ class Checks:
     def _remove(self, check: str, after: float) -> None:
         _log.warning("check %r has been critical for %g s: removing its instance", check, after)
         self._deregister(self._defined[check].instance)
+
+
+def _all_pass(verdicts: Sequence[bool | None]) -> bool | None:
+    """Return False if one has failed, and otherwise None if one has no result."""
+    return next((worst for worst in (False, None) if worst in verdicts), True)

@@ -22,7 +22,7 @@ from serfd.agent.services.checks import Checks, CheckStatus
 from serfd.agent.services.definitions import NODE, Definitions
 from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_checks import NodeChecks
-from serfd.agent.services.node_health import MAINTENANCE, TAG, NodeHealth
+from serfd.agent.services.node_health import TAG, NodeHealth
 from serfd.agent.services.provisions import ProvidedInstance
 from serfd.agent.services.registrations import Registrations
 from serfd.agent.services.returns import Returns
@@ -255,11 +255,9 @@ class Registry:
     def passes(self, name: str) -> bool | None:
         """Whether a check, or an instance of a service, is passing or has only a warning.
 
-        None while a plugin's check has no result. Raises LookupError if the name is unknown.
+        None while that depends on a check without a result. Raises LookupError for an unknown name.
         """
-        found = [each.health for each in self._published if name in (each.id, each.name)]
-        is_served = any(it not in (MAINTENANCE, Health.CRITICAL.text) for it in found)
-        return self._checks.passes(name, is_served if found else None)
+        return self._checks.passes(name, [it for it in self._published if name in (it.id, it.name)])
 
     def follow_checks(self, listener: Callable[[], object]) -> Callable[[], None]:
         """Call `listener` whenever `passes` may have changed, until the result is called."""
@@ -271,6 +269,11 @@ class Registry:
         self._returns.health_tag_users.append(user := object())
         self._review_ending()
         return lambda: self._returns.health_tag_users.remove(user)
+
+    def note_resource(self) -> None:
+        """Note that this node may hold a resource, so that a check may pass only on the holder."""
+        self._returns.may_hold_resources = True
+        self._review_ending()
 
     # For the daemon, and for plugins written for 0.3.0.
 

@@ -26,6 +26,8 @@ class Returns:
         self._store = store
         self.health_tag_users: list[object] = []
         """One entry for each resource that this node cannot take while it has health=maint."""
+        self.may_hold_resources = False
+        """Whether a plugin has had a resource, such as a unit or an address, since the start."""
 
     def deciding(self, instance: str) -> list[str]:
         """Return the ids whose checks must pass for an instance, or `NODE`, to come back.
@@ -57,15 +59,20 @@ class Returns:
         """Once the node's own checks pass, let each instance return by its checks.
 
         The check of a database may pass only where it is held, so the node must be able to take
-        resources before that. It keeps health=maint while it serves nothing, for readers that
-        select by tags, unless that tag would keep it from a resource.
+        resources before that. It keeps health=maint until an instance shows that the host works,
+        for readers that select by tags, unless that tag would keep it from a resource.
         """
         maintenance = self._maintenance
         if self._checks.fault(NODE):
             return
         instances = self._instances_in_service()
         failing = [each for each in instances if self._checks.fault(each)]
-        if not failing or failing != instances or self.health_tag_users:
+        passing = set(instances).difference(failing)
+        # An instance without a check says nothing about the host. But the standby of a resource may
+        # never pass its other checks, and would then keep that instance withdrawn for good.
+        if not self.may_hold_resources:
+            passing &= self._registrations.instances.checks.keys()
+        if not failing or passing or self.health_tag_users:
             maintenance.hand_down(shutdown, failing)
             self._store()
         elif maintenance.is_drained and not maintenance.authors(NODE):

@@ -140,6 +140,19 @@ def test_a_report_from_before_the_restart_does_not_end_it(site):
     assert web.maintenance("n1") == {}
 
 
+def test_an_instance_without_a_check_does_not_end_it_for_the_member(checked, up):
+    web = checked()
+    web.register("n1", "exporter")
+    web.drain("n1", "", until_restart=True, force=True).result()
+    up.unlink()
+    restart(web)
+    web.cluster.run(30)
+    assert web.agent("n2").member("n1").tags["health"] == "maint"
+    up.touch()
+    web.cluster.run(60)
+    assert (web.maintenance("n1"), web.healthy("n2")) == ({}, ["n1", "n2"])
+
+
 def test_it_waits_for_the_checks_of_the_health_plugin(site, up):
     web = site()
     web.cluster.load("health", checks={"up": {"command": f"test -e {up} || exit 2"}})

@@ -303,6 +303,13 @@ def test_each_instance_returns_by_its_own_checks_and_the_resource_with_the_last(
     assert (site.maintenance("n1"), RUNNING) == ({}, {"n1"})
 
 
+def test_a_standby_whose_check_never_passes_returns_its_instances_without_a_check(checked):
+    site = checked("db")
+    site.register("n2", "web")
+    reboot(site, "n2")
+    assert (site.healthy("n1"), site.maintenance("n2")) == (["n2"], {"db": ""})
+
+
 @pytest.mark.parametrize("health", [{}, {"health": "(|passing)"}])
 def test_a_node_whose_check_has_not_passed_takes_over_but_takes_nothing_back(checked, health):
     site = checked("db", tags={"role": "lamp", **health})
