@@ -27,6 +27,7 @@ HERE = Path(__file__).absolute().parent / serfd.__version__
 IS_FIRST = serfd.__version__ == "0.1.0"
 HAS_SERVICES = serfd.__version__ not in ("0.1.0", "0.2.0")
 HAS_DRAINS = HAS_SERVICES and serfd.__version__ != "0.3.0"
+HAS_WITHDRAWALS = HAS_DRAINS and serfd.__version__ != "0.4.0"
 KEYS = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="]
 RUNNER = """
 [plugins.runner]
@@ -179,6 +180,55 @@ def record_journal_with_services(folder):
     shutil.rmtree(folder / "n2")
 
 
+class Containers(Provider):
+    @hookimpl
+    def start(self):
+        from serfd.hooks import ProvidedInstance
+
+        table = {"name": "shop", "port": 9005, "meta": {"city": "Köln"}}
+        shop = ProvidedInstance(table, "warning", keeps_maintenance=True, outlasts_restart=True)
+        self.agent.registry.provide("containers", {"shop-1": shop})
+
+
+def record_withdrawals(folder):
+    """n1 stops at second 100. It has a container, and withdrawals of two authors."""
+    from serfd.hooks import Withdrawal
+
+    with SerfCluster(1, state_dir=str(folder), services={"api": {"port": 9002}}) as cluster:
+        registry = cluster.load(Containers).agent.registry
+        registry.withdraw(
+            Withdrawal(author="operator", service="db", reason="Köln", by="ada on n2")
+        )
+        failed = {"run": "0123456789abcdef", "job": "ship", "step": "failed"}
+        registry.withdraw(Withdrawal(author="deploy", service="api", reason="it failed", **failed))
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+
+
+class ServiceListener:
+    def __init__(self, agent):
+        self.is_busy = False
+
+    @hookimpl
+    def service_changed(self):
+        from serfd.hooks import RetryLater
+
+        if self.is_busy:
+            raise RetryLater(60)
+
+
+def record_journal_with_changes_of_instances(folder):
+    with SerfCluster(2, state_dir=str(folder)) as cluster:
+        cluster.set_service("n2", "shop", port=80)
+        listener = cluster.load(ServiceListener, durable=True)
+        cluster.run(5)
+        listener.is_busy = True
+        cluster.set_service("n2", "shop", "critical")
+        cluster.run(5)
+        cluster.fail("n1")
+    shutil.rmtree(folder / "n2", ignore_errors=True)
+
+
 def program(name, *words):
     module = {"serfd": "daemon", "serfctl": "ctl"}[name] if IS_FIRST else "program"
     code = f"import sys; from serfd.{module} import main; sys.argv[0] = {name!r}; sys.exit(main())"
@@ -261,6 +311,17 @@ def record_services_and_keys(folder):
         wait_for((folder / "state/fragile/set-aside.jsonl").exists)
 
 
+def record_holder(folder):
+    folder.mkdir()
+    settings = """
+        state_dir = "."
+        bootstrap = true
+        plugins.owner.things.leader = { gained = "sleep 1", lost = "sleep 1" }
+    """
+    with daemon(folder, "five", settings):
+        wait_for(lambda: any(folder.glob("owner/*.pid")))
+
+
 if __name__ == "__main__":
     HERE.mkdir()
     record_surface()
@@ -280,4 +341,10 @@ if __name__ == "__main__":
             record_restart(stored / "restart")
             record_drained_node(stored / "drained")
             record_journal_with_services(stored / "journal")
+        if HAS_WITHDRAWALS:
+            record_withdrawals(stored / "withdrawals")
+            record_journal_with_changes_of_instances(stored / "changes")
+            holder = Path(temporary, "holder")
+            record_holder(holder)
+            (holder / "owner").rename(stored / "state/owner")
         shutil.copytree(stored, HERE / "stored")

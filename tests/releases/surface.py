@@ -15,7 +15,7 @@ from typing import Literal, get_args, get_origin
 import msgspec
 
 import serfd
-from serfd.hooks import METRICS
+from serfd.hooks import METRICS, hookimpl
 from serfd.testing import SerfCluster
 
 ROOT = Path(serfd.__file__).parents[1]
@@ -59,6 +59,13 @@ def names():
         for each in getattr(module, "__all__", None) or " ".join(module._HOMES.values()).split():
             yield from described(f"{module.__name__}.{each}", getattr(module, each))
     yield from described("serfd.sim.cluster.Cluster", wherever("Cluster", "sim.cluster"))
+    # Plugins reach these through the agent. Only the methods in the reference are public.
+    # They are recorded from 0.5.0 on, which is the first release with `permissions`.
+    reference = ROOT / "docs/reference/plugin-api.md"
+    homes = {"Registry": "agent.services.registry", "Resources": "agent.resources.resources"}
+    for kind, home in homes.items() if find_spec("serfd.permissions") else ():
+        for name in re.findall(rf"^### {kind}\.(\w+)", reference.read_text(), re.M):
+            yield from described(f"{kind}.{name}", getattr(wherever(kind, home), name))
     for hook, passed in wherever("HOOKS", "host.specs", "hooks.specs").items():
         yield f"hook {hook}", *passed
 
@@ -161,6 +168,15 @@ def flags(options):
             yield f"-{option.name} ..."
 
 
+class Bystander:
+    def __init__(self, agent):
+        self.agent = agent
+
+    @hookimpl
+    def start(self):
+        pass
+
+
 def served():
     for name, description in METRICS.items():
         yield f"metric {name}", description.kind
@@ -169,6 +185,8 @@ def served():
     with SerfCluster(1) as cluster:
         cluster.load("http", consul={})
         api = json.loads(get(cluster, "127.0.0.1:7380", "/openapi.json")[1])
+        if problem := getattr(serfd.hooks, "NodeProblem", None):  # or its metric has no value
+            cluster.load(Bystander).agent.report_problem(problem("file", "cause", "remedy"))
         cluster.load("metrics", listen="127.0.0.1:7381")
         for path in ("/metrics", "/health", "/ready"):
             yield f"route of metrics {path}", str(get(cluster, "127.0.0.1:7381", path)[0])

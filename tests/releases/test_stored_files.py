@@ -8,11 +8,11 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from serfd import client
-from serfd.hooks import ProvidedInstance, hookimpl
+from serfd.hooks import ProvidedInstance, Withdrawal, hookimpl
 from serfd.serf.snapshot import replay
 from serfd.storage.keyring_file import load_keyring
 from serfd.storage.tags_file import load_tags
-from serfd.subprocesses.pid_file import boot_id
+from serfd.subprocesses.pid_file import PidFiles, boot_id
 from tests.plugins.receivers import receiver
 from tests.releases.conftest import since
 from tests.releases.surface import get
@@ -68,7 +68,11 @@ def test_the_block_of_hosts_is_replaced(serf_cluster, stored):
     before = (stored / "hosts").read_text()
     cluster.load("hosts", target=stored / "hosts", domain="lan")
     cluster.run(5)
-    assert (stored / "hosts").read_text() == before.replace("fd00::3 n3.lan n3\n", "") != before
+    begin, end = "127.0.0.1 localhost\n# BEGIN serfd hosts\n", "# END serfd hosts\n"
+    assert before.startswith(begin)
+    assert before.endswith(f"fd00::3 n3.lan n3\n{end}")
+    block = "10.0.0.1 n1.lan n1\n10.0.0.2 n2.lan n2\n"
+    assert (stored / "hosts").read_text() == begin + block + end
 
 
 class Listener:
@@ -316,6 +320,62 @@ def test_registrations_and_each_kind_of_maintenance_continue(restarted, stored, 
     cluster.stop()
     later = read_state(tmp_path / "state/services.json")
     del earlier["until_restart"]
+    if withdrawals := earlier.get("withdrawals"):  # 0.4.0 has none
+        assert withdrawals["entries"].pop()["author"] == "shutdown"
+        del withdrawals["services"]["cache"]
     assert {key: later[key] for key in earlier} == earlier
     assert later["is_drained"]
     assert later["checks"]["service:api"]["exact"]["tls"]
+
+
+@since("0.5.0")
+def test_withdrawals_keep_their_authors_and_a_container_outlasts_the_restart(restarted):
+    cluster = restarted("withdrawals", {Bystander: {}, Containers: {}}, services={"api": {}})
+    agent = cluster.plugin("bystander").agent
+    failed = {"run": "0123456789abcdef", "job": "ship", "step": "failed"}
+    assert set(agent.registry.withdrawals()) == {
+        Withdrawal(author="deploy", service="api", reason="it failed", **failed),
+        Withdrawal(author="operator", service="db", reason="Köln", by="ada on n2"),
+    }
+    api, shop = agent.me.services
+    assert (api.health, shop.health) == ("maint", "warning")
+    assert (shop.id, shop.name, shop.port, shop.meta) == ("shop-1", "shop", 9005, {"city": "Köln"})
+
+
+class Bystander:
+    def __init__(self, agent):
+        self.agent, self.changes = agent, []
+
+    @hookimpl
+    def service_changed(self, changes):
+        self.changes += changes
+
+
+class Containers(Bystander):
+    """Has not yet learnt its instances, so it provides none."""
+
+
+class ServiceListener(Bystander):
+    """Has the name under which the release stored its mailbox."""
+
+
+@since("0.5.0")
+def test_a_journal_has_changes_of_instances(serf_cluster, stored):
+    listener = serf_cluster(1, state_dir=stored / "changes").load(ServiceListener, durable=True)
+    change = listener.changes[0]
+    assert (change.before.health, change.after.health) == ("passing", "critical")
+    assert (change.instance.key, change.instance.service.port) == (("n2", "shop", "shop"), 80)
+    assert (change.healthy, change.total) == (0, 1)
+
+
+@since("0.5.0")
+def test_a_holder_uses_the_pid_file_of_its_last_program(cluster, stored):
+    (path,) = (stored / "state/owner").glob("*.pid")
+    earlier = path.read_text()
+    _, pid, deadline, birth = earlier.split()
+    assert PidFiles().last(str(path)) == (int(pid), float(deadline), birth)
+    thing = {"gained": "true", "lost": "true", "prefer": ["n1"]}
+    cluster.load("owner", on=cluster.names, things={"leader": thing})
+    cluster.run(30)
+    assert list(path.parent.glob("*.pid")) == [path]
+    assert path.read_text() != earlier
