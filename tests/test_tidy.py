@@ -237,6 +237,15 @@ def test_the_changelog_has_an_entry_for_this_version() -> None:
     assert f"\n## [{serfd.__version__}]" in changelog
 
 
+def test_only_further_cases_of_a_test_are_left_out_of_ci() -> None:
+    """`make ci` skips the mark `series`, except in the Makefile's REGRESSIONS."""
+    run_anyway = re.search(r"^REGRESSIONS = (.*)", (ROOT / "Makefile").read_text(), re.M)[1].split()
+    whole = re.compile(r"^\s*(@|pytestmark = .*)pytest\.mark\.series", re.M)
+    marked = [it for it in ROOT.glob("tests/**/*.py") if whole.search(it.read_text())]
+    names = [str(each.relative_to(ROOT)) for each in marked]
+    assert [each for each in names if not each.startswith(tuple(run_anyway))] == []
+
+
 def test_no_file_names_a_path_of_a_developers_machine() -> None:
     machine = re.compile(rb"/(?:work|farm|root|Users|home/[a-z]+)/|/tmp/(?:venv|h)/")
     found = [

@@ -420,7 +420,7 @@ def test_events_that_wait_are_not_left_to_a_member_that_joins(restarts, serf_clu
     assert [int(post["name"]) for post in receiver.posts()] == list(range(12))
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize("is_down", [False, True])
 @pytest.mark.parametrize("fault", ["restart", "reload", "leave"])
 def test_a_reporter_that_is_never_seen_to_fail_loses_nothing(

@@ -10,7 +10,7 @@ from serfd.serf.keys import INSTALL, REMOVE, USE
 from serfd.sim.cluster import Cluster
 from tests.sim.clusters import agreed, plain, seeds
 
-pytestmark = pytest.mark.series  # together they take several seconds
+pytestmark = pytest.mark.slow  # together they take several seconds
 
 SEEDS = seeds(1, 2, 3)
 OLD, NEW = bytes(range(16)), bytes(range(32))

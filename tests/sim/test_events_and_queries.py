@@ -25,7 +25,7 @@ def heard(cluster: Cluster, key: str) -> list[UserEvent]:
     return [e for _, e in cluster.processes[key].events if isinstance(e, UserEvent)]
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", [0.0, 0.02, 0.1])
 def test_a_burst_of_a_thousand_events_reaches_all_nodes_once_and_in_order(loss: float) -> None:
     cluster = make(10, 1)
@@ -116,7 +116,7 @@ def test_a_node_that_restarts_in_a_partition_gets_all_later_events_of_both_sides
     assert new == {f"new {key}" for key in cluster.processes}
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_ten_nodes_that_send_fifty_events_each_at_the_same_instant_lose_none() -> None:
     cluster = make(12, 1)
     for number in range(500):
@@ -157,7 +157,7 @@ def test_a_query_ends_when_all_nodes_have_answered(seed: int) -> None:
     assert answers == {key: key.encode() for key in cluster.processes}
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_answers_that_are_lost_are_sent_again() -> None:
     answers = 0
     for seed in range(5):

@@ -29,7 +29,7 @@ def test_each_node_learns_of_an_event_a_join_and_a_death_once() -> None:
     assert event.until(100) < 1000 < death.until(0)
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_lifeguard_keeps_blocked_nodes_from_having_healthy_ones_declared_failed() -> None:
     swim, lifeguard = (experiments.lifeguard(it, 2, 1, nodes=16) for it in ("SWIM", "Lifeguard"))
     assert lifeguard.healthy < swim.healthy / 5

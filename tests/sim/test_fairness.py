@@ -12,7 +12,7 @@ from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand
 from tests.sim.clusters import agreed, make, seeds
 
-pytestmark = pytest.mark.series
+pytestmark = pytest.mark.slow
 
 SEEDS = seeds(1, 2)
 LARGE = b"x" * 450

@@ -6,7 +6,7 @@ from serfd.events import UserEvent
 from tests.sim.clusters import make
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "loss", "unlinked"), [(10, 0, ["n1", "n5"]), (5, 0.25, [])])
 def test_a_thousand_events_reach_all_in_order_within_a_second_and_a_half(size, loss, unlinked):
     cluster = make(size, 1, loss=loss)

@@ -9,7 +9,7 @@ from serfd.sim.cluster import Cluster
 from serfd.wire.swim_messages import Alive, Dead, Message, Suspect, encode
 from tests.sim.clusters import make
 
-pytestmark = pytest.mark.series  # together they take several seconds
+pytestmark = pytest.mark.slow  # together they take several seconds
 
 STRANGER = Address("10.9.9.9", 7946)
 VICTIM = "n3"

@@ -28,7 +28,7 @@ def both_have_forgotten(cluster: Cluster, island: set[str]) -> bool:
     )
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(0, 1, 2))
 @pytest.mark.parametrize("island", [1, 2, 5])
 def test_a_partition_longer_than_the_memory_of_failed_members_heals_by_itself(
@@ -72,7 +72,7 @@ def test_only_a_node_that_is_alone_is_isolated() -> None:
     assert isolated(cluster) == set()
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_a_node_that_never_returns_is_tried_rarely() -> None:
     cluster = Cluster(3, 1, config=FORGETFUL)
     cluster.kill("n2")

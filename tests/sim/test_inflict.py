@@ -11,7 +11,7 @@ from serfd.sim.inflict import inflict
 from serfd.sim.seeded_run import KEYS
 from serfd.sim.traffic import Traffic
 
-pytestmark = pytest.mark.series  # together they take several seconds
+pytestmark = pytest.mark.slow  # together they take several seconds
 
 
 GONE = {Kind.CRASH: Status.FAILED, Kind.LEAVE: Status.LEFT}

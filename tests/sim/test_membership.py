@@ -40,7 +40,7 @@ def test_thirty_nodes_that_join_one_at_the_same_instant_all_list_all_in_two_seco
     assert cluster.join_all() <= 2.0
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_two_hundred_nodes_meet_and_notice_one_that_crashes() -> None:
     cluster = make(200, 1, joined=False)
     keys = list(cluster.processes)
@@ -96,7 +96,7 @@ def test_a_crashed_node_has_failed_for_all_on_the_local_profile(size: int, seed:
     assert failed_members(cluster) == {"n1"}
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_half_of_a_cluster_may_crash_at_the_same_time() -> None:
     cluster = make(20, 5)
     for number in range(10):
@@ -320,7 +320,7 @@ def test_a_node_cut_off_is_declared_failed_and_returns_when_the_network_heals(se
     agreed(cluster, limit=3 * cluster.config.reconnect_interval)
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("island", "seconds"),
     [
@@ -358,7 +358,7 @@ def test_a_single_broken_link_causes_no_suspicion(seed: int) -> None:
     assert suspected_members(cluster) == set()
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(*range(5)))
 @pytest.mark.parametrize("profile", ["lan", "local"])
 def test_with_five_percent_loss_no_healthy_member_is_declared_failed(
@@ -369,7 +369,7 @@ def test_with_five_percent_loss_no_healthy_member_is_declared_failed(
     assert failed_members(cluster) == set()
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_with_twenty_percent_loss_suspects_refute_in_time() -> None:
     cluster = make(20, 1, loss=0.2)
     cluster.run(seconds=100)
@@ -388,7 +388,7 @@ def test_a_slow_node_within_the_probe_timeout_is_not_suspected() -> None:
 # Stalls
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.7, 2.0, 5.0, 12.0, 60.0])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_node_that_was_stalled_suspects_no_other(seed: int, seconds: float) -> None:
@@ -401,7 +401,7 @@ def test_a_node_that_was_stalled_suspects_no_other(seed: int, seconds: float) ->
     assert cluster.statuses("n3") == ALIVE
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_a_node_that_stalls_repeatedly_causes_no_failure_of_others() -> None:
     cluster = make(12, 3)
     for _ in range(20):
@@ -420,7 +420,7 @@ def test_a_third_of_the_cluster_stalls_at_the_same_time_and_no_member_fails() ->
     assert agreed(cluster, limit=1.0) == 0.0
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [15.0, 60.0])
 @pytest.mark.parametrize("seed", seeds(2, 3))
 def test_a_node_that_was_suspended_soon_learns_what_it_missed(seed: int, seconds: float) -> None:

@@ -28,7 +28,7 @@ def test_a_mutant_whose_code_has_changed_is_an_error() -> None:
         Mutant("old", "a rule", module, "no such code", "").source()
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_a_scripted_run_catches_broken_protocols_and_passes_without_them(tmp_path: Path) -> None:
     tree = Tree(tmp_path / "tree")
     runs = {"scripted run": ("--scenario", "scripted-run", "--seeds", "1")}

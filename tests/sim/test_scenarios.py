@@ -7,7 +7,7 @@ import pytest
 from serfd.sim.scenarios import leave, mass_join, mass_restart, one_way, survivor
 from tests.sim.clusters import seeds
 
-pytestmark = pytest.mark.series
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("seed", seeds(1, 2))

@@ -8,7 +8,7 @@ from serfd.sim.scenarios import few_witnesses, scripted_run
 from serfd.sim.scripted_run import SCRIPT_CONFIG, SCRIPT_NODES, ScriptedRun
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2], ids=["plain", "encrypted"])
 def test_a_healthy_cluster_passes_the_scripted_run(seed: int) -> None:
     assert scripted_run(seed).wrong == 0

@@ -4,7 +4,8 @@ import pytest
 
 from serfd.sim.seeded_run import fewest_faults, play
 
-pytestmark = pytest.mark.series  # together they take several seconds
+pytestmark = pytest.mark.slow  # together they take several seconds
+FURTHER = pytest.mark.series
 
 
 @pytest.mark.parametrize(
@@ -13,9 +14,9 @@ pytestmark = pytest.mark.series  # together they take several seconds
         (1, 10, "lan", 0.0),
         (1, 5, "lan", 0.05),
         (1, 10, "local", 0.0),
-        *((seed, 10, "lan", 0.0) for seed in range(2, 8)),
-        *((seed, 5, "lan", 0.05) for seed in range(2, 5)),
-        *((seed, 10, "local", 0.0) for seed in (2, 4, 5)),
+        *(pytest.param(seed, 10, "lan", 0.0, marks=FURTHER) for seed in range(2, 8)),
+        *(pytest.param(seed, 5, "lan", 0.05, marks=FURTHER) for seed in range(2, 5)),
+        *(pytest.param(seed, 10, "local", 0.0, marks=FURTHER) for seed in (2, 4, 5)),
         (3, 3, "lan", 0.0),
         (2, 2, "lan", 0.0),
         (2, 8, "wan", 0.0),

@@ -364,7 +364,7 @@ def test_an_invalid_instance_is_fetched_once_and_hides_no_other(monkeypatch, cap
     assert "not printable" in caplog.text
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_in_a_large_cluster_the_members_share_the_work_and_fetch_in_batches():
     cluster = make(48, 1)
     cluster.pass_time(3)

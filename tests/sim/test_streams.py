@@ -38,7 +38,7 @@ def test_a_connection_whose_process_ends_is_reset() -> None:
     assert asked.result == Joined(0, ("Failed to join 10.0.0.2: read: connection reset by peer",))
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_a_large_state_arrives_in_segments_and_in_order() -> None:
     cluster = make(40, 1, joined=False)
     for key in cluster.processes:

@@ -7,7 +7,7 @@ from serfd.config.settings import Config
 from serfd.hooks import NodeProblem
 from serfd.testing.virtual_machine import VirtualAgent, VirtualMachine
 
-pytestmark = pytest.mark.series
+pytestmark = pytest.mark.slow
 
 SIZE = 1000
 
