@@ -568,6 +568,27 @@ def test_an_error_of_syncing_the_file_is_counted(
     assert (file.errors, disk.read(), file.problem.current) == (1, "leave\n", None)
 
 
+def test_after_a_failed_sync_the_lines_are_written_to_a_new_file(
+    disk: Disk, calls: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Linux may drop the lines from the disk, and still lets a second fsync succeed."""
+
+    def broken(fd: int) -> None:
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    file = disk.open()
+    file.append(["leave"])
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", broken)
+        file.flush(sync=True)
+    calls.clear()
+    disk.clock.advance(RETRY_AFTER)
+    disk.threads.run()
+    assert [each for each in calls if each != "fsync"] == ["write", "replace"]
+    assert calls.index("write") < calls.index("replace") - 1  # synced in between
+    assert disk.read() == "leave\n"
+
+
 def test_on_a_full_disk_a_compaction_replaces_all_waiting_lines(disk: Disk) -> None:
     file = disk.open()
     file.append(["alive: n1 10.0.0.1:1"])
