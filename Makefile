@@ -6,6 +6,8 @@ PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3; 
 BIN := .venv/bin
 # The latest release.
 RELEASE ?= 5657c834
+# The releases that `make test-deb` upgrades. A plugin may need a directory that 0.4.0 did not create.
+UPGRADED ?= 1c5f72d9 $(RELEASE)
 # The newest Python that serfd supports. If it is empty, the stages that need it are left out.
 NEWEST ?= $(or $(wildcard build/python/bin/python),python3.14)
 # Where the Debian package gets its Python libraries: `own` or `debian`.
@@ -253,7 +255,7 @@ release:  ## build all files of a release in dist: source, wheel, Debian package
 
 test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookworm; needs root
 	lintian --display-info --fail-on error,warning dist/*.deb
-	scripts/test-deb $(or $(SUITE),$(if $(filter debian,$(LIBRARIES)),trixie))
+	scripts/test-deb $(or $(SUITE),$(if $(filter debian,$(LIBRARIES)),trixie,bookworm)) $(UPGRADED)
 
 test-site: deb .venv/dev  ## follow docs/guides/whole-site.md on three booted machines, with the package and Docker; needs root
 	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd/test_whole_site.py
