@@ -45,7 +45,7 @@ class Dispute:
     """The question whether one member answers at one address."""
 
     __slots__ = (
-        "address", "has_answered", "is_over", "is_thorough", "is_witnessed", "key", "over", "peer",
+        "address", "has_answered", "is_confirmed", "is_over", "is_thorough", "key", "over", "peer",
         "rounds", "seq",
     )  # fmt: skip
 
@@ -60,7 +60,7 @@ class Dispute:
         self.rounds = 0
         self.is_over = False
         self.has_answered = False
-        self.is_witnessed = False
+        self.is_confirmed = False
         """Whether another member has reported that it cannot reach this one either."""
 
 
@@ -116,7 +116,7 @@ class Disputes:
     def nacked(self, seq: int) -> None:
         """A member reports that it could not reach the one that it was asked to ping."""
         if seq in self._pings:
-            self._pings[seq].is_witnessed = True
+            self._pings[seq].is_confirmed = True
 
     def _begin_next(self) -> None:
         while self._waiting and len(self._pings) < PINGED_MAX:
@@ -136,7 +136,7 @@ class Disputes:
         peer = dispute.peer
         self._prober.ping(dispute.seq, peer.name, dispute.address)
         if dispute.is_thorough and dispute.rounds >= DIRECT_ROUNDS:
-            if not dispute.is_witnessed:
+            if not dispute.is_confirmed:
                 self._prober.ping_through_others(dispute.seq, peer)
             if dispute.rounds == DIRECT_ROUNDS:
                 self._ping_over_tcp(dispute)

@@ -52,7 +52,7 @@ GIVEN_UP_RATE = 10.0
 """Members a second that give way to new ones when the table is full. Each takes a millisecond."""
 GIVEN_UP_BURST = 100.0
 """Members that may give way to new ones at once."""
-NOT_WITNESSES = 2
+CANNOT_CONFIRM = 2
 """Members that cannot confirm a suspicion: the suspect and its first accuser (spec/gossip 7.2)."""
 
 
@@ -309,8 +309,8 @@ class Rumours:
 
     def _end_disputed(self, notice: Dead, dispute: Dispute, *, is_credible: bool) -> None:
         peer, local = dispute.peer, self._local
-        # Without a witness, this node may be the one that is not heard.
-        if dispute.has_answered or not dispute.is_witnessed:
+        # If no other member has failed to reach the peer, the fault may be this node's own.
+        if dispute.has_answered or not dispute.is_confirmed:
             return
         if self._table.get(peer.name) is not peer or peer.address != dispute.address:
             return  # The name has moved meanwhile.
@@ -435,8 +435,8 @@ class Rumours:
             self._ask_suspect(name, suspicion)
 
     def _start_suspicion(self, peer: Peer, rumour: Suspect) -> None:
-        needed = self._config.suspicion_mult - NOT_WITNESSES
-        if len(self._table) - NOT_WITNESSES < needed:
+        needed = self._config.suspicion_mult - CANNOT_CONFIRM
+        if len(self._table) - CANNOT_CONFIRM < needed:
             needed = 0
         timeout_min = self.suspicion_timeout_min()
         suspicion = Suspicion(

@@ -117,7 +117,10 @@ class Process:
         number: int,
         now: float,
     ) -> None:
-        """`key` names its place in the cluster; only with a twin's it differs from the name."""
+        """`key` identifies the node within the simulated cluster.
+
+        It is the node's name, except for a twin, which has the name of another node.
+        """
         self.key = key
         self.node = node
         self.machine = node.memberlist

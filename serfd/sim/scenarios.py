@@ -161,13 +161,13 @@ def scripted_run(seed: int) -> Figures:
         replay=f"python -m serfd.sim --scenario scripted-run --seed {seed}",
     )
     ScriptedRun(cluster, seed).run()
-    few_witnesses(seed)
+    few_confirmations(seed)
     healed_split(seed)
     restart_without_a_past(seed)
     return Figures(cluster.now, 0, cluster.packets)
 
 
-def few_witnesses(seed: int) -> None:
+def few_confirmations(seed: int) -> None:
     """Of four members two crash. As only one other can confirm, each gets more time to refute.
 
     Raises CheckFailed if it does not.

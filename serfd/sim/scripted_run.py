@@ -202,12 +202,12 @@ class ScriptedRun:
         Another node starts at the address immediately, and answers there. Return who crashed.
         """
         cluster, since = self._cluster, self._cluster.now
-        crashed, witness = self._pick(2)
+        crashed, contact = self._pick(2)
         old = cluster.processes[crashed]
         worst = {process: process.score_max for process in cluster.running}
         cluster.kill(crashed)
         new = cluster.start(f"{crashed}b", address_of=old)
-        cluster.join(new.key, witness)
+        cluster.join(new.key, contact)
         self._detect(crashed)
         self._expect_accusations(since, of=(crashed,))
         for process in cluster.running:
@@ -264,9 +264,9 @@ class ScriptedRun:
     def twins(self) -> None:
         """A node that takes the name of another one stops, and the other one does not."""
         cluster = self._cluster
-        holder, witness = self._pick(2)
+        holder, contact = self._pick(2)
         twin = cluster.start("twin", name=holder)
-        cluster.join(twin.key, witness)
+        cluster.join(twin.key, contact)
         self._soon(30.0, "the twin stops", lambda: twin.end is End.STOPPED)
         self._soon(BACK, f"{holder} keeps its name", self._all_agree)
 

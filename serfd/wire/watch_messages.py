@@ -30,7 +30,7 @@ class Offer(NamedTuple):
     flapping_ms: int
     """If not 0, the receiver fails too often, and the sender refuses it for this long."""
     can_reserve: bool = False
-    """Whether the sender can also be a reserve and a witness."""
+    """Whether the sender can also be a reserve and a deputy."""
     zone: str = ""
 
 
@@ -39,7 +39,7 @@ class Inquiry(NamedTuple):
 
     node: str
     fail_after_ms: int = 0
-    """If not 0, a receiver that does not watch the member shall ping it now, as a witness."""
+    """If not 0, a receiver that does not watch the member shall ping it now, as a deputy."""
 
 
 class Silence(NamedTuple):

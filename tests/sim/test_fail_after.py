@@ -9,7 +9,7 @@ from serfd.config.load import load
 from serfd.errors import ConfigError
 from serfd.events import Status
 from serfd.gossip.heartbeats.losses import FLAP_TIME
-from serfd.gossip.heartbeats.watcher import RESERVED_MAX, WATCHED_MAX, WITNESSED_MAX
+from serfd.gossip.heartbeats.watcher import DEPUTIZED_MAX, RESERVED_MAX, WATCHED_MAX
 from serfd.wire.swim_messages import Dead, Ping
 from serfd.wire.watch_messages import Heartbeat, Inquiry, encode
 from tests.one_node import OneNode
@@ -201,7 +201,7 @@ def test_the_work_of_a_watcher_is_limited(ms, watches):
     assert one.node.sizes()["watched members"][0] == 0
 
 
-def test_the_work_of_a_reserve_and_of_a_witness_is_limited():
+def test_the_work_of_a_reserve_and_of_a_deputy_is_limited():
     names = [f"n{number}" for number in range(2, 120)]
     one = OneNode(*names)
     for name in names:
@@ -210,7 +210,7 @@ def test_the_work_of_a_reserve_and_of_a_witness_is_limited():
     assert one.node.sizes()["watched members"][0] == RESERVED_MAX
     for name in names:
         one.hear(Ping(0, "n1", source_node="n2", watch=encode(Inquiry(name, 500))))
-    assert one.node.sizes()["watched members"][0] == RESERVED_MAX + WITNESSED_MAX
+    assert one.node.sizes()["watched members"][0] == RESERVED_MAX + DEPUTIZED_MAX
     one.run_until(2)
     assert one.node.sizes()["watched members"][0] == RESERVED_MAX
     one.run_until(76)

@@ -4,7 +4,7 @@ import pytest
 
 from serfd.sim.cluster import Cluster
 from serfd.sim.record import CheckFailed
-from serfd.sim.scenarios import few_witnesses, scripted_run
+from serfd.sim.scenarios import few_confirmations, scripted_run
 from serfd.sim.scripted_run import SCRIPT_CONFIG, SCRIPT_NODES, ScriptedRun
 
 
@@ -15,7 +15,7 @@ def test_a_healthy_cluster_passes_the_scripted_run(seed: int) -> None:
 
 
 def test_two_of_four_members_get_more_time_to_refute() -> None:
-    few_witnesses(1)
+    few_confirmations(1)
 
 
 def test_a_scripted_run_notices_a_node_that_hears_nothing() -> None:

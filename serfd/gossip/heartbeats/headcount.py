@@ -1,6 +1,6 @@
 """A headcount: whether others have died, or this node is cut off together with a few neighbours.
 
-Without it, two nodes behind a flapping uplink would be each other's witness against the whole
+Without it, two nodes behind a flapping uplink would confirm each other's accusations of the whole
 cluster, and their verdicts would fail healthy members when the link is back.
 """
 

@@ -26,26 +26,27 @@ PING_INTERVAL = 0.04
 INQUIRY_AFTER = 0.27
 HEADCOUNT_AFTER = 0.35
 VERDICT_AFTER = 0.55
-"""These three count from the first ping."""
+"""`INQUIRY_AFTER`, `HEADCOUNT_AFTER` and `VERDICT_AFTER` count from the first unanswered ping."""
 STALL = 0.2
-"""A node whose timer is this late starts again."""
+"""A node whose timer is late by this share of `fail_after` has stalled, and drops its evidence."""
 GIVE_UP = 3.0
-"""Pings end after this long; the member is then left to ordinary detection."""
+"""After this multiple of `fail_after` the pings end, and the member is left to ordinary probes."""
 INQUIRIES_OPEN = 4
-"""Answers count only for this many of the latest inquiries."""
+"""An answer counts only if it belongs to one of this many latest inquiries, and so is prompt."""
 ANSWERS_MIN = 3
-"""Inquiries that must be answered. After only one, the network may have come back this moment."""
+"""How many inquiries must be answered before a verdict. A single answer could mean that this node's
+own network has come back only this moment."""
 
 
 class Role(Enum):
     """Why a node monitors a member."""
 
     WATCHER = auto()
-    """It gets the member's heartbeats, and pings when they stop."""
+    """The node gets the member's heartbeats, and pings the member when they stop."""
     RESERVE = auto()
-    """It knows the member's `fail_after`, and pings when many members die or it is asked to."""
-    WITNESS = auto()
-    """It pings because another node has asked. It never accuses."""
+    """The node pings the member when many members die at once, or when another node inquires."""
+    DEPUTY = auto()
+    """The node pings the member only because another node has inquired, and gives no verdict."""
 
 
 class Evidence:
@@ -55,15 +56,18 @@ class Evidence:
         self.since = now
         self.pings = 0
         self.inquiries: deque[int] = deque(maxlen=INQUIRIES_OPEN)
-        self.witnesses: dict[Peer, None] = {}
-        """Those who have answered an inquiry, watchers included."""
+        self.respondents: dict[Peer, None] = {}
+        """The nodes that have answered an inquiry, including the other watchers."""
         self._answered: set[int] = set()
         self._others_since = now
-        """Since when all that answer, and do not abstain, have been pinging in vain."""
+        """The time since which every respondent that does not abstain has pinged in vain."""
 
-    def add(self, witness: Peer, seq: int, silence: Silence, now: float) -> float:
-        """Take an answer. Return the seconds of silence on which both nodes provably agree."""
-        self.witnesses[witness] = None
+    def add(self, respondent: Peer, seq: int, silence: Silence, now: float) -> float:
+        """Record an answer, and return for how many seconds both nodes have pinged in vain.
+
+        The result is 0 until `ANSWERS_MIN` inquiries have been answered.
+        """
+        self.respondents[respondent] = None
         self._answered.add(seq)
         since = now - silence.silent_ms / 1000
         if not silence.abstains:
@@ -72,7 +76,7 @@ class Evidence:
 
 
 class Monitor:
-    """One member, as one of its watchers, reserves or witnesses sees it."""
+    """One member, as one of its watchers, reserves or deputies sees it."""
 
     def __init__(self, peer: Peer, role: Role, fail_after: float) -> None:
         self.peer = peer
@@ -91,7 +95,7 @@ class Monitor:
         """Until when a reserve remembers the member."""
         self.may_accuse = role is Role.WATCHER
         self.seq: int | None = None
-        """The number of all pings since the last heartbeat."""
+        """The sequence number of all pings since the last heartbeat; None before the first."""
         self.evidence: Evidence | None = None
 
     def is_repeated(self, peer: Peer, beat: Heartbeat) -> bool:
@@ -100,7 +104,10 @@ class Monitor:
         return is_same and self.seq is None and peer.state is State.ALIVE
 
     def current_evidence(self, now: float) -> Evidence | None:
-        """Return the evidence. A stall of this node voids it, since an ack may wait unread."""
+        """Return the evidence of the member's silence, or None if there is none.
+
+        The evidence is dropped if this node has stalled, because an ack may be waiting unread.
+        """
         if now > self.due + STALL * self.fail_after:
             self.evidence = None
         return self.evidence
@@ -114,4 +121,6 @@ class Monitor:
 
     def has_all_colleagues(self, evidence: Evidence) -> bool:
         """Whether this node is a watcher, and all others that the member has named answer it."""
-        return bool(self.colleagues) and all(each in evidence.witnesses for each in self.colleagues)
+        return bool(self.colleagues) and all(
+            each in evidence.respondents for each in self.colleagues
+        )

@@ -1,6 +1,8 @@
-"""`fail_after` on other nodes: when a member is silent, they ping it, ask each other, and decide.
+"""`Watcher`: how this node monitors other members that have set `fail_after`.
 
-`monitor` has the timetable and weighs the evidence; spec/heartbeats has the whole protocol.
+When such a member falls silent, this node pings it, asks other nodes whether they hear it, and
+declares it failed if they do not. The module `monitor` has the timetable and weighs the evidence;
+spec/heartbeats has the whole protocol.
 """
 
 import math
@@ -32,23 +34,27 @@ from serfd.wire.swim_messages import Ack, Dead
 from serfd.wire.watch_messages import Heartbeat, Inquiry, Offer, Silence
 
 WATCHED_MAX = 16
-"""Members whose heartbeats one node takes."""
+"""The most members whose watcher this node can be at a time."""
 RESERVED_MAX = 64
-"""Members for which one node is a reserve."""
-WITNESSED_MAX = 32
-"""Other members that one node pings at a time because it was asked to."""
+"""The most members whose reserve this node can be at a time."""
+DEPUTIZED_MAX = 32
+"""The most members that this node pings at a time only because another node has asked it to."""
 RESERVE_TIME = 150
-"""Multiples of `fail_after` for which a reserve remembers a member: over three of its reminders."""
-LAGGING_REST = 3
-"""Multiples of `fail_after` between two checks of a live member by a reserve that lags."""
-WITNESSES = 2
-"""Nodes whose answers are sought if the other watchers do not answer."""
+"""How long a reserve remembers a member after a reminder, in multiples of its `fail_after`.
 
-_LIMITS = {Role.WATCHER: WATCHED_MAX, Role.RESERVE: RESERVED_MAX, Role.WITNESS: WITNESSED_MAX}
+The member sends three further reminders in that time, so two of them may be lost.
+"""
+LAGGING_REST = 3
+"""How long a lagging reserve waits after a member's ack before it pings that member again, in
+multiples of the member's `fail_after`."""
+RESPONDENTS = 2
+"""How many nodes should answer this node's inquiries. Deputies replace watchers that do not."""
+
+_LIMITS = {Role.WATCHER: WATCHED_MAX, Role.RESERVE: RESERVED_MAX, Role.DEPUTY: DEPUTIZED_MAX}
 
 
 class Watcher:
-    """Monitors members as their watcher, reserve or witness."""
+    """Monitors members as their watcher, reserve or deputy."""
 
     def __init__(
         self,
@@ -80,19 +86,19 @@ class Watcher:
     # What this node learns of members.
 
     def member_failed(self, name: str) -> None:
-        """A member has failed, by any node's verdict."""
+        """Note that a member has been declared failed, whether by this node or by another."""
         self._losses.failed(name)
         if (peer := self._table.get(name)) is not None and self._monitors:
             self._recap.add(peer, is_wave=self._notice_wave(peer))
 
     def member_suspected(self, name: str) -> None:
-        """A member is said to be silent."""
+        """Note that a member is suspected, which may be the beginning of a wave of failures."""
         peer = self._table.get(name)
         if peer is not None and peer.state is State.SUSPECT and self._monitors:
             self._notice_wave(peer)
 
     def heartbeat(self, peer: Peer, beat: Heartbeat) -> None:
-        """A member is alive, and says whether and how it wants to be monitored."""
+        """Begin, renew or end the monitoring of a member, as its heartbeat asks."""
         monitor = self._monitors.get(peer.name)
         if monitor is not None and monitor.is_repeated(peer, beat):
             self._await_heartbeat(monitor)
@@ -112,7 +118,7 @@ class Watcher:
             self._begin(Monitor(peer, role, fail_after), beat)
 
     def due(self, name: str) -> None:
-        """It is time to ping a member, or to forget it."""
+        """Ping the member whose timer is due, unless it is gone or was pinged for too long."""
         monitor, now = self._monitors[name], self._context.time.now
         if not monitor.peer.is_present or now > monitor.pings_until:
             self._rest(monitor)
@@ -129,23 +135,27 @@ class Watcher:
     # What nodes ask each other.
 
     def inquired(self, other: Peer, seq: int, inquiry: Inquiry) -> None:
-        """Another node asks for how long a member has been silent here."""
+        """Tell another node for how long a member has not answered this node's pings.
+
+        If this node does not monitor that member yet, it becomes a deputy and begins to ping it.
+        """
         now, fail_after = self._context.time.now, inquiry.fail_after_ms / 1000
         monitor, peer = self._monitors.get(inquiry.node), self._table.get(inquiry.node)
         if peer is None or peer is self._table.local or not peer.is_present:
             return
         if monitor is None:
-            if not (
-                FAIL_AFTER_MIN <= fail_after <= FAIL_AFTER_MAX and self._has_room(Role.WITNESS)
-            ):
+            if not (FAIL_AFTER_MIN <= fail_after <= FAIL_AFTER_MAX and self._has_room(Role.DEPUTY)):
                 return
-            self._monitors[peer.name] = monitor = Monitor(peer, Role.WITNESS, fail_after)
+            self._monitors[peer.name] = monitor = Monitor(peer, Role.DEPUTY, fail_after)
         if monitor.role is not Role.WATCHER:
             self._check(monitor, max(now, monitor.heard_at + OVERDUE * monitor.fail_after))
         self._prober.send_watch(monitor.silence(now), other, seq)
 
     def answered(self, other: Peer, seq: int, silence: Silence) -> None:
-        """Another node has answered: declare the member failed if both have waited enough."""
+        """Take another node's answer to an inquiry about a silent member.
+
+        The member is declared failed once both nodes have pinged it in vain for long enough.
+        """
         monitor, now = self._monitors.get(silence.node), self._context.time.now
         if monitor is None or not monitor.peer.is_present:
             return
@@ -170,10 +180,11 @@ class Watcher:
     # Steps.
 
     def _notice_wave(self, lost: Peer) -> bool:
-        """Return whether a loss is part of a wave, in which others may die with their watchers.
+        """Return whether the loss of this member is part of a wave of failures.
 
-        Then this node checks the members whose reserve it is, each at most once in `fail_after`,
-        and less often while it lags.
+        In a wave, a member may die together with all its watchers. So this node then pings the
+        members whose reserve it is: each at most once in its `fail_after`, and less often while
+        this node lags.
         """
         if not self._losses.lost(lost):
             return False
@@ -211,7 +222,7 @@ class Watcher:
         self._wait(monitor, now + OVERDUE * monitor.fail_after)
 
     def _check(self, monitor: Monitor, at: float) -> None:
-        """Let a reserve or a witness ping from then on, until the member answers."""
+        """As a reserve or deputy, ping the member from the time `at` on, until it answers."""
         monitor.pings_until = at + GIVE_UP * monitor.fail_after
         if monitor.evidence is None and at < monitor.due:
             self._wait(monitor, at)
@@ -222,26 +233,31 @@ class Watcher:
         seq = self._acks.new_seq()
         if silent >= INQUIRY_AFTER:
             evidence.inquiries.append(seq)
-        elif evidence.pings != 2:  # The second ping comes with one that only sets the third going.
+        # One early inquiry goes out with the second ping. Its answers do not count: it only makes
+        # the third watcher, which gets no heartbeats, begin to ping.
+        elif evidence.pings != 2:
             return
         if silent >= HEADCOUNT_AFTER and not monitor.has_all_colleagues(evidence):
             self._headcount.take(since=evidence.since, again_after=monitor.fail_after)
-            asked |= evidence.witnesses
-            asked |= dict.fromkeys(self._further_witnesses(monitor, evidence))
+            asked |= evidence.respondents
+            asked |= dict.fromkeys(self._further_deputies(monitor, evidence))
         inquiry = Inquiry(monitor.peer.name, round(1000 * monitor.fail_after))
         for other in asked:
             self._prober.send_watch(inquiry, other, seq)
 
-    def _further_witnesses(self, monitor: Monitor, evidence: Evidence) -> list[Peer]:
-        """Draw new ones each time, because Serf and older releases do not answer."""
+    def _further_deputies(self, monitor: Monitor, evidence: Evidence) -> list[Peer]:
+        """Return further nodes to send an inquiry to, from those that have answered the headcount.
+
+        They are drawn anew each time, because Serf and older releases never answer an inquiry.
+        """
         if not self._headcount.is_enough(since=evidence.since):
             return []
         others = [
             peer
             for peer in self._headcount.answered
-            if peer is not monitor.peer and peer not in evidence.witnesses
+            if peer is not monitor.peer and peer not in evidence.respondents
         ]
-        missing = max(0, WITNESSES - len(evidence.witnesses))
+        missing = max(0, RESPONDENTS - len(evidence.respondents))
         return self._context.rng.sample(others, min(missing, len(others)))
 
     def _acked(self, monitor: Monitor, _: Ack) -> None:
@@ -250,11 +266,12 @@ class Watcher:
             monitor.evidence = None
             self._wait(monitor, now + OVERDUE * monitor.fail_after)
         else:
-            monitor.kept_until = max(monitor.kept_until, now + monitor.fail_after)  # to object
+            # Remember the ack for a while, to object if another node calls the member silent.
+            monitor.kept_until = max(monitor.kept_until, now + monitor.fail_after)
             self._rest(monitor)
 
     def _rest(self, monitor: Monitor) -> None:
-        """Stop pinging, and forget the member unless it must be kept."""
+        """Stop pinging the member, and forget it as soon as `monitor.kept_until` has passed."""
         if self._context.time.now >= monitor.kept_until:
             self._end(monitor.peer.name)
             return
