@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from serfd.address import unmap_ipv4
+from serfd.config.instance_fields import InstanceFields
 
 
 class Status(IntEnum):
@@ -65,21 +66,14 @@ SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
 
 
-class Service(Struct, frozen=True, kw_only=True, gc=False):
+class Service(InstanceFields, frozen=True, kw_only=True, gc=False):
     """One instance of a service, as its member describes it."""
 
     id: str
     """Unique on its member."""
     name: str
-    port: int = 0
-    address: str = ""
-    """An IP address or host name; empty: the member's."""
-    tags: tuple[str, ...] = ()
-    meta: Mapping[str, str] = {}
     weight: int = 1
     """Its share of the traffic while it passes; `Instance.weight` is the one that counts now."""
-    warning_weight: int | None = None
-    """Its share while it has a warning; None: `weight`."""
     checks: tuple[str, ...] = ()
     """The ids of its checks."""
     health: Health = "passing"

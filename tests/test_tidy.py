@@ -14,8 +14,8 @@ import msgspec
 import pytest
 
 import serfd
-from serfd.config import load as config_load
 from serfd.config import settings as config_settings
+from serfd.config.durations import decode_duration
 from serfd.config.load import load
 from serfd.config.settings import Config, GossipConfig, MdnsConfig, TlsFiles
 from serfd.host import loader
@@ -142,7 +142,7 @@ def test_the_example_shows_the_script_plugin_with_all_its_settings() -> None:
     made = loader.load(Config(plugins={"script": table}), agent=node)
     settings = type(made[0].plugin).Settings  # type: ignore[attr-defined]
     assert table.keys() == set(settings.__struct_fields__)
-    read = msgspec.convert(table, settings, dec_hook=config_load._duration)
+    read = msgspec.convert(table, settings, dec_hook=decode_duration)
     default = settings()
     assert msgspec.structs.replace(read, handlers=default.handlers) == default
 

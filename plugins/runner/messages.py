@@ -105,11 +105,10 @@ class Gate:
         self.file = StateFile(
             file, lambda: self._ids, in_thread, self._clock, encode=msgspec.json.encode
         )
-        if file.exists():
-            try:
-                self._ids = msgspec.json.decode(file.read_bytes(), type=dict[str, int])
-            except msgspec.MsgspecError as error:
-                raise OSError(f"{file} is damaged, delete it: {error}") from None
+        try:
+            self._ids = self.file.read(dict[str, int], sets_aside=False) or {}
+        except ValueError as error:
+            raise OSError(f"{file} is damaged, delete it: {error}") from None
         self._arrivals = dict.fromkeys(self._ids, self._clock.seconds())
         """When each of them arrived or was read, on the reactor's clock."""
 

@@ -63,7 +63,7 @@ class OnceJob:
         pid_file: str = "",
     ) -> None:
         """`begin(time)` runs an occurrence; `missed(times, why)` reports those that do not run."""
-        self._agent, self._name, self._job, self._path = agent, name, job, file
+        self._agent, self._name, self._job = agent, name, job
         self._now, self._begin, self._missed = now, begin, missed
         self._pid_file = pid_file
         self._schedule = f"{job.every:.0f} {job.cron} {job.timezone}"
@@ -311,14 +311,8 @@ class OnceJob:
         return _Saved(1, self._schedule, lease.mark, witnesses, lease.mark_since)
 
     def _read(self) -> tuple[int, int]:
-        try:
-            saved = msgspec.json.decode(self._path.read_bytes(), type=_Saved)
-        except FileNotFoundError:
-            return 0, 0
-        except (OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
-            self._agent.logger.warning("Ignoring %s: %s", self._path, error)
-            return 0, 0
-        if saved.schedule != self._schedule:
+        saved = self.file.read(_Saved)
+        if saved is None or saved.schedule != self._schedule:
             return 0, 0
         self._unseen = set(saved.witnesses)
         self._old_witnesses = set(saved.witnesses) or None

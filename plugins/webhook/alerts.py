@@ -14,7 +14,7 @@ import re
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 from msgspec import convert, to_builtins
 
@@ -23,6 +23,7 @@ from serfd.hooks import (
     ConfigError,
     Member,
     MemberEvent,
+    Meta,
     StateFile,
     Status,
     Struct,
@@ -52,6 +53,7 @@ TIMEOUT_MIN = 300.0
 TIMEOUT_MAX = 365 * 86_400.0
 """Seconds that `alert_timeout` may be."""
 
+_HexName = Annotated[str, Meta(pattern=r"\A([0-9a-f]{2})*\Z")]
 _LABEL_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OWN_LABELS = ("alertname", "member", "event", "ltime")
 _SERVICE_LABELS = ("service", "instance", "plugin", "resource")
@@ -108,7 +110,7 @@ class Alerts(Format):
         if kept is not None:
             self._raised = _parse(kept)
         else:
-            self._raised = self._file.load(_parse) or {}
+            self._raised = _parse(self._file.read(dict[_HexName, Raised]) or {})
             for alert in self._raised.values():
                 alert.is_listed = False
         failed = agent.members(status=Status.FAILED)

@@ -104,6 +104,7 @@ class LocalNode:
         )
         self._address_problem = ProblemSlot(self.agent.report_problem)
         self._key_file.problem.connect(self.agent.report_problem)
+        self._key_file.unknown.connect(self.agent.report_problem)
         if snapshot is not None:
             snapshot.problem.connect(self.agent.report_problem)
         self._ports: list[Any] = []

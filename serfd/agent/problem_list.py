@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from serfd.effects import Address
 from serfd.events import Status, Trust
+from serfd.formats import unknown_in_file
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.problems import NodeProblem, urgency, with_printable_text
 from serfd.text import cut, escape_line
@@ -83,7 +84,7 @@ class ProblemList:
 
     def current(self, of_plugins: Iterable[NodeProblem]) -> list[NodeProblem]:
         """Return all problems, errors first."""
-        of_node = (*self._of_network(), *self._of_view(), *self._of_process())
+        of_node = (*self._of_network(), *self._of_view(), *self._of_formats(), *self._of_process())
         found = map(self._printable, (*of_node, *of_plugins))
         return sorted((*found, *self._reported.values()), key=urgency)
 
@@ -161,6 +162,12 @@ class ProblemList:
             if memberlist.heartbeats.is_flapping:
                 remedy = "find the reason in serfctl history, or raise fail_after"
             yield NodeProblem("fail_after", f"fail_after is not in effect: {why}", remedy)
+
+    def _of_formats(self) -> Iterator[NodeProblem]:
+        layer = self._node.layer
+        lines = layer.snapshot.past.unknown if layer.snapshot else ()
+        words = dict.fromkeys(f"{cut(line.partition(':')[0], 40)} is ignored" for line in lines)
+        yield from filter(None, [unknown_in_file("the snapshot", list(words))])
 
     def _of_process(self) -> Iterator[NodeProblem]:
         if (score := self._node.memberlist.health_score) > HEALTH_SCORE_FINE:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from msgspec import Struct, convert
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.checks.check import CheckOwner
@@ -50,7 +50,7 @@ class Reports:
         self._file = StateFile(file, self._as_stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
         self._cancel_save: Callable[[], None] | None = None
-        stored = self._file.load(lambda value: convert(value, dict[str, _StoredReport])) or {}
+        stored = self._file.read(dict[str, _StoredReport]) or {}
         self._latest = {
             name: Report(Finding(each.health, each.note), self._received_at(each))
             for name, each in stored.items()

@@ -20,6 +20,18 @@ class SignedSeconds(Seconds):
     __slots__ = ()
 
 
+def decode_duration(kind: type, value: object) -> Seconds:
+    """Return a duration of a table as `kind`; this is msgspec's `dec_hook`. Raises ValueError."""
+    assert issubclass(kind, Seconds), kind
+    if isinstance(value, Seconds):
+        return kind(value)
+    if not isinstance(value, str):
+        raise ValueError(
+            f"found {value!r}, expected a duration in quotes like '500ms', '10s', '5m' or '24h'"
+        )
+    return kind(parse_duration(value, signed=kind is SignedSeconds))
+
+
 def parse_duration(text: str, *, signed: bool = False) -> Seconds:
     """Parse a duration in Go's syntax: `"1h30m"` is 5400.0. Only a `signed` one may have a sign.
 

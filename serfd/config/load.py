@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from serfd.config import files, msgspec_errors
-from serfd.config.durations import Seconds, SignedSeconds, parse_duration
+from serfd.config.durations import decode_duration
 from serfd.config.files import Tables
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.config.settings import (
@@ -64,7 +64,7 @@ def check(tables: Tables) -> Config:
 def convert(table: Mapping[str, Any], kind: type[T]) -> T:
     """Convert a table that does not come from a file. Raises ValueError."""
     try:
-        return msgspec.convert(table, kind, dec_hook=_duration)
+        return msgspec.convert(table, kind, dec_hook=decode_duration)
     except msgspec.ValidationError as error:
         raise ValueError(_explain(error, table, kind)) from None
 
@@ -81,20 +81,9 @@ def _convert(table: dict[str, Any], source: str) -> Config:
         raise ConfigError(f"{source}: {error}") from None
 
 
-def _duration(kind: type, value: Any) -> Any:
-    assert issubclass(kind, Seconds), kind
-    if isinstance(value, Seconds):
-        return kind(value)
-    if not isinstance(value, str):
-        raise ValueError(
-            f"found {value!r}, expected a duration in quotes like '500ms', '10s', '5m' or '24h'"
-        )
-    return kind(parse_duration(value, signed=kind is SignedSeconds))
-
-
 def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: type) -> str:
     """Return the error with the value that was found, or the key nearest to an unknown one."""
-    invalid = msgspec_errors.parse(error, table, kind, _duration)
+    invalid = msgspec_errors.parse(error, table, kind, decode_duration)
     place = invalid.place
     if unknown := invalid.unknown_key:
         near = nearest(unknown, _keys_at(place, kind))

@@ -3,12 +3,11 @@
 import re
 from collections.abc import Mapping
 from ipaddress import ip_address
-from typing import Annotated, Any, Literal
-
-from msgspec import Meta, Struct
+from typing import Any, Literal
 
 from serfd.config.checks import CheckSettings
 from serfd.config.durations import Seconds
+from serfd.config.instance_fields import InstanceFields, later_values, texts_in
 from serfd.text import is_printable
 
 _NO_STATUS: Any = "".join(("crit", "ical"))
@@ -41,27 +40,12 @@ class ServiceCheck(CheckSettings, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class ServiceSettings(
-    Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
+    InstanceFields, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
 ):
     """An instance of a service."""
 
     name: str = ""
     """The service; empty: the instance's id."""
-
-    port: Annotated[int, Meta(ge=0, le=65_535)] = 0
-    """0: none."""
-
-    address: str = ""
-    """An IP address or a host name; empty: the node's address."""
-
-    tags: tuple[str, ...] = ()
-    meta: Mapping[str, str] = {}
-
-    weight: Annotated[int, Meta(ge=1, le=65_535)] = 1
-    """Its share of the traffic."""
-
-    warning_weight: Annotated[int, Meta(ge=0, le=65_535)] | None = None
-    """Its share while it or its node has a warning; by default `weight`."""
 
     check: ServiceCheck | None = None
 
@@ -70,8 +54,8 @@ class ServiceSettings(
 
     def __post_init__(self) -> None:
         """Check the strings, which other members write into files and DNS answers."""
-        for key, texts in (("tags", self.tags), ("meta", (*self.meta, *self.meta.values()))):
-            for text in texts:
+        for key, value in {"tags": self.tags, "meta": self.meta, **later_values(self)}.items():
+            for text in texts_in(value):
                 if not is_printable(text):
                     raise ValueError(f"{key} contains {text[:40]!r}, expected printable text")
         if self.address and not is_service_address(self.address):

@@ -178,4 +178,5 @@ class Daemon:
 
         journal = SqliteJournal(plugin.agent.state_dir / FILE, self.agent.reactor, self._in_thread)
         journal.problem.connect(self.agent.report_problem)
+        journal.unknown.connect(self.agent.report_problem)
         return journal

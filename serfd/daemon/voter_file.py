@@ -7,7 +7,6 @@ none behind that lacks the latest votes.
 
 import logging
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +15,10 @@ from twisted.internet.task import deferLater
 
 from serfd.agent import history
 from serfd.agent.agent import Agent
-from serfd.gossip.leases.voter import Memory
+from serfd.formats import Unknowns
+from serfd.gossip.leases.voter import DURATION_MAX, Memory
 from serfd.storage.atomic_file import sync_directory
-from serfd.storage.state_file import StateFile
+from serfd.storage.state_file import StateFile, load_with_unknowns
 
 FILE = "votes.json"
 HANDOVER_MAX = 0.5
@@ -49,21 +49,26 @@ class VoterFile:
         self._votes = agent.votes
         self._path = Path(state_dir) / FILE if state_dir else None
         self._name = agent.name.encode("utf-8", "surrogateescape")
+        self._stored: _Stored | None = None
+        self._file = StateFile(self._path, lambda: self._stored, agent.in_thread, agent.reactor)
 
     def resume(self) -> None:
         """Read the file and delete it. Call it before the node and its history start."""
         agent, path = self._agent, self._path
-        file = StateFile(path, dict, agent.in_thread, agent.reactor)
-        stored = file.load(partial(msgspec.convert, type=_Stored))
-        if stored is None or path is None:
+        self._file.problem.connect(agent.report_problem)
+        found = load_with_unknowns(self._file, _parse)
+        self._file.expire_unknown(DURATION_MAX)  # by then, every stored request has ended
+        if found is None or path is None:
             return
+        stored, is_whole = found
         try:
             path.unlink()
             sync_directory(str(path))  # or a power cut could bring it back
         except OSError as error:
             _log.warning("Ignoring %s, which cannot be deleted: %s", path, error.strerror)
             return
-        if stored.node == self._name and stored.history == _history_files(path.parent):
+        # A voter that lacks one request could grant a lease twice, so it uses all or none.
+        if is_whole and stored.node == self._name and stored.history == _history_files(path.parent):
             now = agent.reactor.seconds()
             # It may be too short, but not too long. After a reboot, it is at least the uptime.
             downtime = now - stored.uptime if now >= stored.uptime else now
@@ -82,13 +87,17 @@ class VoterFile:
         """Vote no more, and write the file. Call it after the history has stopped."""
         agent, now = self._agent, self._agent.reactor.seconds()
         memory = self._votes.stop(now)
+        await self._file.stop()  # so that a failure is not retried
         if self._path is None or not len(self._votes.voter):
             return
         files = _history_files(self._path.parent)
-        stored = _Stored(self._name, now, agent.wall_clock(), files, memory)
-        file = StateFile(self._path, lambda: stored, agent.in_thread, agent.reactor)
-        await file.stop()  # so that a failure is not retried
-        await file.save()
+        self._stored = _Stored(self._name, now, agent.wall_clock(), files, memory)
+        await self._file.save()
+
+
+def _parse(value: object, unknown: Unknowns) -> tuple[_Stored, bool]:
+    """Return the content of the file, and whether all its entries could be read."""
+    return unknown.read(value, _Stored), not unknown.lacks_entries
 
 
 def _history_files(folder: Path) -> list[tuple[int, int]]:

@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from serfd.agent.mailbox import Changes, Journal, Pending
+from serfd.formats import unknown_in_file
 from serfd.host.journal_file import JournalFile
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.open_files import LOOK_INTERVAL
@@ -53,6 +54,8 @@ class SqliteJournal(Journal):
         self._next_look: IDelayedCall | None = None
         self._is_closed = False
         self.problem = ProblemSlot()
+        self.unknown = ProblemSlot()
+        """That the file has events which this release cannot read."""
         if fault := self._file.open():
             self._writer.note(fault)
 
@@ -63,6 +66,7 @@ class SqliteJournal(Journal):
         except sqlite3.Error as error:
             self._writer.note(str(error))
             return {}
+        self.unknown.set(unknown_in_file(self._path, self._file.unknown))
         self._rows = set(pending)
         self._look_later()
         return pending
@@ -83,6 +87,7 @@ class SqliteJournal(Journal):
         if self._is_closed:
             return succeed(None)
         self._is_closed = True
+        self.unknown.set(None)
         self._writer.stop()
         if self._next_look is not None and self._next_look.active():
             self._next_look.cancel()

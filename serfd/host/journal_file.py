@@ -68,6 +68,8 @@ class JournalFile:
         self._last_row = 0
         """The highest key in the file when it was opened."""
         self._files: DatabaseFiles
+        self.unknown: list[str] = []
+        """A phrase for each row that `read` has left out, in whole or in part."""
         self._rescued: sqlite3.Connection | None = None
         """The content of a file that was deleted, in memory, until it is written again."""
 
@@ -102,11 +104,13 @@ class JournalFile:
                 pending[key] = decode(body)
             except _UNREADABLE as error:
                 log.error("%s: row %d cannot be read, and is kept: %r", self._path, key, error)
+                self.unknown.append(f"the event in row {key} is left out")
         for key in services.keys() & pending.keys():
             try:
                 pending[key] = _with_services(pending[key], services[key])
             except _UNREADABLE as error:
                 log.error("%s: the services of row %d cannot be read: %r", self._path, key, error)
+                self.unknown.append(f"the services in row {key} are left out")
         self._last_loaded = max(pending, default=0)
         self._offset = self._last_row - self._last_loaded
         return pending

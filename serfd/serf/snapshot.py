@@ -6,6 +6,7 @@ they skip.
 
 import re
 from base64 import b64decode, b64encode
+from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -24,6 +25,8 @@ WARNINGS_MAX = 10
 """Invalid lines that are logged one by one; the others are only counted."""
 LOST_MAX = 1024
 """Members that failed and are still looked for; of more, those that failed first are given up."""
+UNKNOWN_MAX = 1024
+"""Lines of a later release that are kept through a compaction; of more, the latest ones."""
 
 _LINE_SHOWN_MAX = 200
 _INCARNATION = "#incarnation"
@@ -33,6 +36,8 @@ _CLOCKS = {
     "event-clock": "event clock time",
     "query-clock": "query clock time",
 }
+_OWN_LINE = re.compile("#[a-z][a-z0-9-]*: ")
+"""How the lines begin that serfd adds to Serf's; other comments are for people."""
 _NUMBER = re.compile("[0-9]{1,20}")
 _CONTROL = re.compile("[\x00-\x1f\x7f]")
 
@@ -60,6 +65,8 @@ class Remembered(NamedTuple):
     """Log lines about invalid lines."""
     handled: Mapping[str, Sequence[bytes]] = {}
     """Encoded digests, by `event-clock` and `query-clock`; none if the clock ran on without any."""
+    unknown: Sequence[str] = ()
+    """The lines that a later release of serfd has written, and this one does not know."""
 
 
 def replay(
@@ -78,6 +85,7 @@ def replay(
     leave_ignored = False
     size = 0
     warnings = _Warnings()
+    unknown: deque[str] = deque(maxlen=UNKNOWN_MAX)
     for line in lines:
         size += _size(line)
         word, colon, rest = line.partition(": ")
@@ -124,6 +132,8 @@ def replay(
             case "coordinate" if colon:
                 # Very old agents wrote these.
                 continue
+            case _ if _OWN_LINE.match(line):
+                unknown.append(line)
             case _ if line.startswith("#"):
                 continue
             case _:
@@ -139,6 +149,7 @@ def replay(
         size,
         warnings.lines(),
         digests.covering(clocks),
+        tuple(unknown),
     )
 
 
@@ -159,6 +170,7 @@ class Snapshot:
         "_members_max",
         "_nodes",
         "_size",
+        "_unknown",
     )  # fmt: skip
 
     def __init__(
@@ -185,6 +197,7 @@ class Snapshot:
         self._keeps_nodes = rejoin_after_leave
         self._has_left = False
         self._size = remembered.size
+        self._unknown = remembered.unknown
         self._compacted_size = 0
 
     def member_joined(self, name: str, address: str) -> list[str]:
@@ -273,7 +286,8 @@ class Snapshot:
 
     def compacted(self) -> list[str]:
         """Return lines that mean the same as all lines so far, and will replace them."""
-        lines = [f"alive: {name} {address}" for name, address in self._nodes.items()]
+        lines = [*self._unknown]
+        lines += [f"alive: {name} {address}" for name, address in self._nodes.items()]
         lines += [f"{_LOST}: {name} {address}" for name, address in self._lost.items()]
         lines += [f"{word}: {time}" for word, time in self._clocks.items()]
         lines.append(f"{_INCARNATION}: {self._incarnation}")

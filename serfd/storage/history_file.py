@@ -44,7 +44,9 @@ class HistoryFile:
         """Add all entries or none, and delete the oldest past the limit. Raises OSError."""
         with self._opened() as database, database:
             rows = map(astuple, entries)
-            database.executemany("INSERT INTO history VALUES (NULL, ?, ?, ?, ?)", rows)
+            database.executemany(  # It names the columns, since a later release may add some.
+                "INSERT INTO history (time, kind, member, text) VALUES (?, ?, ?, ?)", rows
+            )
             database.execute(
                 "DELETE FROM history WHERE id <= (SELECT max(id) FROM history) - ?", (ROWS_MAX,)
             )

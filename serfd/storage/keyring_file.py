@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.config.value_checks import decode_key
 from serfd.errors import ConfigError
+from serfd.formats import Unknowns, unknown_in_file
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import write_atomically
 from serfd.storage.writer import InThread, Writer
@@ -69,6 +70,8 @@ class KeyringFile:
         self._latest: tuple[bytes, ...] = ()
         self._writer = Writer(self._write_latest, self._report, clock, retry=RETRY_AFTER)
         self.problem = ProblemSlot()
+        self.unknown = ProblemSlot()
+        """That the file has parts which a later release has written."""
 
     def save(self, keys: tuple[bytes, ...]) -> Deferred[str | None]:
         """Replace the file, which only its owner may read; fires with the error, or with None.
@@ -134,8 +137,11 @@ class RotatedKeys(KeyringFile):
         self.keys = [configured]
         """The keys to start with."""
         self._is_outdated = False
+        self._unknown = Unknowns()
         try:
-            stored = msgspec.json.decode(read_text(self._path), type=_Rotated)
+            document = msgspec.json.decode(read_text(self._path))
+            # The keys count as one entry: without one of them, another might encrypt.
+            stored = self._unknown.read_entry(document, _Rotated, at=())
             keys = [decode_key(text, what="one of its keys") for text in stored.keys]
         except FileNotFoundError:
             return
@@ -144,6 +150,7 @@ class RotatedKeys(KeyringFile):
                 f"{self._path}: {why_unreadable(error)}. If it is damaged, delete it and set "
                 "encrypt_key to the cluster's current key"
             ) from None
+        self.unknown.set(unknown_in_file(self._path, self._unknown.descriptions()))
         self._is_outdated = stored.encrypt_key_sha256 != self._digest
         if not self._is_outdated:
             self.keys = keys
@@ -161,4 +168,5 @@ class RotatedKeys(KeyringFile):
 
     def _write(self, keys: list[str]) -> None:
         os.makedirs(os.path.dirname(self._path), mode=0o700, exist_ok=True)
-        write_atomically(self._path, msgspec.json.encode(_Rotated(1, self._digest, keys)))
+        document = self._unknown.restored(msgspec.to_builtins(_Rotated(1, self._digest, keys)))
+        write_atomically(self._path, msgspec.json.encode(document))

@@ -1,8 +1,10 @@
 """`StateFile`: a value in a versioned JSON file, which a thread keeps up to date."""
 
 import logging
+import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -10,8 +12,10 @@ import msgspec
 from twisted.internet.defer import Deferred, succeed
 
 from serfd.errors import NotStored
-from serfd.problems import ProblemSlot, unwritable
+from serfd.formats import Unknowns, unknown_in_file
+from serfd.problems import NodeProblem, ProblemSlot, unwritable
 from serfd.storage.atomic_file import write_atomically
+from serfd.storage.open_files import LOOK_INTERVAL
 from serfd.storage.writer import Writer
 
 T = TypeVar("T")
@@ -33,7 +37,10 @@ def _versioned(state: object) -> bytes:
 
 
 class StateFile:
-    """Saves that are asked for during a write share the next one."""
+    """A small file that is read once, and replaced whenever its value is saved.
+
+    All saves that are requested during one write are carried out by the next write.
+    """
 
     def __init__(
         self,
@@ -46,32 +53,51 @@ class StateFile:
     ) -> None:
         """`current` returns the value to write. Without a `path`, nothing is stored.
 
-        `encode` is for a file with a format of its own, which `load` cannot read.
+        `encode` is for a file with a format of its own, without serfd's version around the value.
+        `load` cannot read such a file; `read` can, if it is JSON.
         """
         self._encode = encode
         self._path = path
         self._current = current
         self._in_thread = in_thread
+        self._clock = clock
         self._writer = Writer(self._write_current, self._report, clock, retry=RETRY)
+        self._unknown = Unknowns()
+        self._unknown_around = Unknowns()
+        """The unknown keys beside `version` and `state`."""
+        self._unwritable: NodeProblem | None = None
+        self._set_aside: NodeProblem | None = None
+        self._calls: list[Any] | None = []
+        """The delayed calls that `stop` cancels; None after it."""
         self.problem = ProblemSlot()
+        """That the file cannot be written, was set aside, or has parts that are unknown."""
+
+    def read(self, kind: type[T], *, sets_aside: bool = True) -> T | None:
+        """Return the stored value as a type that msgspec can convert to; None without a file.
+
+        A key that the type lacks is ignored, and an entry of a list or map that does not fit the
+        type is left out. Both are written back with each save, and `problem` names them.
+
+        A file that cannot be read at all is set aside as by `load`. Without `sets_aside` it stays,
+        and OSError or ValueError is raised.
+        """
+        reading = self._load if sets_aside else self._parsed
+        return reading(lambda value, unknown: unknown.read(value, kind))
 
     def load(self, parse: Callable[[Any], T]) -> T | None:
-        """Return the stored value, if any. A file that cannot be read is logged and set aside."""
-        if self._path is None:
-            return None
-        try:
-            content = msgspec.json.decode(self._path.read_bytes(), type=_Content)
-            if content.version != VERSION:
-                raise ValueError(f"its version is {content.version}, expected {VERSION}")
-            return parse(content.state)
-        except FileNotFoundError:
-            return None
-        except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
-            aside = self._path.with_suffix(".unreadable")
-            _log.error("Cannot read %s, keeping it as %s: %s", self._path, aside.name, error)
-            with suppress(OSError):
-                self._path.replace(aside)
-            return None
+        """Return what `parse` makes of the stored value; None without a file.
+
+        A file that cannot be read, or for which `parse` raises ValueError, is renamed to
+        `*.unreadable`. That is logged, and `problem` names it until it is deleted.
+        """
+        return self._load(lambda value, _: parse(value))
+
+    def expire_unknown(self, delay: float) -> None:
+        """Keep the unknown parts for only `delay` seconds, in a file whose content goes stale."""
+        if delay <= 0:
+            self._forget_unknown()
+        elif self._unknown or self._unknown_around:
+            self._later(delay, self._forget_unknown)
 
     def save(self) -> Deferred[str]:
         """Write the current value; fires with why that failed, which is logged, or with "".
@@ -103,10 +129,85 @@ class StateFile:
 
     def stop(self) -> Deferred[str]:
         """Finish writing, and retry a failure for the last time: a successor may take the file."""
+        calls, self._calls = self._calls or [], None
+        for call in calls:
+            if call.active():
+                call.cancel()
         return self._writer.finish().addCallback(self._with_path)
 
+    def _load(self, parse: Callable[[Any, Unknowns], T]) -> T | None:
+        if self._path is None:
+            return None
+        found, aside = None, self._path.with_suffix(".unreadable")
+        try:
+            found = self._parsed(parse)
+        except (OSError, ValueError) as error:
+            _log.error("Cannot read %s, keeping it as %s: %s", self._path, aside.name, error)
+            with suppress(OSError):
+                self._path.replace(aside)
+        self._name_aside(aside, os.path.exists(aside))
+        return found
+
+    def _parsed(self, parse: Callable[[Any, Unknowns], T]) -> T | None:
+        """Return the stored value, or None without a file. Raises OSError and ValueError."""
+        if self._path is None:
+            return None
+        try:
+            state = msgspec.json.decode(self._path.read_bytes())
+            if self._encode is _versioned:
+                content = self._unknown_around.read(state, _Content)
+                if content.version != VERSION:
+                    raise ValueError(f"its version is {content.version}, expected {VERSION}")
+                state = content.state
+            found = parse(state, self._unknown)
+        except FileNotFoundError:
+            return None
+        except (ValueError, RecursionError, msgspec.DecodeError) as error:
+            self._forget_unknown()
+            raise ValueError(str(error)) from None
+        if problem := self._unknown_problem():
+            _log.warning("%s", problem.cause)
+        self._update_problem()
+        return found
+
+    def _name_aside(self, aside: Path, is_there: object) -> None:
+        """List the file that was set aside as a problem, until somebody deletes it."""
+        self._set_aside = None
+        if is_there:
+            cause = f"{self._path} could not be read, and was set aside as {aside.name}"
+            remedy = f"the log says why; restore what you need from {aside}, and delete it"
+            self._set_aside = NodeProblem("format", cause, remedy, "warning", (), str(self._path))
+            self._later(LOOK_INTERVAL, partial(self._look_for, aside))
+        self._update_problem()
+
+    def _look_for(self, aside: Path) -> None:
+        looked = self._in_thread(os.path.exists, aside).addErrback(lambda _: True)
+        _ = looked.addCallback(partial(self._name_aside, aside))
+
+    def _later(self, delay: float, function: Callable[[], None]) -> None:
+        if self._calls is not None:
+            pending = [call for call in self._calls if call.active()]
+            self._calls = [*pending, self._clock.callLater(delay, function)]
+
+    def _forget_unknown(self) -> None:
+        self._unknown.forget()
+        self._unknown_around.forget()
+        self._update_problem()
+
+    def _unknown_problem(self) -> NodeProblem | None:
+        parts = [*self._unknown.descriptions(), *self._unknown_around.descriptions()]
+        return unknown_in_file(self._path, parts)
+
+    def _update_problem(self) -> None:
+        self.problem.set(self._unwritable or self._set_aside or self._unknown_problem())
+
     def _write_current(self) -> Deferred[str]:
-        return self._in_thread(_write, self._path, self._encode(self._current()))
+        content = self._encode(self._current())
+        if self._unknown or self._unknown_around:
+            document = self._unknown_around.restored(msgspec.json.decode(content))
+            self._unknown.restored(document["state"] if self._encode is _versioned else document)
+            content = msgspec.json.encode(document)
+        return self._in_thread(_write, self._path, content)
 
     def _with_path(self, failure: str) -> str:
         return failure and f"cannot write {self._path}: {failure}"
@@ -114,9 +215,18 @@ class StateFile:
     def _report(self, failure: str) -> None:
         error = self._with_path(failure)
         problem = unwritable(error) if error else None
-        if error and problem != self.problem.current:
+        if error and problem != self._unwritable:
             _log.error("%s", error)
-        self.problem.set(problem)
+        self._unwritable = problem
+        self._update_problem()
+
+
+def load_with_unknowns(file: StateFile, parse: Callable[[Any, Unknowns], T]) -> T | None:
+    """Like `StateFile.load`, but `parse` also gets the object that keeps the unknown parts.
+
+    It is no method, because `Unknowns` is not offered to plugins.
+    """
+    return file._load(parse)
 
 
 def _raise_unless_stored(error: str) -> None:

@@ -2,6 +2,7 @@
 
 The file has one line: the format's version, the process id, the time after which the program is
 overdue, and the boot id and start time, which tell the process from a later one with its id.
+A later release may add further words.
 """
 
 import errno
@@ -68,7 +69,7 @@ class PidFiles:
     def last(self, file: str) -> Program | None:
         """Return the last program that was started with a file. Raises OSError."""
         try:
-            _, pid, deadline, birth = Path(file).read_text().split()
+            _, pid, deadline, birth, *_ = Path(file).read_text().split()
             return Program(int(pid), float(deadline), birth)
         except (FileNotFoundError, ValueError):  # ValueError: it had ended, or the power failed
             return None

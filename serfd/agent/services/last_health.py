@@ -6,15 +6,17 @@ stopped or has crashed. `LastResults` is that rule; `LastHealth` applies it to t
 """
 
 from collections.abc import Mapping
+from math import inf
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from msgspec import Struct, convert
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.definitions import NODE
 from serfd.checks.verdict import Health
+from serfd.net.timer import Timer
 from serfd.storage.state_file import StateFile
 from serfd.subprocesses.pid_file import boot_id
 
@@ -27,14 +29,14 @@ RENEWAL = 15.0
 """Seconds between two writes that only renew the time, since a crash stores none."""
 
 
-class _Stored(Struct, frozen=True):
+class _Stored(Struct, Generic[T], frozen=True):
     boot: str
     stopped_at: float | None
     """When serfd was last known to run, on the reactor's clock, which counts from the boot.
 
     None stands for a crash at an unknown time.
     """
-    healthy: Mapping[str, Any]
+    healthy: Mapping[str, T]
 
 
 class LastResults(Generic[T]):
@@ -43,16 +45,17 @@ class LastResults(Generic[T]):
     def __init__(self, node: RunningNode, path: Path | None, result_type: type[T]) -> None:
         """Read the file. msgspec must be able to convert `result_type` from JSON and to it."""
         self._node = node
-        self._result_type = result_type
         self._boot = boot_id()
         self._has_file = path is not None
         self._is_stopped = False
-        self._renewal: Any = None
+        self._renewal = Timer(node.reactor, self._save)
         self._file = StateFile(path, self._as_stored, node.in_thread, node.reactor)
         self._file.problem.connect(node.report_problem)
         self.expires_at = 0.0
         """When the results of the run before become worthless, on the reactor's clock."""
-        self._earlier = self._file.load(self._parse) or {}
+        stored_type: Any = _Stored
+        self._earlier = self._trusted(self._file.read(stored_type[result_type]))
+        self._file.expire_unknown(self.expires_at - node.reactor.seconds())
         self._current: Mapping[str, T] | None = None if self._earlier else {}
         """None while the file still has the results of the run before."""
 
@@ -69,29 +72,22 @@ class LastResults(Generic[T]):
     def stop(self) -> Deferred[str]:
         """Store the time of the stop; fires when that is done."""
         self._is_stopped = True
-        self._cancel_renewal()
+        self._renewal.cancel()
         _ = self._file.stop()
         return self._file.save()
 
-    def _parse(self, value: object) -> dict[str, T]:
-        stored = convert(value, _Stored)
-        if not self._boot or stored.boot != self._boot or stored.stopped_at is None:
+    def _trusted(self, stored: _Stored[T] | None) -> Mapping[str, T]:
+        if not (stored and self._boot and stored.boot == self._boot) or stored.stopped_at is None:
             return {}
         self.expires_at = stored.stopped_at + STOP_TIME_MAX
-        return {name: convert(each, self._result_type) for name, each in stored.healthy.items()}
+        return stored.healthy
 
-    def _as_stored(self) -> _Stored:
+    def _as_stored(self) -> _Stored[T]:
         return _Stored(self._boot, self._node.reactor.seconds(), self._current or {})
 
     def _save(self) -> None:
-        self._cancel_renewal()
-        if self._current and self._has_file:
-            self._renewal = self._node.reactor.callLater(RENEWAL, self._save)
+        self._renewal.set(RENEWAL if self._current and self._has_file else inf)
         self._file.save_soon()
-
-    def _cancel_renewal(self) -> None:
-        if self._renewal is not None and self._renewal.active():
-            self._renewal.cancel()
 
 
 class LastHealth:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from serfd.agent.services.definitions import Definitions, changed_keys
 from serfd.agent.services.node_health import MAINTENANCE
 from serfd.checks.verdict import Health
+from serfd.config.instance_fields import declared_fields
 from serfd.events import Service
 
 
@@ -58,8 +59,5 @@ class OwnInstances:
 
     def _service(self, instance: str) -> Service:
         it = self.defined.instances[instance]
-        return Service(
-            id=instance, name=it.name, port=it.port, address=it.address, tags=it.tags,
-            meta=it.meta, weight=it.weight, warning_weight=it.warning_weight,
-            checks=tuple(sorted(self.checks.get(instance, ()))),
-        )  # fmt: skip
+        checks = tuple(sorted(self.checks.get(instance, ())))
+        return Service(id=instance, name=it.name, checks=checks, **declared_fields(it))

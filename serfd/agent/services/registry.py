@@ -33,7 +33,7 @@ from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import CommandError
 from serfd.events import Event, MemberEvent, MemberEventKind, Service
 from serfd.net.timer import Timer
-from serfd.storage.state_file import StateFile
+from serfd.storage.state_file import StateFile, load_with_unknowns
 
 
 class Registry:
@@ -296,7 +296,8 @@ class Registry:
         path = None if folder is None else folder / services_file.FILE
         self._file = StateFile(path, self._stored, node.in_thread, node.reactor)
         self._file.problem.connect(node.report_problem)
-        if (stored := self._file.load(services_file.from_json)) is not None:
+        parse = partial(services_file.from_json, converted=self._converted)
+        if (stored := load_with_unknowns(self._file, parse)) is not None:
             registrations.registered, maintenance, registrations.provisions.awaited = stored
             self._maintenance.resume(maintenance)
         registrations.resume(folder)

@@ -1,20 +1,29 @@
 """The content of `services.json`: what programs have registered, and what is in maintenance.
 
-Every release since 0.3.0 reads the file, and ignores the keys that it does not know. So withdrawals
-are stored twice: whole, and as one reason for each instance that they cover (spec/draining 7).
+Every release since 0.3.0 reads the file. Those up to 0.5.0 ignore unknown keys only beside an
+instance or a check, not within one, so what is newer than they are is stored apart (spec/formats
+3). Withdrawals are stored whole, and also as one reason for each instance (spec/draining 7).
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from serfd.agent.services.definitions import DefinedCheck, Definitions, changed_keys, duration_text
+from serfd.agent.services.definitions import (
+    CHECKS_MAX,
+    DefinedCheck,
+    Definitions,
+    changed_keys,
+    duration_text,
+)
+from serfd.agent.services.stored_checks import StoredCheck, read_check, stored_check
 from serfd.agent.services.withdrawals import Withdrawal, WithdrawalSet
-from serfd.config.load import convert
-from serfd.config.services import ServiceCheck, ServiceSettings
+from serfd.config.instance_fields import later_defaults, later_fields, later_values
+from serfd.config.services import ServiceSettings
+from serfd.formats import Unknowns
 from serfd.wire.portable_text import escaped, unescaped
 from serfd.wire.service_messages import pack_warning_weight, unpack_warning_weight
 
@@ -38,14 +47,6 @@ class StoredMaintenance(NamedTuple):
     """Whether the node has given up its resources."""
 
 
-class _StoredCheck(msgspec.Struct, omit_defaults=True):
-    instance: str
-    check: ServiceCheck
-    """Only with the keys that 0.3.0 knows: one other key would make it drop the whole file."""
-    exact: ServiceCheck | None = None
-    """The check as it was registered, if that differs. 0.3.0 ignores it."""
-
-
 class _StoredWithdrawals(msgspec.Struct):
     version: int
     entries: tuple[Withdrawal, ...]
@@ -54,42 +55,63 @@ class _StoredWithdrawals(msgspec.Struct):
 
 class _Stored(msgspec.Struct, omit_defaults=True):
     instances: Mapping[str, ServiceSettings]
-    checks: Mapping[str, _StoredCheck]
+    """Each has only the fields that 0.3.0 knows."""
+    checks: Mapping[str, StoredCheck]
     maintenance: Mapping[str, str]
+    fields: Mapping[str, Any] = {}
+    """The later fields of each instance that sets some. Releases up to 0.5.0 drop them."""
     plugins: Mapping[str, str] = {}
     """For each instance in maintenance that a plugin provides, the plugin. 0.3.0 ignores it."""
     until_restart: Mapping[str, str] = {}
     """Apart from `maintenance`, which 0.3.0 would never end. It ignores this and `is_drained`."""
     is_drained: bool = False
     withdrawals: Any = None
-    """`_StoredWithdrawals`, unless it has another version. 0.4.0 drops it at its first write."""
+    """A `_StoredWithdrawals`. 0.4.0 drops it at its first write."""
 
 
 class _Table(Generic[T]):
-    def __init__(self, stored_form: Callable[[T], object]) -> None:
+    """One of the file's maps. It encodes an entry only when the entry has changed."""
+
+    def __init__(self, name: str, stored_form: Callable[[T], object]) -> None:
+        """`stored_form` returns what is stored for a value; None if nothing is."""
+        self._name = name
         self._stored_form = stored_form
         self._values: Mapping[str, T] = {}
         self._encoded: dict[str, msgspec.Raw] = {}
         """By the escaped key."""
 
-    def of(self, values: Mapping[str, T]) -> dict[str, msgspec.Raw]:
+    def resume(self, values: Mapping[str, T], state: Mapping[str, Any], unknown: Unknowns) -> None:
+        """Write each entry that has unknown parts as it was read, until its value changes."""
+        self._values = {k: it for k, it in values.items() if unknown.has(self._name, escaped(k))}
+        self._encoded = {
+            key: msgspec.Raw(msgspec.json.encode(state[self._name][key]))
+            for key in map(escaped, self._values)
+        }
+
+    def of(self, values: Mapping[str, T], unknown: Unknowns) -> dict[str, msgspec.Raw]:
+        """Return the map for these values. An entry that has changed loses its unknown parts."""
         encoded = self._encoded.copy()
         for key in changed_keys(self._values, values):
-            if key in values:
-                plain = msgspec.to_builtins(self._stored_form(values[key]), enc_hook=duration_text)
+            unknown.forget(self._name, escaped(key))
+            if key in values and (stored := self._stored_form(values[key])) is not None:
+                plain = msgspec.to_builtins(stored, enc_hook=duration_text)
                 encoded[escaped(key)] = msgspec.Raw(msgspec.json.encode(plain))
             else:
-                del encoded[escaped(key)]
+                encoded.pop(escaped(key), None)
         self._values, self._encoded = values, encoded
         return encoded
 
 
 class Converted:
-    """The instances and checks as `as_json` last encoded them."""
+    """What `from_json` and `as_json` remember of one file between their calls."""
 
     def __init__(self) -> None:
-        self.instances = _Table(_stored_instance)
-        self.checks = _Table(_stored_check)
+        self.unknown = Unknowns()
+        self.instances = _Table("instances", _stored_instance)
+        self.fields: _Table[ServiceSettings] = _Table("fields", lambda it: later_values(it) or None)
+        self.checks = _Table("checks", stored_check)
+        self.checks_left_out: dict[str, str] = {}
+        """The keys of the checks whose instance could not be read, and the id of that instance."""
 
 
 def as_json(
@@ -100,48 +122,128 @@ def as_json(
 ) -> Any:
     """Return a value for `msgspec.json`. With `converted`, only what has changed is encoded."""
     converted = converted or Converted()
+    unknown = converted.unknown
+    for check, instance in list(converted.checks_left_out.items()):
+        if instance in registered.instances:  # It was registered anew, with checks of its own.
+            unknown.forget("checks", check)
+            del converted.checks_left_out[check]
     withdrawals, services, is_drained = maintenance
     whole = _StoredWithdrawals(_WITHDRAWALS_VERSION, withdrawals, services)
     covered = WithdrawalSet(withdrawals, services).by_instance()
+    has_whole = withdrawals or unknown.has("withdrawals")
     stored = _Stored(
-        {},
-        {},
-        {escaped(k): each.reason for k, each in covered.items() if each.is_lasting},
-        {escaped(instance): plugin for instance, plugin in plugins.items()},
-        {escaped(k): each.reason for k, each in covered.items() if not each.is_lasting},
-        is_drained,
-        escaped(msgspec.to_builtins(whole)) if withdrawals else None,
+        instances={},
+        checks={},
+        maintenance={escaped(k): it.reason for k, it in covered.items() if it.is_lasting},
+        plugins={escaped(instance): plugin for instance, plugin in plugins.items()},
+        until_restart={escaped(k): it.reason for k, it in covered.items() if not it.is_lasting},
+        is_drained=is_drained,
+        withdrawals=escaped(msgspec.to_builtins(whole)) if has_whole else None,
     )
+    fields = converted.fields.of(registered.instances, unknown)
     return msgspec.to_builtins(stored) | {
-        "instances": converted.instances.of(registered.instances),
-        "checks": converted.checks.of(registered.checks),
+        "instances": converted.instances.of(registered.instances, unknown),
+        "checks": converted.checks.of(registered.checks, unknown),
+        **({"fields": fields} if fields else {}),
     }
 
 
-def from_json(value: Any) -> tuple[Definitions, StoredMaintenance, dict[str, str]]:
-    """Return the arguments of `as_json`. Raises ValueError."""
-    stored = convert(value, _Stored)
-    instances = {unescaped(k): _instance_of(v) for k, v in stored.instances.items()}
-    checks = [
-        (unescaped(check), unescaped(each.instance), each.exact or each.check)
-        for check, each in stored.checks.items()
-    ]
-    registered = Definitions(instances).with_checks(checks, are_stored=True)
+def from_json(
+    state: Any, unknown: Unknowns | None = None, converted: Converted | None = None
+) -> tuple[Definitions, StoredMaintenance, dict[str, str]]:
+    """Return the first three arguments of `as_json`. Raises ValueError.
+
+    `unknown` gets what this release cannot read, and `converted` is prepared to keep that.
+    """
+    unknown = Unknowns() if unknown is None else unknown
+    converted = converted or Converted()
+    stored = unknown.read(state, _Stored)
+    instances = _instances_of(stored, state, unknown)
+    left_out = {unescaped(key) for key in state["instances"]} - instances.keys()
+    checks = _checks_of(stored, state, instances, left_out, unknown)
+    maintenance = _maintenance_of(stored, left_out, unknown)
+    converted.unknown = unknown
+    converted.instances.resume(instances, state, unknown)
+    converted.fields.resume(instances, state, unknown)
+    converted.checks.resume(checks, state, unknown)
+    owners = {key: unescaped(each.instance) for key, each in stored.checks.items()}
+    converted.checks_left_out = {key: it for key, it in owners.items() if it in left_out}
     plugins = {unescaped(k): name for k, name in stored.plugins.items()}
-    return registered, _maintenance_of(stored), plugins
+    return Definitions(instances, checks), maintenance, plugins
 
 
-def _maintenance_of(stored: _Stored) -> StoredMaintenance:
-    whole = stored.withdrawals
-    if isinstance(whole, dict) and whole.get("version") == _WITHDRAWALS_VERSION:
-        found = convert(unescaped(whole), _StoredWithdrawals)
-        return StoredMaintenance(found.entries, found.services, stored.is_drained)
-    withdrawals = [
+def _instances_of(stored: _Stored, state: Any, unknown: Unknowns) -> dict[str, ServiceSettings]:
+    """Return the instances that can be read with all their known fields, by id."""
+    instances: dict[str, ServiceSettings] = {}
+    for key, first in stored.instances.items():
+        try:
+            later = unknown.read_entry(
+                stored.fields.get(key, {}), later_fields(ServiceSettings), at=("fields", key)
+            )
+            instances[unescaped(key)] = replace(_instance_of(first), **asdict(later))
+        except ValueError as error:
+            unknown.leave_out(("instances", key), state["instances"][key], str(error))
+    for key, fields in stored.fields.items():
+        if unescaped(key) not in instances:
+            unknown.leave_out(("fields", key), fields, "so is its instance")
+    return instances
+
+
+def _checks_of(
+    stored: _Stored,
+    state: Any,
+    instances: Mapping[str, ServiceSettings],
+    left_out: Collection[str],
+    unknown: Unknowns,
+) -> dict[str, DefinedCheck]:
+    """Return the checks by id, except those of the instances that are `left_out`."""
+    checks: dict[str, DefinedCheck] = {}
+    for key, each in stored.checks.items():
+        try:
+            if unescaped(each.instance) in left_out:
+                raise ValueError("so is its instance")
+            if len(checks) >= CHECKS_MAX:
+                raise ValueError(f"this release runs at most {CHECKS_MAX:,} checks")
+            checks[unescaped(key)] = read_check(key, each, instances, unknown)
+        except ValueError as error:
+            unknown.leave_out(("checks", key), state["checks"][key], str(error))
+    return checks
+
+
+def _maintenance_of(
+    stored: _Stored, left_out: Collection[str], unknown: Unknowns
+) -> StoredMaintenance:
+    """Return the withdrawals. Those of the instances that are `left_out` wait for their return."""
+    whole = _whole_withdrawals(stored.withdrawals, unknown)
+    withdrawals, services = list(whole.entries), whole.services
+    # The reasons stand in for each withdrawal that is missing or cannot be read.
+    covered = WithdrawalSet(withdrawals, services).by_instance()
+    withdrawals += [
         replace(read(reason), instance=unescaped(key))
         for read, reasons in ((_lasting, stored.maintenance), (_temporary, stored.until_restart))
         for key, reason in reasons.items()
+        if unescaped(key) not in covered
     ]
-    return StoredMaintenance(tuple(withdrawals), {}, stored.is_drained)
+    waiting = (
+        replace(each, outlasts_instance=True) if each.instance in left_out else each
+        for each in withdrawals
+    )
+    return StoredMaintenance(tuple(waiting), services, stored.is_drained)
+
+
+def _whole_withdrawals(value: Any, unknown: Unknowns) -> _StoredWithdrawals:
+    """Return what is stored under `withdrawals`; no entries if it is absent or unreadable."""
+    if value is not None:
+        try:
+            if isinstance(value, dict) and value.get("version") != _WITHDRAWALS_VERSION:
+                raise ValueError(f"expected version {_WITHDRAWALS_VERSION}")
+            identity = ("author", "instance", "service")
+            found = unknown.read(value, _StoredWithdrawals, at=["withdrawals"], identity=identity)
+            return msgspec.convert(unescaped(msgspec.to_builtins(found)), _StoredWithdrawals)
+        except ValueError as error:
+            # Under its own key, it would outvote the changes that this release makes from now on.
+            unknown.leave_out(["unreadable_withdrawals"], value, str(error))
+    return _StoredWithdrawals(_WITHDRAWALS_VERSION, (), {})
 
 
 def _lasting(reason: str) -> Withdrawal:
@@ -155,20 +257,11 @@ def _temporary(reason: str) -> Withdrawal:
     return Withdrawal(author="shutdown", reason=reason)
 
 
-def _stored_check(defined: DefinedCheck) -> _StoredCheck:
-    """The nearest that 0.3.0 has to a check with gRPC or TLS is one that only connects."""
-    instance, check, _ = defined
-    older = replace(check, complete_body=True)
-    if check.grpc or check.tls:
-        server = check.tcp or check.grpc.partition("/")[0]
-        older = replace(older, tcp=server, grpc="", tls=False, server_name="")
-    return _StoredCheck(escaped(instance), older, None if older == check else check)
-
-
 def _stored_instance(settings: ServiceSettings) -> ServiceSettings:
     meta = pack_warning_weight(settings.meta, settings.warning_weight)
     name, tags, meta = escaped((settings.name, settings.tags, meta))
-    return replace(settings, name=name, tags=tags, meta=meta, warning_weight=None)
+    later = later_defaults(ServiceSettings)
+    return replace(settings, name=name, tags=tags, meta=meta, warning_weight=None, **later)
 
 
 def _instance_of(stored: ServiceSettings) -> ServiceSettings:

@@ -1,0 +1,342 @@
+"""The rule of docs/spec/formats.md, applied to every file that serfd stores.
+
+What a reader does not know costs at most the entry that has it, is kept, and is named in `status`.
+A new stored file must be entered in `FILES`, and in the table of that page.
+"""
+
+import ast
+import hmac
+import json
+import re
+import sqlite3
+from collections import Counter
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import reduce
+from operator import getitem
+from pathlib import Path
+from random import Random
+
+import msgpack
+import pytest
+from twisted.internet.defer import execute
+from twisted.internet.task import Clock
+
+from serfd.agent.problem_list import ProblemList
+from serfd.config.settings import Config
+from serfd.hooks import ProvidedInstance, hookimpl
+from serfd.problems import HistoryEntry
+from serfd.serf.node import Node
+from serfd.serf.snapshot import Snapshot, replay
+from serfd.storage.history_file import HistoryFile
+from serfd.storage.keyring_file import RotatedKeys
+from serfd.subprocesses.pid_file import PidFiles, Program
+from serfd.testing import SerfCluster
+from serfd.wire.sealing import Keyring
+from tests.system.processes import free_port
+
+ROOT = Path(__file__).parents[2]
+LATER = {"of a later release": [1]}
+SECRET = "correct horse battery staple"
+
+
+@dataclass
+class Json:
+    """A JSON file that the daemon of `Site` writes before its restart, and again after it."""
+
+    entries: tuple[str, ...]
+    """The keys that lead to a collection of entries."""
+    records: list[tuple[str, ...]] = field(default_factory=lambda: [()])
+    """The keys that lead to each record outside the entries."""
+
+    def grow(self, path):
+        """Add an unknown key to each record and to one entry, and an unreadable entry."""
+        document = json.loads(path.read_text())
+        for record in self._records_in(document):
+            record["later_key"] = LATER
+        entries = reduce(getitem, self.entries, document)
+        if isinstance(entries, dict):
+            entries["1a7e"] = [LATER]
+        else:
+            entries.append([LATER])
+        path.write_text(json.dumps(document))
+
+    def __call__(self, name, site, tmp_path):
+        for path in site.paths(name):
+            grown, inode, causes = site.before[path]
+            document = json.loads(path.read_text())
+            records = self._records_in(grown)
+            (cause,) = causes
+            named = cause.count(" is ignored") + sum(map(int, re.findall(r"(\d+) more$", cause)))
+            assert (cause.count(" is left out"), named) == (1, len(records)), cause
+            assert path.stat().st_ino != inode, "the test needs the file to be written again"
+            entries = reduce(getitem, self.entries, document)
+            assert [LATER] in (entries.values() if isinstance(entries, dict) else entries)
+            kept = [each.get("later_key") for each in self._records_in(document)]
+            assert kept[: len(self.records)] == [LATER] * len(self.records)
+            if isinstance(entries, dict):
+                assert entries.keys() >= reduce(getitem, self.entries, grown).keys()
+                assert kept == [LATER] * len(records)
+
+    def _records_in(self, document):
+        entries = reduce(getitem, self.entries, document)
+        first = entries[min(entries.keys() - {"1a7e"})] if isinstance(entries, dict) else entries[0]
+        records = [reduce(getitem, keys, document) for keys in self.records]
+        return [*records, first] if isinstance(first, dict) else records
+
+
+def rotated_keys(name, site, tmp_path):
+    old, new, path = bytes(16), bytes([1]) * 16, tmp_path / name
+    RotatedKeys(str(tmp_path), old, execute, Clock()).save((new,))
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"later_key": LATER}))
+    file = RotatedKeys(str(tmp_path), old, execute, Clock())
+    assert file.keys == [new]
+    assert "later_key is ignored" in file.unknown.current.cause
+    file.save((new, old))
+    stored = json.loads(path.read_text())
+    assert (len(stored["keys"]), stored["later_key"]) == (2, LATER)
+
+
+def history(name, site, tmp_path):
+    """It shows every row, so there is nothing to name."""
+    first, second = HistoryEntry(1.0, "later kind", "n1", "a"), HistoryEntry(2.0, "k", "n1", "b")
+    with closing(HistoryFile(tmp_path / name)) as file:
+        file.append([first])
+    with closing(sqlite3.connect(tmp_path / name)) as database:
+        database.executescript("ALTER TABLE history ADD later; UPDATE history SET later = 7")
+    with closing(HistoryFile(tmp_path / name)) as file:
+        file.append([second])
+        assert file.read("", 0, 10) == [first, second]
+    with closing(sqlite3.connect(tmp_path / name)) as database:
+        assert database.execute("SELECT later FROM history").fetchall() == [(7,), (None,)]
+
+
+class Listener:
+    def __init__(self, agent):
+        self.agent, self.heard = agent, []
+
+    @hookimpl
+    def user_event(self, event):
+        self.heard.append(event.name)
+
+
+def mailbox(name, site, tmp_path):
+    path, later = tmp_path / "listener/mailbox.sqlite", msgpack.packb(["later kind", 1])
+    with SerfCluster(1, state_dir=str(tmp_path)) as cluster:
+        cluster.load(Listener, durable=True)
+        cluster.stop()
+        with closing(sqlite3.connect(path)) as database, database:
+            rows = [(1, later), (2, msgpack.packb(["user", 1, "waiting", b"", False]))]
+            database.executemany("INSERT INTO letters VALUES (?, ?)", rows)
+        with cluster.errors_allowed():  # the row is logged
+            cluster.restart("n1")
+        cluster.user_event("new")
+        assert cluster.plugin().heard == ["waiting", "new"]
+        (problem,) = cluster.plugin().agent.problems()
+        assert (problem.subject, "row 1 is left out" in problem.cause) == (str(path), True)
+    with closing(sqlite3.connect(path)) as database:
+        assert database.execute("SELECT body FROM letters").fetchall() == [(later,)]
+
+
+def snapshot(name, site, tmp_path):
+    lines = ["#later: 1 2", "# for people", "alive: n2 10.0.0.2:7946"]
+    past = replay(lines, rejoin_after_leave=False)
+    assert (list(past.nodes), past.warnings) == (["n2"], [])
+    assert Snapshot(past, rejoin_after_leave=False).compacted()[:2] == lines[::2]
+    node = Node(
+        Config(), name="n1", addr=bytes([10, 0, 0, 1]), port=7946, keyring=Keyring([]), now=0.0,
+        rng=Random(1), nonce=lambda: bytes(12), remembered=lines,
+    )  # fmt: skip
+    causes = [each.cause for each in ProblemList(node, 7946, lambda: 0).current([])]
+    assert [each for each in causes if each.endswith("keeps: #later is ignored")]
+
+
+def pid_file(name, site, tmp_path):
+    (tmp_path / "a.pid").write_text("1 42 inf boot/7 later")
+    assert PidFiles().last(str(tmp_path / "a.pid")) == Program(42, float("inf"), "boot/7")
+
+
+def never_read_and_rewritten(name, site, tmp_path):
+    """serfd appends to the file, serves it as it is, or only compares it: it loses nothing."""
+    for path in site.paths(name, may_lack=True):
+        assert path not in site.inodes or path.stat().st_ino == site.inodes[path]
+
+
+WRAPPED = [(), ("state",)]
+"""The records of a file whose state is a record too."""
+
+FILES = {
+    "services.json": Json(("state", "instances"), WRAPPED),
+    "service-reports.json": Json(("state",)),
+    "PLUGIN/reports.json": Json(("state",)),
+    "last-health.json": Json(("state", "healthy"), WRAPPED),
+    "last-instances.json": Json(("state", "healthy", "provider"), WRAPPED),
+    "votes.json": Json(("state", "memory", "keys"), [*WRAPPED, ("state", "memory")]),
+    "rotated-keys.json": rotated_keys,
+    "history.sqlite": history,
+    "PLUGIN/mailbox.sqlite": mailbox,
+    "PLUGIN/set-aside.jsonl": never_read_and_rewritten,
+    "PLUGIN/*.pid": pid_file,
+    "webhook/alerts.json": Json(("state",)),
+    "runner/requests.json": Json((), []),
+    "runner/job-*.json": Json(("witnesses",)),
+    "runner/job-*.boot": never_read_and_rewritten,
+    "runner/runs/*.json": never_read_and_rewritten,
+    "snapshot_path": snapshot,
+}
+"""How the rule is tested for each file, by its name in docs/spec/formats.md."""
+SERFS_FILES = {"keyring_file", "tags_file"}
+"""Their formats are Serf's, and cannot grow."""
+
+WRITERS = {
+    "plugins/runner/__init__.py": ["runner/job-*.boot"],
+    "plugins/runner/history.py": ["runner/runs/*.json"],
+    "plugins/runner/messages.py": ["runner/requests.json"],
+    "plugins/runner/once.py": ["runner/job-*.json"],
+    "plugins/webhook/alerts.py": ["webhook/alerts.json"],
+    "serfd/agent/services/last_health.py": ["last-health.json", "last-instances.json"],
+    "serfd/agent/services/last_provisions.py": ["last-instances.json"],
+    "serfd/agent/services/registry.py": ["services.json"],
+    "serfd/agent/stored_tags.py": ["tags_file"],
+    "serfd/checks/reports.py": ["service-reports.json"],
+    "serfd/daemon/voter_file.py": ["votes.json"],
+    "serfd/host/journal_file.py": ["PLUGIN/mailbox.sqlite"],
+    "serfd/host/set_aside.py": ["PLUGIN/set-aside.jsonl"],
+    "serfd/storage/history_file.py": ["history.sqlite"],
+    "serfd/storage/keyring_file.py": ["keyring_file", "rotated-keys.json"],
+    "serfd/storage/snapshot_file.py": ["snapshot_path"],
+    "serfd/subprocesses/pid_file.py": ["PLUGIN/*.pid"],
+}
+"""For each call in a source file that opens a stored file for writing, the name of that file."""
+NO_STORED_FILES = ("serfd/ctl/", "serfd/testing/", "serfd/storage/state_file.py")
+"""Code that writes for people or for tests, and the class that others store through."""
+
+
+class Provider:
+    def __init__(self, agent):
+        self.agent = agent
+
+    @hookimpl
+    def start(self):
+        box = ProvidedInstance({"port": 9004}, outlasts_restart=True)
+        self.agent.registry.provide("provider", {"box": box})
+
+
+class Site:
+    """A daemon that uses all JSON files, and restarts after a later release has added to each."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        passes, ttl = {"command": ["true"]}, {"ttl": "1h"}
+        services = {"web": {"check": passes}, "queue": {"check": ttl}}
+        thing = {"gained": "true", "lost": "true", "quorum": "majority of 3", "prefer": ["n2"]}
+        jobs = {"tick": passes | {"every": "20s", "once": True}, "greet": passes}
+        url = f"http://127.0.0.1:{free_port()}"
+        cluster = SerfCluster(3, state_dir=str(folder), services=services)
+        with cluster, cluster.errors_allowed():  # nothing listens at the webhook's URL
+            cluster.load(Provider).agent.registry.register("api", {"port": 81})
+            cluster.load("health", checks={"app": ttl})
+            cluster.load("owner", on=cluster.names, things={"leader": thing})
+            cluster.load("runner", secret=SECRET, jobs=jobs)
+            cluster.load("webhook", url=url, format="alertmanager")
+            cluster.join("n4")
+            cluster.fail("n4")
+            self._change_everything(cluster, "a")
+            cluster.stop()
+            self.inodes = {path: path.stat().st_ino for path in self.files()}
+            grown = self._grow()
+            links = [path.with_name(f".{path.name}") for path in grown]
+            for path, link in zip(grown, links, strict=True):
+                link.hardlink_to(path)  # so that a new file cannot get the same inode
+            cluster.restart("n1")
+            problems = cluster.plugin("provider").agent.problems()
+            self.before = {
+                path: (it, self.inodes[path], [p.cause for p in problems if p.subject == str(path)])
+                for path, it in grown.items()
+            }
+            self._change_everything(cluster, "b")
+            cluster.stop()
+            for link in links:
+                link.unlink()
+
+    def files(self):
+        """Return the files of n1; the folders of the other nodes are inside its own."""
+        found = (path for path in self.folder.rglob("*") if path.is_file())
+        return [it for it in found if not re.match(r"n\d/", str(it.relative_to(self.folder)))]
+
+    def paths(self, name, *, may_lack=False):
+        found = sorted(set(self.folder.glob(name.replace("PLUGIN", "*"))) & set(self.files()))
+        assert found or may_lack, f"the site has not stored {name}"
+        return found
+
+    def _grow(self):
+        grown = {}
+        for name, rule in FILES.items():
+            for path in self.paths(name) if isinstance(rule, Json) else ():
+                rule.grow(path)
+                grown[path] = json.loads(path.read_text())
+        return grown
+
+    def _change_everything(self, cluster, letter):
+        registry = cluster.plugin("provider").agent.registry
+        registry.register(f"new-{letter}", {})
+        registry.report("service:queue", "warning", letter)
+        cluster.query("_health", f"app warning {letter}")
+        cluster.query("run", _signed(cluster, letter))
+        cluster.run(25)
+
+
+def _signed(cluster, letter):
+    now = int(cluster.plugin("runner")._signing_clock())
+    body = json.dumps({"job": "greet", "id": letter * 16, "time": now})
+    return f"{hmac.new(SECRET.encode(), body.encode(), 'sha256').hexdigest()} {body}"
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    return Site(tmp_path_factory.mktemp("state"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", FILES)
+def test_what_is_unknown_costs_at_most_its_entry_is_kept_and_is_named(name, site, tmp_path):
+    FILES[name](name, site, tmp_path)
+
+
+@pytest.mark.slow
+def test_each_file_that_the_site_has_stored_is_entered(site):
+    entered = {path for name in FILES for path in site.paths(name, may_lack=True)}
+    assert set(site.files()) - entered == set()
+
+
+def opens_for_writing(call):
+    """Whether a call in the source code opens a file that may be a stored one, to write it."""
+    name, arguments = ast.unparse(call.func), [ast.unparse(each) for each in call.args]
+    if arguments[:1] in (["None"], ["':memory:'"], ["os.devnull"]):
+        return False
+    if name.rpartition(".")[2] == "open":
+        modes = [*arguments, *(ast.unparse(it.value) for it in call.keywords if it.arg == "mode")]
+        is_system_file = arguments and arguments[0].startswith(("'/proc/", "descriptor"))
+        return not is_system_file and any(re.fullmatch("'[wax][b+]*'", it) for it in modes)
+    writers = "StateFile|LastResults|LineFile|write_atomically|write_text|write_bytes"
+    return bool(re.fullmatch(rf"(.*\.)?({writers})|sqlite3\.connect", name))
+
+
+@pytest.mark.slow
+def test_each_place_that_writes_a_file_is_entered():
+    found = Counter(
+        name
+        for path in (*ROOT.glob("serfd/**/*.py"), *ROOT.glob("plugins/**/*.py"))
+        if not (name := str(path.relative_to(ROOT))).startswith(NO_STORED_FILES)
+        and re.search(r"File\(|Results\(|write_|open\(|sqlite3", source := path.read_text())
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Call) and opens_for_writing(node)
+    )
+    assert dict(found) == {source: len(names) for source, names in WRITERS.items()}
+    assert {name for names in WRITERS.values() for name in names} <= FILES.keys() | SERFS_FILES
+
+
+def test_the_specification_lists_the_same_files():
+    section = (ROOT / "docs/spec/formats.md").read_text().split("\n## ")[2]
+    cells = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
+    assert set(re.findall("`(.*?)`", "".join(cells))) == FILES.keys() | SERFS_FILES
