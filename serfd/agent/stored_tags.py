@@ -1,6 +1,7 @@
 """`StoredTags`: changes this node's tags, and keeps the tags file in step with them."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -71,7 +72,11 @@ class StoredTags:
         return {tag: value for each in self._waiting.values() for tag, value in each.items()}
 
     def _as_stored(self) -> dict[str, str]:
-        return _changed(self._planned(), dict.fromkeys(self._unstored()))
+        planned = self._planned()
+        with suppress(CommandError):  # a waiting change of `health` may displace other tags
+            tags, delete = _parts(self._all_waiting())
+            planned = self._node.tags_after(tags, delete=delete)
+        return _changed(planned, dict.fromkeys(self._unstored()))
 
     def _check(self, change: _Change) -> None:
         tags, delete = _parts(change)

@@ -47,10 +47,11 @@ class Candidates:
         prefer: Sequence[str],
         is_sticky: bool,
         witnesses: Collection[str] = (),
+        own_tags_changed: Callable[[], None] = lambda: None,
     ) -> None:
         """`members`: the number of voters of which `quorum` is a majority. Raises ValueError."""
         self._agent = agent
-        self._changed = changed
+        self._changed, self._own_tags_changed = changed, own_tags_changed
         self._settle, self._quorum, self._members = settle, quorum, members
         self._prefer, self._is_sticky = tuple(prefer), is_sticky
         self._matches = Selection(tags=tags)
@@ -259,7 +260,11 @@ class Candidates:
             self._awaits_others, self._met_at = False, self._agent.reactor.seconds()
 
     def _happened(self, event: Event) -> None:
-        if not isinstance(event, MemberEvent) or event.kind is MemberEventKind.UPDATE:
+        if not isinstance(event, MemberEvent):
+            return
+        if event.kind is MemberEventKind.UPDATE:
+            if any(member.name == self._agent.name for member in event.members):
+                self._own_tags_changed()
             return
         now = self._agent.reactor.seconds()
         for member in event.members:

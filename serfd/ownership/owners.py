@@ -11,7 +11,6 @@ from functools import partial
 
 from twisted.internet.defer import DeferredLock
 
-from serfd.errors import CommandError, NotStored
 from serfd.events import Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.candidates import DRAINED, HEALTH, STICKY, UNFIT, Candidates, key_text
@@ -22,6 +21,7 @@ from serfd.ownership.lease_problems import settings_digest
 from serfd.ownership.protocol.grants import MARGIN
 from serfd.ownership.protocol.values import Terms
 from serfd.ownership.rendezvous import hash_of
+from serfd.ownership.resource_tags import ResourceTags
 
 LEASES_MAX = 64
 """The most keys that get a lease because a function of `on_change` asks `mine` for them."""
@@ -112,8 +112,7 @@ class Owners:
         self._inheritances: Inheritances = agent.shared(Inheritances)
         self._sticky_keys: dict[str, None] = {}
         """The keys asked for so far, if they are sticky."""
-        self._refused: set[str] = set()
-        """The tags that this node could not set."""
+        self._tags = ResourceTags(agent, partial(self._plan, 0))
         self._is_stopped = self._has_acted_alone = False
         self._view_changed: Callable[[], None] = lambda: None
         self._functions: list[Callable[[], object]] = []
@@ -126,6 +125,7 @@ class Owners:
         self._candidates = Candidates(
             agent, self._members_changed, tags=tags, settle=settle, quorum=size, members=members,
             prefer=prefer, is_sticky=sticky, witnesses=witnesses,
+            own_tags_changed=self._own_tags_changed,
         )  # fmt: skip
         self._elected.minds_maintenance = self._candidates.minds_maintenance
         self._is_booting = agent.registry.is_booting
@@ -264,6 +264,7 @@ class Owners:
         self._end()
         self._unsubscribe()
         self._candidates.close()
+        self._tags.close()
         self._cancel()
         self._functions = []
         self._elected.update({})
@@ -388,7 +389,7 @@ class Owners:
                 view = view._replace(settled={name for name in others if name in view.settled})
             view = view._replace(
                 has_joined=has_joined, may_begin=may_begin, population=population,
-                lacks_unfit_tag=UNFIT + key in self._refused,
+                lacks_unfit_tag=UNFIT + key in self._tags.missing,
             )  # fmt: skip
             if not self._settings["follows"]:
                 lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
@@ -477,7 +478,7 @@ class Owners:
             await self._reports.run(lambda: self._agent.as_task(self._report()))
 
     async def _report(self) -> None:
-        if self._sticky_keys or self._is_fit or self._drain_tags():
+        if self._sticky_keys or self._is_fit or self._drain_tags() or self._tags.is_incomplete:
             self._agent.later(0, self._update_tags)
         held = {lease for lease in self._leases.values() if lease.is_held}
         seen = (
@@ -543,32 +544,20 @@ class Owners:
 
     async def _update_tags(self) -> None:
         """Set the tags that are due for this node's keys, and delete the others."""
-        tags, is_released = self._agent.tags, self._candidates.is_released
+        is_released = self._candidates.is_released
         due = {STICKY + key: self._sticks(key) for key in list(self._sticky_keys)}
         due |= {UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()}
         drain = {tag: is_due for tag, is_due in self._drain_tags().items() if not due.get(tag)}
         due |= drain
-        new = {
-            tag: DRAINED if tag in drain else "1"
-            for tag in due
-            if due[tag] and tag not in tags and tag not in self._refused
-        }
-        old = [tag for tag in due if tag in tags and not due[tag]]
-        if not new and not old:
-            return
-        try:
-            await self._agent.update_tags(new, delete=old, store_first=False)
-        except NotStored:
-            pass  # the tags are announced, and the tags file reports its own problem
-        except CommandError as error:
-            self._refused |= new.keys()
-            if new:
-                self._plan(0)  # the leases must know that their tags are missing
-            names = ", ".join(new)
-            self._agent.logger.error(
-                "The tags %s cannot be set, so owners may change: %s", names, error
-            )
-            self._agent.failed(f"the tags {names} cannot be set: {error}")
+        await self._tags.update(
+            {tag: DRAINED if tag in drain else "1" for tag in due if due[tag]},
+            unwanted=[tag for tag in due if not due[tag]],
+            leased=[prefix + key for key in self._leases for prefix in (STICKY, UNFIT)],
+        )
+
+    def _own_tags_changed(self) -> None:
+        if self._tags.is_incomplete:
+            self._plan(BURST)
 
 
 def quorum_size(quorum: int | str) -> int:

@@ -16,7 +16,7 @@ from serfd.wire.ballots import Ballot, Release, Role, Vote
 _HOLDING, _STANDBY = Phase.HOLDING, Phase.STANDBY  # Python 3.11 is slow to look these up
 _content = attrgetter(
     "rivals", "mark", "knows_holder", "mark_since", "role", "holder", "settings", "leftovers",
-    "announced", "local.given_back_by", "local.chosen", "local.is_superseded",
+    "announced", "is_unfit", "local.given_back_by", "local.chosen", "local.is_superseded",
 )  # fmt: skip
 """All of a vote but its times, and `ended`, which only the next ballot passes on."""
 

@@ -9,9 +9,21 @@ from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.wire.serf_messages import READS_NOTHING, decode_tags, encode_tags
 from serfd.wire.service_messages import READS_WHOLE
 
+_DISPLACEABLE = (
+    ("unfit-", ("1", "drained")),
+    ("own-", ("1",)),
+    ("health-", ("warning", "critical")),
+)
+"""The prefixes and values of serfd's tags that give way to essential ones, in this order. There is
+one for each resource or check, and the code that sets it does so again when there is room."""
+
 
 class OwnTags:
-    """Holds this node's tags: they fit into what a member may announce, and hold no secrets."""
+    """Holds this node's tags: they fit into what a member may announce, and hold no secrets.
+
+    A tag is *essential* if other members have no other way to learn what it says: `health`, and
+    serfd's tags with a tilde, such as those of the services and of deploys.
+    """
 
     def __init__(self, tags: Mapping[str, str], *, protocol: int) -> None:
         """`protocol`: Serf's. Raises CommandError as `changed` does."""
@@ -29,16 +41,18 @@ class OwnTags:
     def changed(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> dict[str, str]:
         """Return the tags without those in `delete` and with `tags`.
 
-        Raises CommandError if they are too long, or one has the name of a secret setting.
+        An essential tag displaces others if necessary. Raises CommandError if the tags are too
+        long, or one has the name of a secret setting.
         """
         result = self._merged(tags, delete)
+        if any(_is_essential(tag) and self.tags.get(tag) != tags[tag] for tag in tags):
+            result = self._with_room(result, self._announcement)
         self._encode(result)
         return result
 
     def room(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> int:
         """Return how many bytes are left after such a change; negative if they are missing."""
-        merged = self._announcement | self._merged(tags, delete)
-        return META_SIZE_MAX - len(encode_tags(merged, protocol=self._protocol))
+        return self._room_beside(self._announcement | self._merged(tags, delete))
 
     def replace(self, tags: Mapping[str, str]) -> None:
         """Make these the tags. Raises CommandError as `changed` does."""
@@ -53,7 +67,8 @@ class OwnTags:
         """Raise CommandError if the tag of the services cannot have this value."""
         if not encode_tags({SERVICES_TAG: value}, protocol=self._protocol):
             raise CommandError(f"services need tags, which protocol {self._protocol} lacks")
-        if (room := self.room({SERVICES_TAG: value}, delete=())) < 0:
+        announcement = {SERVICES_TAG: value}
+        if (room := self._room_beside(self._with_room(self.tags, announcement) | announcement)) < 0:
             raise CommandError(
                 f"this node's tags leave no room to announce its services: shorten them by {-room} "
                 "bytes"
@@ -62,12 +77,27 @@ class OwnTags:
     def announce(self, value: str) -> None:
         """Set the tag of the services to a checked value; an empty one removes it."""
         self._announcement = {SERVICES_TAG: value} if value else {}
-        self.replace(self.tags)
+        self.replace(self._with_room(self.tags, self._announcement))
 
     def set_trailer(self, choices: Sequence[bytes]) -> None:
         """Let the first of these follow the tags that fits. It never takes room from them."""
         self._trailers = choices
         self.replace(self.tags)
+
+    def _room_beside(self, tags: Mapping[str, str]) -> int:
+        return META_SIZE_MAX - len(encode_tags(tags, protocol=self._protocol))
+
+    def _with_room(self, tags: Mapping[str, str], announcement: dict[str, str]) -> dict[str, str]:
+        """Return the tags without as many displaceable ones as keep the others from fitting."""
+        kept = dict(tags)
+        for prefix, values in _DISPLACEABLE:
+            for tag in [
+                it for it in reversed(kept) if it.startswith(prefix) and kept[it] in values
+            ]:
+                if self._room_beside(kept | announcement) >= 0:
+                    return kept
+                del kept[tag]
+        return kept
 
     def _merged(self, tags: Mapping[str, str], delete: Sequence[str]) -> dict[str, str]:
         return {key: value for key, value in self.tags.items() if key not in delete} | dict(tags)
@@ -84,3 +114,7 @@ class OwnTags:
         if len(meta) > META_SIZE_MAX:
             raise CommandError(f"Encoded length of tags exceeds limit of {META_SIZE_MAX} bytes")
         return meta
+
+
+def _is_essential(tag: str) -> bool:
+    return tag == "health" or "~" in tag

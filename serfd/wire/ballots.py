@@ -73,6 +73,8 @@ class LocalRole(Struct, frozen=True):
     """Seconds after which the voter forgets this, because the plugin's process may have died."""
     is_in_charge: bool = False
     """Whether the lease knows what runs on this machine, and its plugin goes on."""
+    is_unfit: bool = False
+    """As in the vote."""
 
 
 class Ballot(Struct, frozen=True):
@@ -155,6 +157,8 @@ class Vote(Struct, frozen=True):
     those of the member that the ballot `waits_for`."""
     announced: int = 0
     """The first watermark above `mark` that another session has announced."""
+    is_unfit: bool = False
+    """Whether the voter is an unfit candidate whose tags have no room to say so."""
     local: LocalNews = NO_NEWS
     """Empty unless the voter is on this node."""
 
@@ -179,6 +183,7 @@ class _WireVote(Struct, array_like=True):
     leftovers: Annotated[tuple[Leftover, ...], Meta(max_length=RIVALS_MAX)] = ()
     ended: Annotated[tuple[Ended, ...], Meta(max_length=RIVALS_MAX)] = ()
     announced: _Number = 0
+    is_unfit: bool = False
 
 
 class _WireBallot(Struct, array_like=True):
@@ -239,11 +244,16 @@ def decode_votes(payload: bytes) -> tuple[bytes, ...] | None:
 
 
 def encode_vote(vote: Vote) -> bytes:
-    """Return the payload of an ack."""
+    """Return the payload of an ack.
+
+    Releases up to 0.5.0 do not read `is_unfit`. They are told that such a candidate only votes, or
+    an unfit holder among them would let go for it.
+    """
+    role = Role.VOTER if vote.is_unfit else vote.role
     wire = _WireVote(
         tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder,
-        vote.mark_since, vote.role, vote.memory, as_bytes(vote.holder), vote.settings,
-        vote.leftovers, vote.ended, vote.announced,
+        vote.mark_since, role, vote.memory, as_bytes(vote.holder), vote.settings,
+        vote.leftovers, vote.ended, vote.announced, vote.is_unfit,
     )  # fmt: skip
     return _VERSION + msgpack.encode(wire)
 
@@ -259,12 +269,12 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     role, memory = None, wire.uptime  # 0.3.0 remembers nothing across a restart
     if wire.role is not None:
         # A role that a later release adds asks nothing of this node.
-        role = _ROLES.get(wire.role, Role.CANDIDATE)
+        role = Role.CANDIDATE if wire.is_unfit else _ROLES.get(wire.role, Role.CANDIDATE)
         memory = wire.memory
     return Vote(
         voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,
         wire.mark_since, role, memory, _name(wire.holder), wire.settings, wire.leftovers,
-        wire.ended, wire.announced,
+        wire.ended, wire.announced, wire.is_unfit,
     )  # fmt: skip
 
 

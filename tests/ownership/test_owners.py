@@ -322,6 +322,11 @@ def test_a_claim_without_room_is_reported_and_its_key_is_still_owned(serf_cluste
     assert "cannot be set, so owners may change: Encoded length" in cluster.log
     assert cluster.stats().errors == 1
     assert len(KEYS) <= STICKY_MAX
+    assert [it.kind for it in nodes["n1"].agent.problems()] == ["tags"]
+    cluster.update_tags("n1", filler=None)
+    cluster.run(1)
+    assert set(cluster.member("n1").tags) == {f"own-{key}" for key in KEYS}
+    assert nodes["n1"].agent.problems() == []
 
 
 def test_a_change_is_reported_once_however_many_members_it_concerns(serf_cluster):

@@ -337,3 +337,60 @@ def test_a_plugin_keeps_its_own_setting_called_requires(serf_cluster):
     plugin = cluster.load(Plugin, requires=3)
     cluster.run(5)
     assert plugin.resource.is_wanted
+
+
+def fill_tags(cluster, node):
+    room = agent(cluster, node).tags_room({"filler": "x" * 300})
+    cluster.update_tags(node, filler="x" * (room + 298))
+
+
+@either_way
+def test_members_without_room_for_their_tags_tell_their_fitness_in_votes(serf_cluster, voting):
+    cluster, programs = checked(serf_cluster, requires=["proxy"], **voting)
+    for node in NODES:
+        fill_tags(cluster, node)
+    report(cluster, "critical", "n2", "n3")
+    report(cluster, "critical", "n1")
+    cluster.run(30)
+    assert programs.story() == ""
+    report(cluster, "passing", "n3")
+    assert programs.story() == "-ip@n1 +ip@n3"
+    assert "unfit-ip" not in agent(cluster, "n1").tags
+    cluster.update_tags("n1", filler=None)
+    cluster.run(1)
+    assert "unfit-ip" in agent(cluster, "n1").tags
+
+
+def test_many_unfit_resources_keep_their_holders_and_leave_room_for_maintenance(serf_cluster):
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    names = [f"customer-data-{number:02}" for number in range(24)]
+    cluster.load("health", on=NODES, checks={"proxy": {"ttl": "1h"}}, hold="0s")
+    settings = {"requires": ["proxy"], "quorum": "majority of 3", "settle": "1s"}
+    programs.load("owner", {name: table(name, **settings) for name in names})
+    report(cluster, "passing", *NODES)
+    cluster.run(5)
+    report(cluster, "critical", *NODES)
+    cluster.run(10)
+    assert sorted(each.partition("@")[0] for each in programs.running) == names
+    for number in range(12):
+        cluster.set_service("n1", f"web{number}", port=80 + number)
+    agent(cluster, "n1").registry.set_maintenance("", enable=True)
+    cluster.run(5)
+    seen = agent(cluster, "n2").member("n1")
+    assert (seen.tags["health"], len(seen.services)) == ("maint", 12)
+    assert sorted(each.partition("@")[0] for each in programs.running) == names
+    assert programs.overlaps == []
+
+
+def test_a_health_that_finds_no_room_is_a_problem_until_it_is_announced(serf_cluster):
+    cluster, _ = checked(serf_cluster, **MAJORITY)
+    n1 = agent(cluster, "n1")
+    cluster.update_tags("n1", filler="x" * (n1.tags_room({"filler": "x" * 300}) + 300))
+    with cluster.errors_allowed():
+        report(cluster, "critical", "n1")
+    assert [it.subject for it in n1.problems() if it.kind == "tags"] == ["health"]
+    cluster.update_tags("n1", filler=None)
+    cluster.run(1)
+    assert n1.tags["health"] == "critical"
+    assert not [it for it in n1.problems() if it.kind == "tags"]

@@ -66,3 +66,26 @@ def test_tags_that_are_too_long_are_not_announced() -> None:
     assert one.refusal() == TOO_LONG
     assert dict(one.node.tags) == {"role": "web"}
     assert one.node.memberlist.local.incarnation == 1
+
+
+def _full_of_displaceable_tags() -> OwnTags:
+    tags = {"own-a": "1", "unfit-by-hand": "yes", "unfit-b": "1", "unfit-long-name-of-c": "1"}
+    room = OwnTags(tags, protocol=5).room({"filler": "x" * 300}, delete=())
+    return OwnTags({**tags, "filler": "x" * (300 + room)}, protocol=5)
+
+
+@pytest.mark.parametrize("tag", ["health", "deploy~web"])
+def test_an_essential_tag_displaces_as_few_of_serfds_other_tags_as_it_must(tag: str) -> None:
+    own = _full_of_displaceable_tags()
+    assert own.tags.keys() - own.changed({tag: "maint"}, delete=()) == {"unfit-long-name-of-c"}
+    with pytest.raises(CommandError, match="exceeds limit"):
+        own.changed({"role": "db"}, delete=())
+
+
+def test_the_tag_of_the_services_displaces_serfds_other_tags_but_no_users() -> None:
+    own = _full_of_displaceable_tags()
+    own.check_announcement("x" * 30)
+    own.announce("x" * 30)
+    assert set(own.tags) == {"unfit-by-hand", "filler"}
+    with pytest.raises(CommandError, match="no room to announce"):
+        own.check_announcement("x" * 60)

@@ -9,7 +9,8 @@ from twisted.python.failure import Failure
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.checks.verdict import Health
-from serfd.errors import NotStored
+from serfd.errors import CommandError, NotStored
+from serfd.problems import NodeProblem, ProblemSlot
 
 TAG = "health"
 MAINTENANCE: Final = "maint"
@@ -54,6 +55,9 @@ class NodeHealth:
         self._announced_at: float | None = None
         self._held: Any = None
         """The timer of an announcement that waits for the end of `hold`."""
+        self._lacks_room = False
+        """Whether a tag was left out of the last announcement, which is then tried again."""
+        self._problem = ProblemSlot(node.report_problem)
 
     @property
     def is_in_maintenance(self) -> bool:
@@ -111,7 +115,7 @@ class NodeHealth:
             self._was_in_maintenance = True
         elif self._was_in_maintenance:
             self.end_maintenance()
-        elif TAG not in self._node.tags and self.status is not None:
+        elif self.status is not None and (TAG not in self._node.tags or self._lacks_room):
             self._announce()
 
     def leave_tag_to(self, listener: Callable[[str], object]) -> Callable[[], None]:
@@ -143,8 +147,10 @@ class NodeHealth:
         """Bring the tags up to date, now or when `hold` is over."""
         self._cancel_held()
         before = {tag: value for tag, value in self._node.tags.items() if self._is_own(tag, value)}
+        self._lacks_room = False
         tags = self._wanted(before)
         if tags == before:
+            self._problem.set(None)
             return
         now = self._node.reactor.seconds()
         # Tags that were changed by hand come back too, but not immediately: somebody else may be
@@ -192,6 +198,7 @@ class NodeHealth:
         for name in sorted(unwell, key=lambda name: (-unwell[name], name)):
             more = {**tags, _CHECK_PREFIX + name: unwell[name].text}
             if self._node.tags_room(more, delete=[*before]) < 0:
+                self._lacks_room = True
                 break
             tags = more
         return tags
@@ -201,8 +208,20 @@ class NodeHealth:
             self._held.cancel()
 
     def _write(self, tags: Mapping[str, str], before: Mapping[str, str]) -> None:
+        self._problem.set(self._why_no_room(tags, before))
+        self._lacks_room |= self._problem.current is not None
         written = self._node.update_tags(tags, delete=[*before], store_first=False)
         _ = written.addErrback(self._not_written)
+
+    def _why_no_room(
+        self, tags: Mapping[str, str], before: Mapping[str, str]
+    ) -> NodeProblem | None:
+        try:
+            self._node.check_tags(tags, delete=[*before])
+        except CommandError as error:
+            cause = f"the other members do not learn that this one is {tags.get(TAG)}: {error}"
+            return NodeProblem("tags", cause, "shorten its tags", subject=TAG, may_pass=False)
+        return None
 
     def _not_written(self, failure: Failure) -> None:
         if failure.check(NotStored):

@@ -410,6 +410,7 @@ class Voter:
             leftovers=tuple(leftovers)[:RIVALS_MAX],
             ended=self._ended(now, entry, member, ballot),
             announced=_announced(entry, (member, ballot.session)),
+            is_unfit=local_role.is_unfit,
             local=news,
         )
 

@@ -105,10 +105,15 @@ class NoQuorum:
         """Whether this member is unfit, and does not wait until a fit candidate asks.
 
         Say n1 holds without a majority and loses its link: n2 takes the address, and n1 would never
-        hear of it. With a majority, nobody would ask only if n1 cannot announce that it is unfit.
+        hear of it. With a majority, n2 asks in time unless n1 has no room for its tag. n1 then lets
+        go for a fit candidate that answers it.
         """
-        is_asked_in_time = self._has_majority() and not self._known.view.lacks_unfit_tag
-        return not is_asked_in_time and bool(self._succession.fit_rivals())
+        known = self._known
+        if not self._has_majority():
+            return bool(self._succession.fit_rivals())
+        return known.view.lacks_unfit_tag and any(
+            name in known.heard and known.is_fresh(name) for name in self._succession.fit_rivals()
+        )
 
     def is_outvoted(self) -> bool:
         """Whether this holder must give way to another one that it has met after a partition.

@@ -129,7 +129,7 @@ class Session:
         if vote.voter == self.state.known.name:
             self._note_own_vote(now, vote)
         if vote.ballot.number:
-            self.state.known.view = self.overrides.apply(now, self.members)
+            self.state.known.view = self._view(now)
             self.state.voted(now, vote)
         return True
 
@@ -153,7 +153,7 @@ class Session:
         state, known = self.state, self.state.known
         if (term := min(self.term, FAIL_AFTER_SHARE * fail_after)) != known.terms.term:
             known.terms = known.terms._replace(term=term)
-        known.view = self.overrides.apply(now, self.members)
+        known.view = self._view(now)
         state.advance(now)
         self.overrides.note_phase(now)
         state.older.note_unleased(state.unleased_holder)
@@ -177,6 +177,16 @@ class Session:
             return ballots
         term = float(self.state.known.terms.term)
         return [(voters, replace(ballot, chosen_for=term)) for voters, ballot in ballots]
+
+    def _view(self, now: float) -> View:
+        """Return what membership says, as the votes of unfit members and the overrides amend it."""
+        view, known = self.members, self.state.known
+        untagged = {name for name, it in known.heard.items() if it.vote.is_unfit} - {known.name}
+        if untagged:
+            unfit = untagged.union(name for name in view.voters if name in view.unfit)
+            order = tuple(sorted(view.order, key=lambda name: name in unfit))
+            view = view._replace(unfit=unfit, order=order)
+        return self.overrides.apply(now, view)
 
     def _may_win_soon(self, now: float) -> bool:
         """What may run here from before the start is not stopped only to be started again."""

@@ -31,6 +31,7 @@ class _Occasion(NamedTuple):
     stuck_until: float
     restarts_until: float
     role: Role
+    is_unfit: bool
     mark: int
     term: float
     voters: tuple[str, ...]
@@ -345,6 +346,7 @@ class LeaseState:
             stuck_until=self.stuck_until,
             restarts_until=self.restarts_until,
             role=self._role(),
+            is_unfit=self._is_unfit_without_tag(),
             mark=self.watermark.mark,
             term=known.terms.term,
             voters=known.view.voters,
@@ -417,7 +419,13 @@ class LeaseState:
         else:
             lasts = 3 * max(terms.survey, terms.term)
         is_in_charge = self.knows_resource and not self.known.view.is_closed
-        return LocalRole(role, terms.digest, lasts, is_in_charge)
+        return LocalRole(role, terms.digest, lasts, is_in_charge, self._is_unfit_without_tag())
+
+    def _is_unfit_without_tag(self) -> bool:
+        """Whether the votes of this candidate must say what its tags have no room for."""
+        view = self.known.view
+        is_untagged = view.lacks_unfit_tag and self.known.name in view.unfit
+        return is_untagged and self._role() is Role.CANDIDATE
 
     def _awaited(self) -> str:
         """Return the rival whose request only other voters can show to be over, if any."""

@@ -324,3 +324,14 @@ def test_the_short_path_of_a_renewal_gives_the_votes_of_the_long_one():
             short_paths += bool(before) and before is short._entries[key].renewal
             long._entries[key].renewal = None
     assert short_paths > 20
+
+
+def test_older_releases_read_that_an_unfit_candidate_without_its_tag_only_votes():
+    ballot = Ballot(
+        b"key", 1, 1, 0.0, local_role=LocalRole(Role.CANDIDATE, b"", 9.0, is_unfit=True)
+    )
+    payload = encode_vote(Voter("n1", 0.0).vote(1.0, "n1", ballot)[0])
+    vote = decode_vote("n1", ballot, payload)
+    assert (vote.role, vote.is_unfit) == (Role.CANDIDATE, True)
+    as_0_5_0_reads_it = payload[:2] + msgpack.encode(msgpack.decode(payload[2:])[:12])
+    assert decode_vote("n1", ballot, as_0_5_0_reads_it).role is Role.VOTER
