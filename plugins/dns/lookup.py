@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from serfd.hooks import Address
+from serfd.hooks import Address, Timer
 
 from .exchange import Exchange
 from .messages import Code
@@ -34,7 +34,6 @@ class Lookup:
         """The answer; None if no recursor has given one."""
         self.failures: dict[Address, str] = {}
         """Why recursors that were asked have not answered."""
-        self._reactor = reactor
         self._ended = ended
         self._exchanges = {
             each: Exchange(reactor, each, question, self._exchange_ended) for each in recursors
@@ -42,25 +41,23 @@ class Lookup:
         """Those that may still answer."""
         self._turns = deque(self._exchanges)
         self._last_asked: Address | None = None
-        self._timer: Any = None
+        self._deadline = Timer(reactor, self._end)
+        self._interval = Timer(reactor, self._interval_over)
 
     def start(self) -> None:
         """Ask the first recursor."""
-        self._deadline = self._reactor.callLater(LOOKUP_TIME_MAX, self._end)
+        self._deadline.set(LOOKUP_TIME_MAX)
         self._ask_next()
 
     def close(self) -> None:
         """Stop asking."""
-        for call in (self._timer, self._deadline):
-            if call is not None and call.active():
-                call.cancel()
+        self._interval.cancel()
+        self._deadline.cancel()
         for exchange in self._exchanges.values():
             exchange.close()
 
     def _ask_next(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-        self._timer = self._reactor.callLater(ASK_INTERVAL, self._interval_over)
+        self._interval.set(ASK_INTERVAL)
         self._last_asked = recursor = self._turns[0]
         self._turns.rotate(-1)
         self._exchanges[recursor].ask()

@@ -1,6 +1,6 @@
 """`Server`: receives queries over UDP and TCP from permitted clients."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Any, TypeAlias
 
@@ -8,7 +8,7 @@ from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from serfd.hooks import Address, Agent
+from serfd.hooks import Address, Agent, Timer
 
 from .answers import LOOPBACK, NETWORK, TCP, Responder
 from .messages import Code, read, refuse
@@ -135,8 +135,8 @@ class Connection(Protocol):
         self._unread = b""
         self._is_full = False
         """Whether answers wait because the client does not read them."""
-        self._next_turn: Callable[[], None] | None = None
-        """Cancels the next batch, if more queries are waiting."""
+        self._next_turn = Timer.in_plugin(agent, self._answer)
+        """Set while further queries wait to be answered."""
 
     def connectionMade(self) -> None:
         """Limit the client's time, and the answers that wait for it."""
@@ -148,8 +148,7 @@ class Connection(Protocol):
         """Forget the client."""
         if self._deadline.active():
             self._deadline.cancel()
-        if self._next_turn is not None:
-            self._next_turn()
+        self._next_turn.cancel()
         self._server.connections.pop(self, None)
 
     def close(self) -> None:
@@ -160,7 +159,7 @@ class Connection(Protocol):
     def dataReceived(self, data: bytes) -> None:
         """Answer the queries that are complete."""
         self._unread += data
-        if self._next_turn is None:
+        if not self._next_turn.is_set:
             self._answer()
 
     def pauseProducing(self) -> None:
@@ -171,7 +170,7 @@ class Connection(Protocol):
     def resumeProducing(self) -> None:
         """Continue: the client has read its answers."""
         self._is_full = False
-        if self._next_turn is None:
+        if not self._next_turn.is_set:
             self._answer()
 
     def stopProducing(self) -> None:
@@ -179,7 +178,6 @@ class Connection(Protocol):
 
     def _answer(self) -> None:
         """Answer some queries now, and the others after the daemon's other work."""
-        self._next_turn = None
         for _ in range(QUERIES_PER_TURN):
             if self._is_full:
                 return
@@ -206,11 +204,7 @@ class Connection(Protocol):
                 self._unanswered += 1
                 _ = answer.addCallback(self._resolved)
         self.transport.pauseProducing()
-        self._answer_later()
-
-    def _answer_later(self) -> None:
-        if self._next_turn is None:
-            self._next_turn = self._agent.later(0, self._answer)
+        self._next_turn.set_within(0)
 
     def _resolved(self, answer: bytes) -> None:
         self._unanswered -= 1
@@ -218,7 +212,7 @@ class Connection(Protocol):
             return
         self._write(answer)
         if self._unanswered == UNANSWERED_MAX - 1:
-            self._answer_later()
+            self._next_turn.set_within(0)
 
     def _write(self, answer: bytes) -> None:
         self.transport.write(len(answer).to_bytes(2, "big") + answer)

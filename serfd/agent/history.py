@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredLock
-from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
@@ -19,6 +18,7 @@ from serfd import __version__
 from serfd.agent.running_node import RunningNode
 from serfd.agent.view.differences import Difference, differences
 from serfd.events import Event, MemberEvent, MemberEventKind
+from serfd.net.timer import Timer
 from serfd.problems import HistoryEntry, ProblemSlot, printable, unwritable
 from serfd.storage.disk_deadline import DiskDeadline
 from serfd.storage.open_files import LOOK_INTERVAL
@@ -54,7 +54,7 @@ class History:
         self._path = Path()
         self._lock = DeferredLock()
         self._is_writing = False
-        self._next_look: IDelayedCall | None = None
+        self._next_look = Timer(agent.reactor, lambda: Deferred.fromCoroutine(self._look()))
         self._problem = ProblemSlot(agent.report_problem)
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
 
@@ -65,15 +65,14 @@ class History:
 
             self._path = Path(state_dir) / FILE
             self._file = HistoryFile(self._path)
-            self._look_later()
+            self._next_look.set(LOOK_INTERVAL)
         self._agent.subscribe(self._happened)
         self._agent.problem_list.symptoms.subscribe(self.add)
         self.add("start", f"serfd {__version__} started")
 
     async def stop(self) -> None:
         """Write what is left."""
-        if self._next_look is not None and self._next_look.active():
-            self._next_look.cancel()
+        self._next_look.cancel()
         self.add("stop", "serfd stopped")
         await self._write()
         async with self._lock:
@@ -130,11 +129,6 @@ class History:
             _log.warning("%s", error)
         self._problem.set(unwritable(error) if error else None)
 
-    def _look_later(self) -> None:
-        self._next_look = self._agent.reactor.callLater(
-            LOOK_INTERVAL, lambda: Deferred.fromCoroutine(self._look())
-        )
-
     async def _look(self) -> None:
         """Bring a deleted file back even while nothing happens in the cluster."""
         async with self._lock:
@@ -142,7 +136,7 @@ class History:
         if is_gone:
             await self._write()
         if self._file is not None:
-            self._look_later()
+            self._next_look.set(LOOK_INTERVAL)
 
     async def _keep_writing(self) -> None:
         reactor = self._agent.reactor

@@ -11,8 +11,6 @@ from collections.abc import Callable, Collection, Iterable
 from random import Random
 from typing import Any, NamedTuple
 
-from twisted.internet.interfaces import IDelayedCall
-
 from serfd.discovery.messages import Service, decode, entries, question
 from serfd.discovery.sockets import (
     GROUPS,
@@ -26,6 +24,7 @@ from serfd.discovery.sockets import (
 from serfd.effects import Address
 from serfd.errors import UnavailableError
 from serfd.limits import Bucket, LimitedLog
+from serfd.net.timer import Timer
 
 POLL_INTERVAL = 60.0
 """Seconds from one question to the next."""
@@ -92,7 +91,8 @@ class Mdns:
         self._seen: set[Address] = set()
         """Addresses found since the latest question."""
         self._batch: list[Address] = []
-        self._timers: dict[str, IDelayedCall] = {}
+        self._next_poll = Timer(reactor, self.poll)
+        self._end_of_batch = Timer(reactor, self._report)
         self._packets = Bucket(PACKETS_PER_SECOND_MAX, PACKETS_PER_SECOND_MAX)
         self._answers = Bucket(ANSWERS_PER_SECOND_MAX, ANSWERS_PER_SECOND_MAX)
         self._limited_log = LimitedLog(_log)
@@ -121,7 +121,7 @@ class Mdns:
 
     def poll(self) -> None:
         """Ask now, and again every minute."""
-        self._timers["poll"] = self._reactor.callLater(POLL_INTERVAL, self.poll)
+        self._next_poll.set(POLL_INTERVAL)
         self._known = frozenset(self._known_now())
         self._seen.clear()
         self._close_askers()
@@ -143,9 +143,8 @@ class Mdns:
 
     def stop(self) -> None:
         """Neither ask nor answer any more."""
-        for timer in self._timers.values():
-            if timer.active():
-                timer.cancel()
+        self._next_poll.cancel()
+        self._end_of_batch.cancel()
         self._close_askers()
         for listener in self._listeners.values():
             listener.close()
@@ -233,11 +232,7 @@ class Mdns:
                 continue
             self._seen.add(address)
             self._batch.append(address)
-            timer = self._timers.get("batch")
-            if timer is not None and timer.active():
-                timer.reset(BATCH_WAIT)
-            else:
-                self._timers["batch"] = self._reactor.callLater(BATCH_WAIT, self._report)
+            self._end_of_batch.set(BATCH_WAIT)
 
     def _report(self) -> None:
         batch, self._batch = self._batch, []

@@ -10,7 +10,6 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionClosed
 from twisted.internet.interfaces import (
-    IDelayedCall,
     IHalfCloseableProtocol,
     IPushProducer,
     ITCPTransport,
@@ -28,6 +27,7 @@ from serfd.client.protocol import (
     UNSUPPORTED_COMMAND,
 )
 from serfd.errors import CommandError
+from serfd.net.timer import Timer
 from serfd.rpc import messages
 from serfd.rpc.clients import Clients
 from serfd.rpc.commands import COMMANDS, Body, ErrorWithBody, LoginStage, RpcCommand
@@ -100,7 +100,8 @@ class RpcConnection(Protocol):
         """Requests served since the connection last waited."""
         self._all_received = False
         """Whether the client has closed its direction of the connection."""
-        self._alarm: IDelayedCall | None = None
+        self._deadline = Timer(clients.clock, self._overdue)
+        """For the login, and later for the closing of the connection."""
 
     # Twisted.
 
@@ -119,7 +120,7 @@ class RpcConnection(Protocol):
             self.transport.setTcpKeepAlive(True)
         self.records = RecordSender(self.transport, self.peer, clients.subscriptions, clients.clock)
         self.transport.registerProducer(self, streaming=True)
-        self._alarm = clients.clock.callLater(LOGIN_TIME_MAX, self._login_overdue)
+        self._deadline.set(LOGIN_TIME_MAX)
         _ = Deferred.fromCoroutine(self._serve()).addErrback(self._serving_failed)
 
     def dataReceived(self, data: bytes) -> None:
@@ -153,7 +154,7 @@ class RpcConnection(Protocol):
             text = "TLS with client %s failed: %s"
             self._clients.complain("tls", text, self.peer, reason.getErrorMessage())
         self._end()
-        self._set_alarm(None)
+        self._deadline.cancel()
         self._clients.forget(self)
 
     def pauseProducing(self) -> None:
@@ -176,7 +177,7 @@ class RpcConnection(Protocol):
         if self._phase is _CLOSED:
             return
         self._end()
-        self._set_alarm(self._clients.clock.callLater(CLOSE_TIME_MAX, self._closing_overdue))
+        self._deadline.set(CLOSE_TIME_MAX)
         # With TLS, the client's own goodbye has to be read.
         self._read_on()
         self.transport.unregisterProducer()
@@ -187,7 +188,7 @@ class RpcConnection(Protocol):
         if self._phase is not _CLOSED:
             self._clients.complain("cut off", "Closing client: %s: %s", self.peer, reason)
         self._end()
-        self._set_alarm(None)
+        self._deadline.cancel()
         self._clients.forget(self)
         self.transport.abortConnection()
 
@@ -213,7 +214,7 @@ class RpcConnection(Protocol):
         self.stage = stage
         if stage is LoginStage.TRUSTED:
             self._buffer.unread_max = UNREAD_MAX
-            self._set_alarm(None)
+            self._deadline.cancel()
 
     async def wait_to_authenticate(self) -> None:
         """Wait until a key that the client shows may be checked."""
@@ -376,21 +377,14 @@ class RpcConnection(Protocol):
         log.error("Serving %s failed", self.peer, extra={"details": failure})
         self.hang_up()
 
-    def _login_overdue(self) -> None:
-        self._alarm = None
+    def _overdue(self) -> None:
+        if self._phase is _CLOSED:
+            self.transport.abortConnection()
+            return
         what = "no handshake" if self.stage is LoginStage.NEW else "no valid rpc_auth"
         text = "Closing client: %s: %s in %g s"
         self._clients.complain("overdue", text, self.peer, what, LOGIN_TIME_MAX)
         self.hang_up()
-
-    def _closing_overdue(self) -> None:
-        self._alarm = None
-        self.transport.abortConnection()
-
-    def _set_alarm(self, alarm: IDelayedCall | None) -> None:
-        if self._alarm is not None:
-            self._alarm.cancel()
-        self._alarm = alarm
 
     def _end(self) -> None:
         self._enter_phase(_CLOSED)

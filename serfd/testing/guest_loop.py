@@ -9,6 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from serfd.host.guest_loop import GuestLoop
+from serfd.net.timer import Timer
 
 PATIENCE = 1.0
 """Real seconds for which virtual time stands still while a task may be waiting for a socket."""
@@ -22,7 +23,7 @@ class VirtualLoop(GuestLoop):
     def __init__(self, reactor: Any, in_thread: Callable[..., "Deferred[Any]"]) -> None:
         self._in_thread = in_thread
         self._from_threads: deque[Callable[[], None]] = deque()
-        self._poll: Any = None
+        self._poll = Timer(reactor, self._look)
         self._patient_until = 0.0
         super().__init__(reactor)
 
@@ -39,10 +40,8 @@ class VirtualLoop(GuestLoop):
         self._from_threads.append(function)
 
     def _watch_sockets(self) -> None:
-        if self._poll is not None and self._poll.active():
-            self._poll.cancel()
         self._patient_until = monotonic() + PATIENCE
-        self._poll = self._reactor.callLater(0, self._look)
+        self._poll.set(0)
 
     def _look(self) -> None:
         while self._from_threads:
@@ -51,7 +50,7 @@ class VirtualLoop(GuestLoop):
         is_patient = is_patient and any(map(_awaits_outside, asyncio.all_tasks(self)))
         is_ready = self._sockets.select(0.005 if is_patient and not self._due else 0)
         if is_patient or self._sockets.get_map() or asyncio.all_tasks(self):
-            self._poll = self._reactor.callLater(0 if is_patient else POLL_INTERVAL, self._look)
+            self._poll.set(0 if is_patient else POLL_INTERVAL)
         if is_ready:
             self._read_sockets()
 

@@ -27,6 +27,7 @@ from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.specs import hookimpl
 from serfd.limits import Backoff
+from serfd.net.timer import Timer
 from serfd.permissions.needs import Needs
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage import atomic_file
@@ -185,7 +186,7 @@ class GeneratedFile:
         self._agent = agent
         self._settings = _common(settings)
         self._render = render
-        self._stop_timer: Callable[[], None] | None = None
+        self._timer = Timer.in_plugin(agent, self._start_work)
         self._is_retrying = False
         """Whether that timer is for another attempt after a failure."""
         self._changed_since: float | None = None
@@ -260,7 +261,7 @@ class GeneratedFile:
         self._outdated.set(None)
         for end in self._ends:
             end()
-        self._cancel_timer()
+        self._timer.cancel()
         if (running := self._running) is not None:
             self._work = _Work.STOPPING
             self._has_ended = Deferred()
@@ -307,7 +308,7 @@ class GeneratedFile:
     async def _verify(self, _: object = None) -> None:
         """Bring the file back if another program has deleted or changed it."""
         self._follow()
-        if self._expected is not None and self._work is _Work.NONE and self._stop_timer is None:
+        if self._expected is not None and self._work is _Work.NONE and not self._timer.is_set:
             with suppress(OSError):  # the disk hangs, which is a problem already
                 is_damaged = await self._disk.wait(lambda: ensureDeferred(self._is_damaged()))
                 if is_damaged and self._used is not None:
@@ -325,23 +326,16 @@ class GeneratedFile:
 
     def _unfinished(self) -> str:
         """Return the file's name while a change is on its way into it. A retry may never end."""
-        is_planned = self._stop_timer is not None and not self._is_retrying
+        is_planned = self._timer.is_set and not self._is_retrying
         is_soon = self._changed_since is None or self._settings.wait <= AWAITED
         is_busy = self._work is not _Work.NONE or (is_planned and is_soon)
         return self._settings.target if is_busy else ""
 
     def _schedule(self, delay: float, *, is_retry: bool = False) -> None:
-        self._cancel_timer()
         self._is_retrying = is_retry
-        self._stop_timer = self._agent.later(delay, self._start_work)
-
-    def _cancel_timer(self) -> None:
-        if self._stop_timer is not None:
-            self._stop_timer()
-            self._stop_timer = None
+        self._timer.set(delay)
 
     def _start_work(self) -> None:
-        self._stop_timer = None
         match self._work:
             case _Work.NONE:
                 self._changed_since = None
@@ -384,7 +378,7 @@ class GeneratedFile:
             names = None if kept is None or not self._is_outdated else {each.name for each in kept}
             self._reader.run_succeeded(self._refusal if self._is_outdated else "", names)
         # A change that came in the meantime has set the timer already, to an earlier time.
-        if retry is not None and self._stop_timer is None and self._work is not _Work.STOPPING:
+        if retry is not None and not self._timer.is_set and self._work is not _Work.STOPPING:
             self._schedule(retry, is_retry=True)
 
     # The content.
