@@ -15,6 +15,7 @@ from serfd.agent.drain import order_messages
 from serfd.agent.drain.topic import DRAINS
 from serfd.agent.history import History
 from serfd.agent.overview.overview import Overview
+from serfd.agent.problem_feed.feed import ProblemFeed
 from serfd.agent.running_node import NodeDriver, RunningNode
 from serfd.agent.services.check_output import CHECK_OUTPUT, output_of
 from serfd.agent.services.registry import Registry
@@ -138,6 +139,7 @@ class Agent(RunningNode):
         self.history = History(self)
         self.registry = Registry(self, self.history.add)
         self.overview = Overview(self)
+        self.problem_feed = ProblemFeed(self, node.layer.signs)
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None
@@ -365,6 +367,7 @@ class Agent(RunningNode):
 
     def stop(self) -> Deferred[Any]:
         """End all checks, after the plugins have stopped; fires when all files are written."""
+        self.problem_feed.stop()
         for part in ("drains", "readers"):
             if part in vars(self):
                 vars(self)[part].stop()

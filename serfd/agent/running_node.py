@@ -143,6 +143,10 @@ class RunningNode(NodeView):
         announced = self._driver.run(self._node.announce_readers, trailers)
         _ = announced.addErrback(lambda failure: failure.trap(CommandError))
 
+    def announce_signs(self, value: str) -> None:
+        """Gossip this node's encoded `Signs`, unless the daemon is ending."""
+        self._driver.tell(self._node.announce_signs, value)
+
     def metadata(self) -> Iterator[tuple[str, Status, bytes]]:
         """Yield each member's name, status, and tags as they are gossiped."""
         return ((it.peer.name, it.status, it.peer.meta) for it in self._layer.members)

@@ -62,7 +62,7 @@ class LongTopic(Generic[Q, A]):
         self._agent, self._answer, self._reply = agent, answer, reply
         self._topic = Topic(name, question, _Part)
         self._being_read: BoundedMap[tuple[str, int], bytes] = BoundedMap(READERS_MAX)
-        asking.answer(agent, self._topic, self._part_for)
+        self._listen()
 
     async def ask(self, member: str, question: Q) -> A | NoAnswer:
         """Return one member's answer."""
@@ -71,7 +71,7 @@ class LongTopic(Generic[Q, A]):
         serial, content = self._agent.random.getrandbits(48), b""
         while True:
             sent = replace(question, serial=serial, offset=len(content))
-            part = await asking.ask(self._agent, member, self._topic, sent, timeout=ANSWER_TIME)
+            part = await self._ask_part(member, sent)
             if isinstance(part, NoAnswer):
                 return part
             content += part.content
@@ -101,6 +101,12 @@ class LongTopic(Generic[Q, A]):
         except FirstError as error:
             error.subFailure.raiseException()
         return answers
+
+    def _listen(self) -> None:
+        asking.answer(self._agent, self._topic, self._part_for)
+
+    def _ask_part(self, member: str, question: Q) -> Deferred[_Part | NoAnswer]:
+        return asking.ask(self._agent, member, self._topic, question, timeout=ANSWER_TIME)
 
     def _part_for(self, member: str, question: Any) -> _Part | NoAnswer:
         reader, offset = (member, question.serial), question.offset

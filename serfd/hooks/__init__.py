@@ -17,6 +17,7 @@ from serfd.agent.overview.values import (
     ClusterProblem,
     ClusterStatus,
 )
+from serfd.agent.problem_feed.values import PASSING_TIME, MemberProblem, MemberProblems
 from serfd.agent.services.checks import CheckStatus
 from serfd.agent.services.node_checks import CheckResult, NodeChecks
 from serfd.agent.services.provisions import ProvidedInstance
@@ -92,6 +93,7 @@ if TYPE_CHECKING:
     from serfd.ownership.owners import Owners, quorum_size
     from serfd.ownership.rendezvous import Rendezvous
     from serfd.toolkit.backends import Backend, Backends
+    from serfd.toolkit.long_topic import LongTopic
     from serfd.toolkit.prometheus_targets import prometheus_group, prometheus_instances
     from serfd.toolkit.readiness import why_not_ready
     from serfd.toolkit.run_queues import QueuedRun, RunLimits, RunQueues
@@ -103,6 +105,9 @@ __all__ = [
     "NodeProblem",
     "ProblemSlot",
     "ProblemSet",
+    "MemberProblem",
+    "MemberProblems",
+    "PASSING_TIME",
     "HistoryEntry",
     "differences",
     "UserEvent",
@@ -114,6 +119,7 @@ __all__ = [
     "QueryDone",
     "BUILT_IN_QUERIES",
     "Topic",
+    "LongTopic",
     "Encoding",
     "NoAnswer",
     "Wakeup",
@@ -234,6 +240,7 @@ _HOMES = {
     "http.client": "HttpTarget HttpPost HttpReply",
     "http.unix_client": "UnixHttp StreamedResponse",
     "toolkit.prometheus_targets": "prometheus_instances prometheus_group",
+    "toolkit.long_topic": "LongTopic",
     "toolkit.readiness": "why_not_ready",
     "toolkit.backends": "Backends Backend",
     "ownership.backlog": "Backlog",

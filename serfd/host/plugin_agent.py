@@ -16,6 +16,7 @@ from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic, ask
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
+from serfd.agent.problem_feed.values import MemberProblems
 from serfd.agent.services.check_output import CHECK_OUTPUT
 from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
@@ -115,6 +116,28 @@ class PluginAgent(ClusterAgent):
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]:
         """Add to `problems` until the result is called or the plugin stops."""
         return self._while_running(lambda: self._agent.report_problem(problem))
+
+    def follow_problems(self, listener: Callable[[], object]) -> Callable[[], None]:
+        """Call `listener()` when any member's problems have changed, until the result is called.
+
+        Meanwhile, the members gossip whether they have problems; without any they send nothing.
+        """
+        return self._while_running(lambda: self._agent.problem_feed.follow(self.plugin, listener))
+
+    def problem_followers(self) -> Sequence[str]:
+        """Return the living members on which this plugin has called `follow_problems`."""
+        return self._agent.problem_feed.followers(self.plugin)
+
+    def has_member_problems(self) -> bool:
+        """Return whether `member_problems` may find anything. This sends no packet."""
+        return self._agent.problem_feed.has_problems()
+
+    def member_problems(self) -> "Deferred[MemberProblems]":
+        """Return the problems of all living members, for a plugin that follows them.
+
+        Only the members whose problems have changed since the last call are asked.
+        """
+        return self._agent.problem_feed.read()
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
         """List this node's step in a deploy in `cluster_status`, until the result is called.

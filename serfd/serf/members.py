@@ -25,11 +25,16 @@ NAME_COST = 12
 INTENTS_MAX = 8192
 """Intents about unknown members that are remembered; more are ignored."""
 
+SIGNS_TAG = "alerts~"
+"""The tag that `ProblemSigns` reads. It is hidden from everything else."""
+
 
 @lru_cache(maxsize=4096)
 def tags_of(meta: bytes) -> Mapping[str, str]:
     """Return the tags in a member's metadata; equal metadata shares one read-only mapping."""
-    return MappingProxyType(decode_tags(meta))
+    tags = decode_tags(meta)
+    tags.pop(SIGNS_TAG, None)
+    return MappingProxyType(tags)
 
 
 class Record:

@@ -245,10 +245,20 @@ class Node(NodeView):
         """Say what this node reads, with the first of these trailers that fits after its tags."""
         self._time.now = now
         self.layer.tags.set_trailer(trailers)
+        self._spread_meta()
+        return self._finished("announce readers")
+
+    def announce_signs(self, now: float, value: str) -> Command[None]:
+        """Gossip this node's encoded `Signs`, if they fit beside its tags."""
+        self._time.now = now
+        self.layer.tags.set_signs(value)
+        self._spread_meta()
+        return self._finished("announce signs")
+
+    def _spread_meta(self) -> None:
         memberlist = self._memberlist
         if self.layer.tags.meta != memberlist.local.meta and not memberlist.table.leaving:
             memberlist.update_meta(None)
-        return self._finished("announce readers")
 
     def check_services(self, services: Sequence[Service]) -> None:
         """Raise CommandError if this node cannot have these services."""

@@ -6,7 +6,8 @@ from serfd.config.settings import SECRET_SETTINGS
 from serfd.errors import CommandError
 from serfd.events import SERVICES_TAG
 from serfd.gossip.member_table import META_SIZE_MAX
-from serfd.wire.serf_messages import READS_NOTHING, decode_tags, encode_tags
+from serfd.serf.members import SIGNS_TAG, tags_of
+from serfd.wire.serf_messages import READS_NOTHING, encode_tags
 from serfd.wire.service_messages import READS_WHOLE
 
 _DISPLACEABLE = (
@@ -30,13 +31,14 @@ class OwnTags:
         self._protocol = protocol
         self._announcement: dict[str, str] = {}
         """The tag of the services. It is in `meta` but not in `tags`, which users set and store."""
+        self._signs = ""
         self._trailers: Sequence[bytes] = (READS_NOTHING,)
         self.replace(tags)
 
     @property
     def announced(self) -> dict[str, str]:
         """The tags as other members see them."""
-        return decode_tags(self.meta)
+        return dict(tags_of(self.meta))
 
     def changed(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> dict[str, str]:
         """Return the tags without those in `delete` and with `tags`.
@@ -56,7 +58,12 @@ class OwnTags:
 
     def replace(self, tags: Mapping[str, str]) -> None:
         """Make these the tags. Raises CommandError as `changed` does."""
-        self.meta = meta = self._encode(tags)
+        meta = self._encode(tags)
+        if self._signs:
+            signed = {**self._own(tags), SIGNS_TAG: self._signs}
+            if len(longer := encode_tags(signed, protocol=self._protocol)) <= META_SIZE_MAX:
+                meta = longer
+        self.meta = meta
         if encode_tags({}, protocol=self._protocol):  # protocol 2 has only a role
             room = META_SIZE_MAX - len(meta)
             if trailer := next((each for each in self._trailers if len(each) <= room), b""):
@@ -99,6 +106,16 @@ class OwnTags:
                 del kept[tag]
         return kept
 
+    def set_signs(self, value: str) -> None:
+        """Announce this value of `Signs` whenever it fits. It never takes room from the tags."""
+        self._signs = value
+        self.replace(self.tags)
+
+    def _own(self, tags: Mapping[str, str]) -> dict[str, str]:
+        # Callers may pass back all tags that they have read, the announcement among them.
+        own = {key: value for key, value in tags.items() if key not in (SERVICES_TAG, SIGNS_TAG)}
+        return own | self._announcement
+
     def _merged(self, tags: Mapping[str, str], delete: Sequence[str]) -> dict[str, str]:
         return {key: value for key, value in self.tags.items() if key not in delete} | dict(tags)
 
@@ -108,9 +125,7 @@ class OwnTags:
                 raise CommandError(
                     f"a tag named {name!r} would show this secret setting to the whole cluster"
                 )
-        # Callers may pass back all tags that they have read, the announcement among them.
-        own = {key: value for key, value in tags.items() if key != SERVICES_TAG}
-        meta = encode_tags(own | self._announcement, protocol=self._protocol)
+        meta = encode_tags(self._own(tags), protocol=self._protocol)
         if len(meta) > META_SIZE_MAX:
             raise CommandError(f"Encoded length of tags exceeds limit of {META_SIZE_MAX} bytes")
         return meta

@@ -29,6 +29,7 @@ from serfd.serf.membership import Membership
 from serfd.serf.name_conflict import NameConflicts
 from serfd.serf.other_keys import OtherKeys
 from serfd.serf.own_tags import OwnTags
+from serfd.serf.problem_signs import ProblemSigns
 from serfd.serf.push_pull import PushPullMerger
 from serfd.serf.query_receiver import QueryReceiver
 from serfd.serf.query_sender import QuerySender
@@ -85,6 +86,7 @@ class SerfLayer:
         """Commands that wait for their broadcast, each with the error if that takes too long."""
         self.tags = OwnTags(tags, protocol=config.protocol)
         self.members = Members(name, date=context.time.date)
+        self.signs = ProblemSigns(context, self.members)
         broadcast_timeout = max(config.broadcast_timeout, BROADCAST_TIMEOUT_MIN)
         self.round_trips = None
         if not config.disable_coordinates:
@@ -291,8 +293,13 @@ class SerfLayer:
             if self.snapshot is not None:
                 self.snapshot.joined(record)  # The address may have changed.
             old = record.snapshot(before)
-            if after_tags(before.meta) != after_tags(peer.meta) and old == record.snapshot():
-                self.members.updated(peer.name)  # what a member reads is no event
+            signs = self.signs.of(peer.name)
+            self.signs.follow(record)
+            has_other_trailer = after_tags(before.meta) != after_tags(peer.meta)
+            if (
+                has_other_trailer or signs != self.signs.of(peer.name)
+            ) and old == record.snapshot():
+                self.members.updated(peer.name)  # what a member reads, or its signs, is no event
                 return
             self.services.follow(record)
             self.membership.updated(record, old)
@@ -363,6 +370,7 @@ class SerfLayer:
     def member_is_back(self, record: Record) -> None:
         """A member joined or came back."""
         self.services.follow(record)
+        self.signs.follow(record)
         if self.snapshot is not None:
             self.snapshot.joined(record)
         self.search.settled(record.peer.name)
@@ -381,6 +389,7 @@ class SerfLayer:
             self.search.member_failed()
         self.query_sender.member_gone(name)
         self.services.give_up(name)
+        self.signs.forget(name)
         self.trust_rule.log_change()
 
     def member_settled(self, name: str) -> None:
@@ -394,6 +403,7 @@ class SerfLayer:
     def member_forgotten(self, record: Record) -> None:
         """A member is no longer listed."""
         self.services.forget(record.peer.name)
+        self.signs.forget(record.peer.name)
         if self.round_trips is not None:
             self.round_trips.forget(record.peer.name)
 

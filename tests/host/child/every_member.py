@@ -31,6 +31,12 @@ USES = {
         a.hand_over([a.me.name, b"x"]) or (a.take_over(), a.take_over())
     ),
     "shared": lambda a: a.shared(list) is a.shared(list),
+    "follow_problems problem_followers": lambda a: (
+        callable(a.follow_problems(lambda: None)),
+        a.problem_followers(),
+    ),
+    "has_member_problems": lambda a: a.has_member_problems(),
+    "member_problems": lambda a: a.member_problems(),
     "is_survivor": lambda a: a.is_survivor,
     "on_trust_change": lambda a: heard(a.on_trust_change),
     "fail_after": lambda a: a.fail_after,

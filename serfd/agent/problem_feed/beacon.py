@@ -1,0 +1,146 @@
+"""`Beacon`: announces that this node has problems, while some member listens for them.
+
+Some problems are computed only when somebody asks, so the beacon reads the node's list every
+second. It has no timer and announces nothing in a cluster without a listener.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from serfd.agent.problem_feed.values import delay_of
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, ProblemSlot
+from serfd.text import cut
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.serf.problem_signs import ProblemSigns
+
+LOOK_INTERVAL = 1.0
+"""Seconds between two readings of this node's problems."""
+QUIET_SHARE = 0.25
+"""The share of its delay for which a lesser problem is not announced. Most of those that pass end
+in that time, and so cause no gossip."""
+ANNOUNCED_MAX = 256
+"""Problems of one member that reach a listener; outages come first."""
+SUBJECT_MAX = 120
+"""Characters of a cause that name a problem without a subject."""
+
+_NO_ROOM = NodeProblem(
+    "tags",
+    "this node's tags leave no room to announce its problems, so they raise no alert",
+    "shorten its tags by 32 bytes",
+    subject="alerts",
+)
+
+
+class AgedProblem(Struct, frozen=True):
+    """One entry of a member's answer."""
+
+    problem: NodeProblem
+    age: float
+    """Seconds for which the member has had the problem."""
+
+
+class _Known(NamedTuple):
+    problem: NodeProblem
+    since: float
+    has_subject: bool
+    """False if the beacon has named the problem after its first cause."""
+
+
+class _Agent(Protocol):
+    @property
+    def reactor(self) -> Any: ...
+    @property
+    def name(self) -> str: ...
+    def problems(self) -> list[NodeProblem]: ...
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
+    def announce_signs(self, value: str) -> None: ...
+
+
+class Beacon:
+    """Keeps this node's `Signs` up to date."""
+
+    def __init__(self, agent: _Agent, signs: "ProblemSigns") -> None:
+        self._agent = agent
+        self._signs = signs
+        self._known: dict[tuple[str, str], _Known] = {}
+        """This node's problems at the last reading, by kind and subject."""
+        self._listeners: Counter[str] = Counter()
+        self._timer = Timer(agent.reactor, self._look)
+        self._no_room = ProblemSlot(agent.report_problem)
+        self._is_stopped = False
+
+    def add_listener(self, hashed: str) -> None:
+        """Announce at once that a plugin of this node listens."""
+        self._listeners[hashed] += 1
+        self._look()
+
+    def remove_listener(self, hashed: str) -> None:
+        """Take a listener back after the next interval, so that a reload causes no gossip."""
+        self._listeners -= Counter([hashed])
+        if not self._is_stopped:
+            self._timer.set(LOOK_INTERVAL)
+
+    def signs_changed(self) -> None:
+        """Begin to read this node's problems if a member has begun to listen."""
+        if self._signs.listeners and not (self._timer.is_set or self._is_stopped):
+            self._timer.set(0)
+
+    def stop(self) -> None:
+        """Read and announce nothing more."""
+        self._is_stopped = True
+        self._timer.cancel()
+
+    def announced(self) -> list[AgedProblem]:
+        """Return the problems that have lasted long enough to be announced, outages first."""
+        now = self._agent.reactor.seconds()
+        aged = (AgedProblem(each.problem, now - each.since) for each in self._known.values())
+        lasting = [each for each in aged if each.age >= QUIET_SHARE * delay_of(each.problem)]
+        return sorted(lasting, key=lambda each: not each.problem.is_outage)[:ANNOUNCED_MAX]
+
+    def _look(self) -> None:
+        from serfd.serf.problem_signs import Signs
+
+        me = self._agent.name
+        is_heard = bool(self._listeners) or any(name != me for name in self._signs.listeners)
+        if is_heard and not self._is_stopped:
+            self._timer.set(LOOK_INTERVAL)
+            self._read(self._agent.problems())
+        wanted = Signs(_digest(self.announced()) if is_heard else "", (*sorted(self._listeners),))
+        if wanted != self._signs.of(me):
+            self._agent.announce_signs(wanted.encode())
+        self._no_room.set(None if wanted == self._signs.of(me) else _NO_ROOM)
+
+    def _read(self, problems: Sequence[NodeProblem]) -> None:
+        """Match the problems with those of the last reading, so that each keeps its age."""
+        now, before = self._agent.reactor.seconds(), self._known
+        self._known = {}
+        unnamed = {key: each.problem for key, each in before.items() if not each.has_subject}
+        subjects = {(each.kind, each.cause): each.subject for each in unnamed.values()}
+        causes = {(each.kind, each.cause) for each in problems}
+        # A problem without a subject that appears as another of its kind vanishes is a rewording.
+        vanished = [key for key, each in unnamed.items() if (each.kind, each.cause) not in causes]
+        for problem in sorted(problems, key=lambda each: not each.is_outage):
+            subject = problem.subject or subjects.get((problem.kind, problem.cause))
+            if not subject and (old := [key for key in vanished if key[0] == problem.kind]):
+                vanished.remove(old[0])
+                subject = old[0][1]
+            key = problem.kind, subject or cut(problem.cause, SUBJECT_MAX) or problem.kind
+            since = before[key].since if key in before else now
+            named = replace(problem, subject=key[1])
+            self._known.setdefault(key, _Known(named, since, bool(problem.subject)))
+
+
+def _digest(problems: Sequence[AgedProblem]) -> str:
+    """Return a hash of what identifies the problems; a reworded cause does not change it."""
+    keys = sorted(
+        (each.problem.kind, each.problem.subject, each.problem.is_outage, each.problem.may_pass)
+        for each in problems
+    )
+    return sha256(ascii(keys).encode()).hexdigest()[:8] if keys else ""

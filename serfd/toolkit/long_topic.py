@@ -1,0 +1,32 @@
+"""`LongTopic` for plugins: questions whose answers may be longer than a packet."""
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent import surveys
+from serfd.agent.surveys import ANSWER_TIME, A, Q
+from serfd.host.plugin_agent import PluginAgent
+
+
+class LongTopic(surveys.LongTopic[Q, A]):
+    """A topic of a plugin whose answers may have up to 1 MiB. Create it in `start`."""
+
+    def __init__(
+        self, agent: PluginAgent, name: str, question: type[Q], answer: type[A],
+        reply: Callable[[str, Q], A],
+    ) -> None:  # fmt: skip
+        """Answer each question with `reply(member, question)` until the plugin has stopped.
+
+        `question` is a `Struct` with integer fields `serial` and `offset`, which `ask` fills in.
+        """
+        self._plugin = agent
+        asker: Any = agent  # the base class needs only its name, clock and randomness
+        super().__init__(asker, name, question, answer, reply)
+
+    def _listen(self) -> None:
+        self._plugin.answer(self._topic, self._part_for)
+
+    def _ask_part(self, member: str, question: Q) -> "Deferred[Any]":
+        return self._plugin.ask(member, self._topic, question, timeout=ANSWER_TIME)
