@@ -15,8 +15,10 @@ from contextlib import suppress
 from types import FrameType
 
 from serfd.storage import queued_output
+from serfd.storage.disk_deadline import WRITE_TIME_MAX
+from serfd.subprocesses.process import KILL_AFTER
 
-STOP_MARGIN_MAX = 10.0
+STOP_MARGIN_MAX = KILL_AFTER + WRITE_TIME_MAX
 """Seconds that a stop may take beyond `hook_timeout`, for plugins' processes and last writes."""
 EXIT_TIME = 1.0
 """Seconds that threads and Python's exit have at least, when everything else has stopped."""

@@ -45,7 +45,7 @@ OWNERS_INTERVAL = 3.0
 """Seconds between two lists of resources, for each of which the agent asks other members."""
 GOODBYE_TIME_MAX = 1.0
 """Seconds that the agent has to end the stream, before the connection is closed anyway."""
-SILENCE_SHOWN = 3
+SILENCE_SHOWN = 3 * INTERVAL
 """Seconds without an answer after which the screen says so."""
 CHANGES_KEPT = 200
 PROBLEM_LINES = 3

@@ -10,6 +10,7 @@ from itertools import count
 from serfd.bounded import BoundedMap
 from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.heartbeats.losses import FLAP_TIME, Losses
+from serfd.gossip.heartbeats.monitor import INTERVAL, REMINDER_BEATS, VOLUNTEERS_MAX, WATCHERS_MIN
 from serfd.gossip.heartbeats.spread import ROUND_TRIP_NOISE, Place, spread
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
@@ -19,18 +20,10 @@ from serfd.limits import Backoff
 from serfd.wire.watch_messages import Heartbeat, Offer
 
 WATCHERS = 3
-WATCHERS_MIN = 2
-"""With fewer, there is no early verdict. Only so many need heartbeats."""
-VOLUNTEERS_MAX = 14
-"""Watchers and reserves of one member. If half the cluster dies, one member in 16,000 loses all."""
-INTERVAL = 0.28
-"""Share of `fail_after` between two heartbeats."""
 ROUND_TRIP_SHARE = 0.1
 """Share of `fail_after`. A node whose answers take longer would delay the verdict as a watcher."""
 OFFER_BEATS = 16
 """Heartbeats after which a watcher must renew its offer."""
-REMINDER_BEATS = 12
-"""Heartbeats between two reminders, each to the next reserve or to a random member."""
 UNANSWERED_MAX = 6
 """Requests for an offer after which a watcher or reserve is replaced."""
 INVITED_MAX = 16

@@ -21,8 +21,20 @@ from serfd.gossip.deadlines import MonitorDue
 from serfd.gossip.peer import Peer, State
 from serfd.wire.watch_messages import Heartbeat, Silence
 
-OVERDUE = 0.32
+WATCHERS_MIN = 2
+"""A verdict needs this many watchers, and only so many get heartbeats."""
+VOLUNTEERS_MAX = 14
+"""Watchers and reserves of one member. If half the cluster dies, one member in 16,000 loses all."""
+INTERVAL = 0.28
+"""Share of `fail_after` between two heartbeats."""
+REMINDER_BEATS = 12
+"""Heartbeats between two reminders, each to the next reserve or to a random member."""
+REMINDER_INTERVAL = (VOLUNTEERS_MAX - WATCHERS_MIN + 1) * REMINDER_BEATS * INTERVAL
+"""Multiples of `fail_after` between two reminders to the same reserve, at most."""
 PING_INTERVAL = 0.04
+"""Share of `fail_after` between two pings to a silent member."""
+OVERDUE = INTERVAL + PING_INTERVAL
+"""Share of `fail_after` from the last heartbeat to the first ping."""
 INQUIRY_AFTER = 0.27
 HEADCOUNT_AFTER = 0.35
 VERDICT_AFTER = 0.55

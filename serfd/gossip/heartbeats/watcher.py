@@ -19,6 +19,7 @@ from serfd.gossip.heartbeats.monitor import (
     INQUIRY_AFTER,
     OVERDUE,
     PING_INTERVAL,
+    REMINDER_INTERVAL,
     VERDICT_AFTER,
     Evidence,
     Monitor,
@@ -39,7 +40,7 @@ RESERVED_MAX = 64
 """The most members whose reserve this node can be at a time."""
 DEPUTIZED_MAX = 32
 """The most members that this node pings at a time only because another node has asked it to."""
-RESERVE_TIME = 150
+RESERVE_TIME = 3.5 * REMINDER_INTERVAL
 """How long a reserve remembers a member after a reminder, in multiples of its `fail_after`.
 
 The member sends three further reminders in that time, so two of them may be lost.
