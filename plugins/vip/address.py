@@ -8,8 +8,6 @@ from contextlib import suppress
 from ipaddress import ip_interface
 from typing import Final
 
-from twisted.internet.interfaces import IDelayedCall
-
 from serfd.hooks import (
     Agent,
     Holder,
@@ -17,6 +15,7 @@ from serfd.hooks import (
     OwnedResource,
     ResourceSettings,
     Seconds,
+    Timer,
 )
 
 from . import kernel
@@ -58,6 +57,9 @@ class AddressSettings(ResourceSettings, frozen=True, kw_only=True):
     """The kernel removes the address when serfd has not renewed it for this long, in whole
     seconds."""
 
+    label: bool = True
+    """Give an IPv4 address the label `INTERFACE:serfd`."""
+
     linger: Seconds = Seconds(0.0)
     """Before it moves, take no new TCP connections and wait this long for the others to end."""
 
@@ -92,7 +94,8 @@ class VirtualAddress:
         """When the lifetime was last renewed, on a clock that counts suspended time too."""
         self._lifetime = int(settings.lifetime)
         """The lifetime that the kernel was last given."""
-        self._renewal: IDelayedCall | None = None
+        # Not a timer of the plugin: when serfd stops, those end before the followers have stopped.
+        self._renewal = Timer(agent.reactor, self._renew)
         self._announcements: list[Callable[[], None]] = []
         self._has_carrier = True
         self._no_carrier_at = -math.inf
@@ -155,10 +158,7 @@ class VirtualAddress:
     def _changed(self) -> None:
         is_held = self._holder.is_held is True
         self._agent.metrics.gauge(f"held.{self._name}", float(is_held))
-        if self._renewal is not None and self._renewal.active():
-            self._renewal.cancel()
-        if is_held:
-            self._plan_renewal()
+        self._renewal.set(self._lifetime / RENEWALS if is_held else math.inf)
         self.announce()
         if self._programs is not None:
             self._programs.want(is_wanted=is_held)
@@ -201,13 +201,10 @@ class VirtualAddress:
         self._renewed_at = _now()
         # The address must not outlive the news of this node's failure.
         self._lifetime = math.ceil(min(self.settings.lifetime, self._agent.fail_after or math.inf))
-        kernel.add(self._address, self.settings.interface, self._lifetime)
+        settings = self.settings
+        kernel.add(self._address, settings.interface, self._lifetime, has_label=settings.label)
 
     # While the address is here.
-
-    def _plan_renewal(self) -> None:
-        # Not a timer of the plugin: when serfd stops, those end before the followers have stopped.
-        self._renewal = self._agent.reactor.callLater(self._lifetime / RENEWALS, self._renew)
 
     def _renew(self) -> None:
         if not self._resource.is_wanted:
@@ -219,7 +216,7 @@ class VirtualAddress:
             except OSError as error:
                 self._lose(self._explained(error))
             else:
-                self._plan_renewal()
+                self._renewal.set(self._lifetime / RENEWALS)
             return
         # Another member may have taken the address meanwhile, so it must not simply be added again.
         # After a suspension it may still be here, because the kernel's clock stood still too.

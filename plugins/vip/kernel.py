@@ -63,8 +63,11 @@ def find(address: IPInterface) -> Found | None:
     return None
 
 
-def add(address: IPInterface, interface: str, lifetime: int) -> None:
-    """Add an address for `lifetime` seconds, or renew it. Raises OSError."""
+def add(address: IPInterface, interface: str, lifetime: int, *, has_label: bool = True) -> None:
+    """Add an address for `lifetime` seconds, or renew it. Raises OSError.
+
+    An IPv4 address gets a label like `eth0:serfd` if `has_label` is true and that name fits.
+    """
     link = socket.if_nametoindex(interface)
     entries = [each for each in _entries(address) if each.link == link]
     own = [each.address for each in entries if each.is_foreign]
@@ -78,7 +81,7 @@ def add(address: IPInterface, interface: str, lifetime: int) -> None:
     if own and entries[0].address.ip == address.ip:
         # The interface was configured anew, and its first address is the source of last resort.
         remove(address, interface)
-    if len(label := interface.encode() + LABEL) <= LABEL_SIZE_MAX:
+    if has_label and len(label := interface.encode() + LABEL) <= LABEL_SIZE_MAX:
         attributes[_IFA_LABEL] = label
     _change(_NEW_ADDRESS, _CREATE | _REPLACE, ip_interface(address.ip), link, attributes)
     if address.network.prefixlen < 32 and not any(address.ip in each.network for each in own):

@@ -1,6 +1,7 @@
 """The parts of the plugin `vip`; tests/system/test_vip.py runs it in daemons."""
 
 import re
+from functools import partial
 from ipaddress import ip_interface
 from pathlib import Path
 
@@ -63,10 +64,15 @@ def test_an_address_has_a_lifetime_that_can_be_renewed(switch, text):
     ("text", "own", "gateway"),
     [("10.9.0.100/24", "10.9.0.1/24", "10.9.0.101"), ("fd09::100/64", "fd09::1/64", "fd09::101")],
 )
-def test_an_address_that_was_there_first_does_not_replace_the_own(switch, text, own, gateway):
+@pytest.mark.parametrize("has_label", [True, False])
+def test_an_address_that_was_there_first_does_not_replace_the_own(
+    switch, text, own, gateway, has_label
+):
     address, own, host = ip_interface(text), ip_interface(own), switch.hosts[0]
     host.ip("addr flush dev eth0")
-    host.call(kernel.add, address, INTERFACE, 60)
+    host.call(partial(kernel.add, has_label=has_label), address, INTERFACE, 60)
+    assert ("eth0:serfd" in host.ip("addr")) is (has_label and address.version == 4)
+    assert host.call(kernel.find, address) == (INTERFACE, False)
     if address.version == 4:
         assert f"src {address.ip} " in host.ip(f"route get {gateway}")
     host.ip(f"addr add {own} dev eth0 nodad valid_lft 600 preferred_lft 600")  # as by DHCP

@@ -180,6 +180,19 @@ def test_an_address_that_another_machine_has_is_not_taken(nodes):
     assert "eth0:serfd" in first.host.ip(f"addr show to {ADDRESS}")
 
 
+def test_an_address_without_a_label_is_renewed_and_removed_like_any_other(nodes):
+    first = nodes[0]
+    first.configure(label=False)
+    first.start()
+    until("it has the address", first.has)
+    assert "eth0:serfd" not in first.host.ip("addr")
+    first.host.ip(f"addr del {ADDRESS}/32 dev eth0")
+    until("a renewal has brought it back", first.has)
+    first.agent.signal(signal.SIGINT)
+    assert first.agent.exit_code() == 0
+    assert not first.has()
+
+
 def add_link(host: Host) -> None:
     """Add an interface d0, with nobody at the other end."""
     host.ip("link add d0 type veth peer name d1")
