@@ -25,7 +25,7 @@ class KeptPidFiles(PidFiles):
         self._writers: BoundedMap[Path, Writer] = BoundedMap(FILES_MAX)
 
     def remember(self, file: str, pid: int, timeout: float | None) -> None:
-        """Note a program that has just started."""
+        """Record in a pid file that a program has just started, and may run `timeout` seconds."""
         path = Path(file)
         self._programs.renew(path, Program.started(pid, timeout))
         self._writers.renew(path, self._writers.get(path) or self._new_writer(path))

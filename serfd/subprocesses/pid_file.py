@@ -75,8 +75,17 @@ class PidFiles:
             return None
 
     def check_ended(self, file: str, kill_after: float) -> None:
-        """Raise BlockingIOError if the program still runs; signal its group if it is overdue."""
-        if (program := self.last(file)) is None or not program.is_running:
+        """Raise BlockingIOError if the program still runs; signal its group if it is overdue.
+
+        A file that cannot be read counts as missing. Otherwise a member whose state directory
+        belongs to another user would hold leases, and could neither start nor stop anything.
+        """
+        try:
+            program = self.last(file)
+        except OSError as error:
+            _log.warning("cannot read %s, so its program may run twice: %s", file, error.strerror)
+            return
+        if program is None or not program.is_running:
             return
         overdue = time.monotonic() - program.deadline
         why = f"it is still running, as process {program.pid}"

@@ -588,3 +588,20 @@ def test_a_clone_that_will_lose_its_name_never_trusts_its_view():
         cluster.run(0.01)
         assert cluster.now < 60
     assert seen == {Trust.JOINING}
+
+
+def test_a_holder_that_cannot_read_its_pid_file_starts_and_stops_the_resource(
+    serf_cluster, tmp_path
+):
+    cluster, mark = serf_cluster(1, state_dir=str(tmp_path / "state")), tmp_path / "mark"
+    things = {"db": {"gained": ["touch", str(mark)], "lost": ["rm", "-f", str(mark)]}}
+    cluster.load("owner", things=things)
+    cluster.run(2)
+    (pid_file,) = tmp_path.glob("state/**/holder-*.pid")
+    pid_file.unlink()
+    pid_file.mkdir()  # not even root can read that
+    cluster.stop("n1")
+    assert not mark.exists()
+    cluster.restart("n1")
+    cluster.run(2)
+    assert mark.exists()
