@@ -40,7 +40,7 @@ RESERVED_MAX = 64
 """The most members whose reserve this node can be at a time."""
 DEPUTIZED_MAX = 32
 """The most members that this node pings at a time only because another node has asked it to."""
-RESERVE_TIME = 3.5 * REMINDER_INTERVAL
+RESERVE_TIME = 3.4 * REMINDER_INTERVAL
 """How long a reserve remembers a member after a reminder, in multiples of its `fail_after`.
 
 The member sends three further reminders in that time, so two of them may be lost.
