@@ -16,7 +16,7 @@ signature."""
 
 
 class Announcer:
-    """Signs and sends them."""
+    """Signs the reports about a deploy, and sends them to all members as user events."""
 
     def __init__(self, agent: Agent, gate: Gate) -> None:
         self._agent = agent
@@ -34,13 +34,13 @@ class Announcer:
         self._send(PROGRESS, part)
 
     def progress(self, progress: Progress) -> None:
-        """Say what a member does, or how its part has ended."""
+        """Announce what a member is doing or how its part has ended, shortened to fit an event."""
         while len(text := progress.text) > 8 and not _fits(progress):
             progress = replace(progress, text=text[: len(text) * 7 // 8 - 1] + "…")
         self._send(PROGRESS, progress)
 
     def done(self, run: str, member: str, *, ok: bool) -> None:
-        """Let the members that wait for this one go on, or stop."""
+        """Announce that a member's part has ended. With `ok` the deploy goes on, else it stops."""
         self._send(DONE, Done(id=run, node=member, ok=ok))
 
     def _send(self, name: str, message: Done | Progress) -> None:

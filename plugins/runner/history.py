@@ -1,8 +1,8 @@
 """The whole output of past runs, in one file for each run."""
 
 from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
+from threading import Lock
 from typing import Final
 
 import msgspec
@@ -13,8 +13,6 @@ RUNS_MAX: Final = 100
 """Runs whose records are kept."""
 DAYS_MAX: Final = 7
 """Days for which the record of a run is kept."""
-AHEAD_MAX: Final = 2.0
-"""Seconds by which the time of a new file may be ahead of the clock."""
 OUTPUT_MAX: Final = 262_144
 """Bytes that are kept of the end of a program's stdout, and of its stderr."""
 
@@ -62,13 +60,15 @@ class History:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._writing = Lock()
 
     def write(self, record: Record) -> None:
         """Keep a record, and delete those that are too old or too many. Raises OSError."""
-        self._directory.mkdir(mode=0o700, exist_ok=True)
-        write_atomically(self._file(record.id), msgspec.json.encode(record))
-        with suppress(FileNotFoundError):  # another thread is deleting them too
-            self._delete_old()
+        with self._writing:
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            write_atomically(file := self._file(record.id), msgspec.json.encode(record))
+            with suppress(FileNotFoundError):  # the plugin from before a reload deletes them too
+                self._delete_old(now=file.stat().st_mtime)
 
     def read(self, run: str) -> bytes | None:
         """Return the JSON of a record, or None if there is none. `run` is a valid id."""
@@ -77,11 +77,10 @@ class History:
         except FileNotFoundError:
             return None
 
-    def _delete_old(self) -> None:
-        now = datetime.now(UTC).timestamp()
+    def _delete_old(self, now: float) -> None:
         ages = [(now - file.stat().st_mtime, file) for file in self._directory.iterdir()]
         # A file from the future was written before the clock was set back, so it is not the newest.
-        ages.sort(key=lambda each: (each[0] < -AHEAD_MAX, each))
+        ages.sort(key=lambda each: (each[0] < 0, each))
         for place, (age, file) in enumerate(ages):
             if place >= RUNS_MAX or age > DAYS_MAX * 86_400:
                 file.unlink()

@@ -23,12 +23,14 @@ PROGRESS: Final = "run-progress"
 AGE_MAX: Final = 60
 """Seconds by which the time of a signed request and this node's clock may differ."""
 REMEMBERED: Final = 2 * AGE_MAX
-"""Seconds for which the id of a request is kept at least: it may have come `AGE_MAX` early."""
+"""Seconds for which the id of a request is kept at least. A request from a clock that is `AGE_MAX`
+ahead stays valid for this long."""
 LATEST_KEPT: Final = 256
-"""So many ids are kept however old they are: a clock that is set back makes them valid again."""
+"""The number of latest ids that are kept however old they are, because setting the clock back makes
+their requests valid again."""
 IDS_MAX: Final = 4096
-"""Ids that are kept. When so many are there, further requests are refused: an id that were
-forgotten early could be used again."""
+"""The most ids that are kept. Further requests are refused, because a request whose id was
+forgotten early could be replayed."""
 _SIGNATURE_SIZE: Final = 64
 
 Id = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
@@ -64,12 +66,15 @@ class Done(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """News of one member in a rolling deploy or, with `total`, some of the deploy's members."""
+    """Says what one member is doing in a rolling deploy.
+
+    If `total` is set, it instead names some of the `total` members that take part.
+    """
 
     id: Id
     node: str = ""
     step: int = 0
-    """Orders the news of one member, which gossip does not."""
+    """Counts the messages of one member, because gossip may deliver them out of order."""
     state: Literal["working", "done", "skipped", "failed"] = "working"
     text: str = ""
     is_drained: bool = False
@@ -165,7 +170,10 @@ class Gate:
         return self.file.save()
 
     def _forget_expired(self) -> None:
-        """Both clocks must agree: the wall clock may be ahead now, and be corrected in a moment."""
+        """Forget the ids that have expired by both the wall clock and the reactor's clock.
+
+        The wall clock alone is not enough: it may be ahead now, and be corrected in a moment.
+        """
         date, now = self._now(), self._clock.seconds()
         for identity in list(self._ids)[:-LATEST_KEPT]:
             is_valid = abs(date - self._ids[identity]) <= AGE_MAX

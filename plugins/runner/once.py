@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal, Protocol
 
 import msgspec
 
-from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct
+from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct, Timer
 
 from .jobs import Job
 
@@ -20,15 +20,16 @@ CLOCK_CHECK: Final = 60.0
 PUNCTUAL: Final = 2.0
 """Seconds by which an occurrence may be late even without `catch_up`."""
 SLACK: Final = 0.1
-"""Seconds more after which a standby is sure that an occurrence is that late."""
-UNHEARD_MAX: Final = 4.0
-"""Seconds after which a holder that no voter answers leaves the job to another member."""
+"""Seconds that a standby adds to `PUNCTUAL` before it checks whether an occurrence was missed."""
+UNHEARD_MAX: Final = 2 * PUNCTUAL
+"""Seconds after which a holder that no voter answers leaves the job to another member. The holder
+repeats its request after `PUNCTUAL`, so it gives up after two attempts."""
 SKEW_MAX: Final = 300
-"""A watermark that is more seconds in the future comes from a wrong clock."""
-WITNESSES_MAX: Final = 32
-"""Members of a job whose names are saved with its watermark."""
+"""Seconds by which a watermark may lie in the future; a later one comes from a wrong clock."""
+SAVED_MEMBERS_MAX: Final = 32
+"""The names of a job's members are saved with its watermark if there are at most this many."""
 UNSEEN_TIME: Final = 600.0
-"""Seconds after a start from which a saved member that has not appeared is gone."""
+"""Seconds after a start from which a saved member that is still unknown counts as gone."""
 COUNTED_MAX: Final = 1000
 """Missed occurrences that are counted and logged at a time."""
 
@@ -39,7 +40,7 @@ class _Saved(Struct):
     version: Literal[1]
     schedule: str
     mark: Annotated[int, Meta(ge=0, lt=2**36)]
-    witnesses: list[str]
+    members: list[str] = msgspec.field(name="witnesses")
     since: Annotated[int, Meta(ge=0, lt=2**36)] = 0
 
 
@@ -78,19 +79,19 @@ class OnceJob:
         self._seen_mark = 0
         self._saved_next = 0.0
         """The first occurrence after the watermark on disk."""
-        self._old_witnesses: set[str] | None = None
+        self._saved_members: set[str] | None = None
         """The members that may have gone on with the job after this one saved its watermark."""
         self._unseen: set[str] = set()
-        """Those of them that this node has not listed since."""
+        """The saved members that this node has not listed since its start."""
         self._served_at = now()
-        """Until when some member could run the job."""
+        """The last time at which some member was able to run the job, in seconds since 1970."""
         self._unsure_until = -math.inf
         """Until when a living member may have run the job without this one hearing of it."""
         self._unleased_since = -math.inf
         """When the job was last left to a member of 0.2.0, on the reactor's clock."""
-        self._cancel: Callable[[], None] = lambda: None
+        self._timer = Timer.in_plugin(agent, self._check)
         self._members = agent.watch(Selection(tags=job.tags), trusted=False)
-        """Those that have failed or left too."""
+        """The members that match the job's tags, including those that have failed or left."""
         self.file = StateFile(
             file, self._saved, agent.in_thread, agent.reactor, encode=msgspec.json.encode
         )
@@ -113,9 +114,8 @@ class OnceJob:
         self._wake_in(0)
 
     def _wake_in(self, delay: float) -> None:
-        self._cancel()
         if self._job.runs_by_itself:
-            self._cancel = self._agent.later(min(delay, CLOCK_CHECK), self._check)
+            self._timer.set(min(delay, CLOCK_CHECK))
 
     def _check(self) -> None:
         now = self._now()
@@ -223,8 +223,9 @@ class OnceJob:
         return len(living) >= lease.terms.quorum and any(it not in view.unfit for it in silent)
 
     def _review_fitness(self) -> None:
-        """Without a quorum no lease expires, so a holder that gets no votes must step aside.
+        """Declare this member unfit for the job while it gets no votes, and fit when it does.
 
+        Without a quorum no lease expires, so such a holder must step aside by itself. For example,
         n1 holds, and a firewall drops the UDP that is sent to it. Over TCP it stays alive for all.
         """
         agent, lease = self._agent, self._lease
@@ -240,7 +241,11 @@ class OnceJob:
                 )
 
     def _may_act(self) -> bool:
-        """A node that has lost the only peer it lists may know of others from before a restart."""
+        """Whether this member knows enough of the cluster to run the job.
+
+        It does if it trusts its view or acts alone. The survivor of a pair does too, unless its
+        file names further members that it has not met since its restart.
+        """
         agent = self._agent
         if agent.trust and agent.uptime > UNSEEN_TIME:
             self._unseen.clear()
@@ -249,7 +254,10 @@ class OnceJob:
         return bool(agent.trust) or is_sole
 
     def _is_confirmed(self) -> bool:
-        """Whether others have just answered: a holder that is cut off leaves the job to them."""
+        """Whether the voters have just confirmed the lease; if they have not, ask them.
+
+        A holder that is cut off gets no confirmation, and so leaves the occurrence to the others.
+        """
         if (now := self._agent.reactor.seconds()) > self._asked_at + PUNCTUAL:
             self._asked_at = now
             self._lease.withdraw_announcement()  # the voters may hear a holder that hears nothing
@@ -259,7 +267,7 @@ class OnceJob:
 
     def _known_since(self, now: float) -> float:
         """Return the time from which every occurrence that has begun is in the watermark."""
-        uptimes, old = self._lease.uptimes, self._old_witnesses
+        uptimes, old = self._lease.uptimes, self._saved_members
         if old is not None and old.union(self._members.by_name) <= uptimes.keys():
             return -math.inf
         return now - max(uptime or 0.0 for uptime in uptimes.values())
@@ -307,14 +315,14 @@ class OnceJob:
 
     def _saved(self) -> _Saved:
         members, lease = self._members.by_name, self._lease
-        witnesses = sorted({*members, *self._unseen}) if len(members) <= WITNESSES_MAX else []
-        return _Saved(1, self._schedule, lease.mark, witnesses, lease.mark_since)
+        names = sorted({*members, *self._unseen}) if len(members) <= SAVED_MEMBERS_MAX else []
+        return _Saved(1, self._schedule, lease.mark, names, lease.mark_since)
 
     def _read(self) -> tuple[int, int]:
         saved = self.file.read(_Saved)
         if saved is None or saved.schedule != self._schedule:
             return 0, 0
-        self._unseen = set(saved.witnesses)
-        self._old_witnesses = set(saved.witnesses) or None
+        self._unseen = set(saved.members)
+        self._saved_members = set(saved.members) or None
         self._saved_next = self._job.next_time(saved.mark)
         return saved.mark, saved.since

@@ -1,30 +1,32 @@
 """`Part`: the state machine of one member in one rolling deploy. `steps.py` has its table.
 
-The service is withdrawn from DRAINING until RETURNING, whatever becomes of its instances. After a
-failure it stays so if the job has run, unless the checks have already returned it.
+The service is withdrawn from the start of DRAINING to the start of RETURNING, even if its instances
+are replaced meanwhile. If the part fails after the job's program has started, the service stays
+withdrawn, unless it has already returned and still passes its checks.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from math import inf
 from typing import Any, Final, Literal
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Withdrawal
+from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Timer, Withdrawal
 
 from .announcer import Announcer
 from .jobs import DRAIN_TIME_MAX, Job
 from .messages import Answer, Progress
-from .roll_call import DeployState
+from .roll_call import ASK_INTERVAL, DeployState
 from .steps import TRANSITIONS, Step, time_limits
-from .turn import ASK_INTERVAL, Stopped, Turn
+from .turn import Stopped, Turn
 from .withdrawals import Withdrawals, at_step, named
 
 RETURN_TIME: Final = 5.0
 """Seconds that gossip may need to tell this member that another one has returned its instances."""
 QUIET_TIME: Final = 2.0
-"""Seconds between two events that say for whom one step waits."""
+"""The least time, in seconds, between two events that say what a step is waiting for."""
 ERROR_MAX: Final = 400
-"""Bytes of the reason in an answer why a deploy has failed."""
+"""The most bytes that an answer spends on the reason why a deploy has failed."""
 
 RunProgram = Callable[[Answer], Awaitable[bool]]
 """Runs the job's program, passes its outcome on, and returns whether it has succeeded."""
@@ -37,7 +39,7 @@ _NEWS: Final[dict[Step, _News]] = {
 
 
 class Part:
-    """Waits, drains, runs the job, checks and returns."""
+    """Waits for this member's turn, drains the service, runs the job, and returns the service."""
 
     def __init__(
         self, agent: Agent, run: str, name: str, job: Job, answer: Answer,
@@ -65,18 +67,18 @@ class Part:
         self._result: dict[str, Any] = {}
         """The outcome of the program."""
         self._work: Deferred[None] | None = None
-        """What `abort` cancels."""
+        """The waiting before or after the job's program, which `abort` cancels."""
         self._awaited = ""
         """What the step waits for, in words."""
         self._news_count = 0
         self._said_at = 0.0
-        self._cancel_deadline: Callable[[], None] = lambda: None
-        self._cancel_notice: Callable[[], None] = lambda: None
+        self._deadline = Timer.in_plugin(agent, self._overdue)
+        self._notice = Timer.in_plugin(agent, lambda: self._say(self._awaited))
         self._unlist: Callable[[], None] = lambda: None
 
     @property
     def state(self) -> DeployState:
-        """What other members are told."""
+        """The state that this member gives when another one asks for it in a roll call."""
         if self._step.is_final:
             return DeployState.DONE if self._step is Step.DONE else DeployState.FAILED
         if self._is_repair:
@@ -108,7 +110,7 @@ class Part:
             raise
 
     def abort(self, why: str) -> None:
-        """Fail now. A program that runs is not ended."""
+        """Fail this part now, for the reason `why`. The job's program is left running."""
         self._end(Step.FAILED, why)
         if self._work is not None:
             self._work.cancel()
@@ -125,6 +127,7 @@ class Part:
     def _enter(self, step: Step) -> None:
         assert step in TRANSITIONS[self._step], (self._step, step)
         self._step, self._awaited = step, ""
+        self._notice.cancel()
         self._set_deadline()
         self._list_step()
 
@@ -134,11 +137,10 @@ class Part:
             self._unlist = self._agent.report_deploy(self.run, self._name, str(self._step))
 
     def _set_deadline(self) -> None:
-        self._cancel_deadline()
-        if (seconds := self._limits.get(self._step)) is not None:
-            if self._step is Step.WAITING:  # which may be entered again and again
-                seconds -= self._agent.reactor.seconds() - self._began_at
-            self._cancel_deadline = self._agent.later(max(0.0, seconds), self._overdue)
+        seconds = self._limits.get(self._step, inf)
+        if self._step is Step.WAITING:  # which may be entered again and again
+            seconds -= self._agent.reactor.seconds() - self._began_at
+        self._deadline.set(seconds)
 
     def _overdue(self) -> None:
         self.abort(f"after {self._limits[self._step]:g} s, still {self._awaited or self._step}")
@@ -162,7 +164,7 @@ class Part:
         turn.check()
 
     async def _drain(self) -> bool:
-        """Return False, with nothing withdrawn, if too few instances would stay."""
+        """Drain the service and return True; return False if too few instances would stay."""
         job = self._job
         self._withdrawal = self._withdrawals.new(self.run, self._name)
         self._left_before = self._withdrawals.of(self._service)
@@ -180,7 +182,7 @@ class Part:
         return True
 
     def _take_over(self) -> None:
-        """From now on, this run alone answers for the service on this member."""
+        """Replace the withdrawals that earlier deploys of the service have left with this run's."""
         self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
         for earlier in self._left_before:
             if earlier.scope != self._withdrawal.scope:
@@ -223,7 +225,10 @@ class Part:
         self._announcer.done(self.run, agent.name, ok=step is Step.DONE)
 
     def _leave_after_failure(self, last: Step) -> None:
-        """Keep withdrawn what a job may have broken, and nothing else."""
+        """Keep the service withdrawn if the job may have broken it; `last` is the failed step.
+
+        If the job has not started, restore the withdrawal from before this run, or none.
+        """
         withdrawals, current = self._withdrawals, self._current()
         if last in (Step.WAITING, Step.DRAINING):
             if current is not None:
@@ -236,7 +241,7 @@ class Part:
             withdrawals.put(at_step(self._withdrawal, Step.FAILED))
 
     def _current(self) -> Withdrawal | None:
-        """Return this run's withdrawal as it is now."""
+        """Return this run's withdrawal as the registry has it now; None if it has ended."""
         return next((it for it in self._withdrawals.of(self._service) if it.run == self.run), None)
 
     def _passes_checks(self) -> bool:
@@ -251,19 +256,18 @@ class Part:
         return named(self._withdrawals.instances(self._service) or [self._job.drain])
 
     def _show(self, state: DrainState) -> None:
-        """Follow a drain or a return, and say for whom it waits, if that lasts."""
+        """Note the progress of a drain or a return, and announce what it keeps waiting for."""
         if self._step.is_final:
             return
         if self._step is Step.CHECKING and state.stage in ("readers", "delay"):
             self._enter(Step.RETURNING)
-        self._cancel_notice()
+        self._notice.cancel()
         if state.waiting:
             self._awaited = state.text
-            delay = max(0.0, self._said_at + QUIET_TIME - self._agent.reactor.seconds())
-            self._cancel_notice = self._agent.later(delay, self._say, state.text)
+            self._notice.set(self._said_at + QUIET_TIME - self._agent.reactor.seconds())
 
     def _say(self, text: str, *, is_drained: bool = True) -> None:
-        self._cancel_notice()
+        self._notice.cancel()
         self._news_count += 1
         self._said_at = self._agent.reactor.seconds()
         progress = Progress(

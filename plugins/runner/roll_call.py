@@ -11,25 +11,27 @@ from typing import Final, Literal
 
 from serfd.hooks import Agent, Encoding, NoAnswer, Topic
 
-ANSWER_TIME: Final = 0.5
-"""Seconds that one round of questions waits for answers."""
+ASK_INTERVAL: Final = 0.25
+"""Seconds until a question is repeated, and between two rounds of questions."""
+ANSWER_TIME: Final = 2 * ASK_INTERVAL
+"""Seconds that one round waits for answers, so that it can send each question twice."""
 
 
 class DeployState(Enum):
-    """A member's part in one run; the values are on the wire."""
+    """How far a member has come in one deploy. Members send these values to each other."""
 
     WAITING = "waiting"
     WORKING = "working"
     REPAIRING = "repairing"
-    """It goes before the others, because it serves nothing and needs the job."""
+    """The member goes before the others, because it has no healthy instance and needs the job."""
     DONE = "done"
     FAILED = "failed"
     ABSENT = "absent"
-    """It has no part: it lacks the plugin, the job or an instance."""
+    """The member takes no part, because it lacks the plugin, the job or an instance."""
     UNAWARE = "unaware"
-    """It has the job, but does not know the run."""
+    """The member has the job, but has not heard of this run."""
     OLD = "old"
-    """It knows no questions: Serf, or serfd up to 0.3.0."""
+    """The member cannot answer questions: it runs Serf, or serfd up to 0.3.0."""
 
 
 _TOPIC: Final = Topic(
@@ -41,16 +43,19 @@ _UNANSWERED: Final = {NoAnswer.ABSENT: DeployState.ABSENT, NoAnswer.TOO_OLD: Dep
 
 
 class RollCall:
-    """Asks, and answers the questions of others."""
+    """Asks other members for their state in a deploy, and tells them this member's state."""
 
     def __init__(self, agent: Agent, own_state: Callable[[str, str], DeployState]) -> None:
-        """`own_state` gets the id of a run and the name of its job."""
+        """`own_state(run, job)` returns this member's state, given a run's id and a job's name."""
         self._agent = agent
         self.close = agent.answer(_TOPIC, lambda _, question: own_state(*question[1:]))
 
     async def ask(self, run: str, job: str, members: Collection[str]) -> dict[str, DeployState]:
         """Return the state of each member that answers in time."""
-        ask = partial(self._agent.ask, topic=_TOPIC, question=(1, run, job), timeout=ANSWER_TIME)
+        ask = partial(
+            self._agent.ask, topic=_TOPIC, question=(1, run, job),
+            timeout=ANSWER_TIME, interval=ASK_INTERVAL,
+        )  # fmt: skip
         asked = {member: ask(member) for member in members}
         answers = {member: await answer for member, answer in asked.items()}
         return {

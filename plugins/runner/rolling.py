@@ -1,11 +1,10 @@
-"""`Deploys`: the runs of jobs with `drain`: which members they are for, and this one's parts."""
+"""`Deploys`: decides which members a job with `drain` is for, and starts this member's parts."""
 
-from collections import OrderedDict
 from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from serfd.hooks import Agent, Member, Status, Trust
+from serfd.hooks import Agent, BoundedMap, Member, Status, Trust
 
 from .announcer import Announcer
 from .jobs import Job
@@ -27,8 +26,8 @@ class Deploys:
         self._roll_call = RollCall(agent, self._state)
         self._jobs = jobs
         self._parts: dict[str, Part] = {}
-        """By the service's name in lower case."""
-        self._ended: OrderedDict[str, bool] = OrderedDict()
+        """The parts that are under way, by the name of their service in lower case."""
+        self._ended: BoundedMap[str, bool] = BoundedMap(REPORTS_MAX)
         """Whether each of the latest runs has succeeded here."""
         self._interrupted = self._withdrawals.mark_interrupted()
         """The runs that a crash of serfd has ended, until the others have been told."""
@@ -36,7 +35,7 @@ class Deploys:
         agent.on_trust_change(self._report_interrupted)
 
     def announce(self, run: str, job: Job) -> None:
-        """On the first member of a run: tell `serfctl run` whose results to wait for."""
+        """If this member is the first of a run, tell `serfctl run` whose results to wait for."""
         me, roster = self._agent.me, self._roster(job)
         if not roster or roster[0] == me.name:
             self._announcer.roster(run, roster)
@@ -48,12 +47,12 @@ class Deploys:
             self._announcer.roster(run, roster)  # the first member may not know of this one
 
     def refused(self, run: str) -> None:
-        """Take note that this member will not do its part."""
-        self._remember(run, ok=False)
+        """Tell the other members that this one will not do its part, which stops the deploy."""
+        self._ended[run] = False
         self._announcer.done(run, self._agent.name, ok=False)
 
     def stop(self) -> None:
-        """End all parts. A program goes on, and its instances stay withdrawn."""
+        """Fail all parts. A job's program keeps running, and its service stays withdrawn."""
         for part in list(self._parts.values()):
             part.abort("serfd or the plugin has stopped")
         self._roll_call.close()
@@ -76,7 +75,7 @@ class Deploys:
                 await part.carry_out(program)
             finally:
                 del self._parts[service]
-                self._remember(run, ok=part.state is DeployState.DONE)
+                self._ended[run] = part.state is DeployState.DONE
                 self._slots.forget(run)
 
     def _roster(self, job: Job, status: Status = Status.ALIVE) -> list[str]:
@@ -108,17 +107,15 @@ class Deploys:
         )  # fmt: skip
 
     def _rival(self, service: str) -> Part | None:
-        """Return a part that drains the same: this service, or the whole member with it."""
+        """Return a running part that conflicts with a deploy of `service`, or None.
+
+        Two parts conflict if they have the same service, or if either drains the whole member.
+        """
         for other, part in self._parts.items():
             instances = self._withdrawals.instances(service) + self._withdrawals.instances(other)
             if other == service or NODE in instances:
                 return part
         return None
-
-    def _remember(self, run: str, *, ok: bool) -> None:
-        self._ended[run] = ok
-        if len(self._ended) > REPORTS_MAX:
-            self._ended.popitem(last=False)
 
     def _state(self, run: str, name: str) -> DeployState:
         for part in self._parts.values():

@@ -1,51 +1,49 @@
 """`Slots`: at most a few members run a job at the same time, in the order of their names.
 
-A member may start while fewer than `at_once` of the members before it are unfinished. Of all that
-run at some moment, the last one by name has the others before it, so there are never more. And no
-member starts the job again before all have finished.
+A member may start while fewer than `at_once` of the members before it are unfinished. That keeps
+the limit: of the members that run the job at some moment, the last one by name has counted all the
+others. No member starts the job again before all members have finished.
 """
 
-from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 
 from twisted.internet.defer import Deferred
 
-from serfd.hooks import Agent, Member, Wakeup
+from serfd.hooks import Agent, BoundedMap, Member, Timer, Wakeup
 
 from .jobs import Job
+from .steps import MARGIN
 
 REPORTS_MAX = 64
-"""Runs whose reports are kept: a report may arrive before the request."""
-MARGIN = 30.0
-"""Seconds that a member may need, besides the job itself, until its report is here."""
+"""The most runs for which reports are kept. A report may arrive before the run's request does."""
 
 
 class Slot:
-    """The place of this node in one run, and the end of the run."""
+    """Decides when this member may start one run of a job, and when all members have ended it."""
 
     def __init__(
         self, agent: Agent, job: Job, before: Collection[str], after: Iterable[str]
     ) -> None:
-        """`before` and `after` are the other members, by when they start."""
-        self._agent = agent
+        """`before` names the members that go before this one, `after` those that follow it."""
         self._job = job
         self.at_once = job.at_once
         self._is_timed = True
+        self._deadline = Timer.in_plugin(agent, self._overdue)
         self._before = set(before)
         self.unfinished = {*before, *after}
+        """The other members that have neither reported their end nor gone."""
         self.taking_part: set[str] = set()
         """The members that have said that they have a part in this rolling deploy."""
         self.failure = ""
-        """Why no further member may start, even one whose verdict has come."""
-        self._cancel: Callable[[], None] = lambda: None
+        """Why this member must not start, even if `verdict` has allowed it; empty if it may."""
         self.is_overdue = False
         """Whether no member has reported anything for longer than the job may take."""
         self.verdict: Deferred[str] = Deferred()
         """Fires with an empty string when this node may start, else with the reason why not."""
         self.over: Deferred[None] = Deferred()
-        """Fires when all other members have finished."""
+        """Fires when all other members have finished, or this member has stopped waiting."""
         self.changes = Wakeup(agent.reactor)
-        """Is woken when `unfinished` or `failure` has changed."""
+        """Wakes those who wait for a change of `unfinished` or `failure`."""
         self.advanced()
 
     def ended(self, node: str, *, ok: bool) -> None:
@@ -59,23 +57,25 @@ class Slot:
             self.advanced()
 
     def advanced(self) -> None:
-        """See what is possible now, and wait for the next report."""
-        self._cancel()
+        """Let this member start if its turn has come, and restart the wait for the next report."""
         if len(self._before & self.unfinished) < self.at_once:
             self._decide("")
         if not self.unfinished:
             self.stop("")
         elif self._is_timed:
-            self._cancel = self._agent.later(self._job.timeout + MARGIN, self._overdue)
+            self._deadline.set(self._job.timeout + MARGIN)
 
-    def await_no_report(self) -> None:
-        """Let none be overdue any more: the others are silent because they wait for this node."""
+    def drop_deadline(self) -> None:
+        """Stop treating the silence of other members as a failure.
+
+        Once this member's turn has come, the others send no reports, because they wait for it.
+        """
         self._is_timed = False
-        self._cancel()
+        self._deadline.cancel()
 
     def stop(self, why: str) -> None:
-        """Wait no longer."""
-        self._cancel()
+        """Stop waiting for other members. A reason `why` also forbids this member to start."""
+        self._deadline.cancel()
         self.failure = self.failure or why
         self.changes.wake()
         self._decide(why)
@@ -92,16 +92,17 @@ class Slot:
 
 
 class Slots:
-    """The slots of this node, and what other members reported."""
+    """Holds this member's `Slot` for each run, and passes the reports of other members to it."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._slots: dict[str, Slot] = {}
         """The slots in runs that are not over, by the id of the run; at most one for each job."""
-        self._reports: OrderedDict[str, dict[str, bool]] = OrderedDict()
+        self._reports: BoundedMap[str, dict[str, bool]] = BoundedMap(REPORTS_MAX)
+        """By the id of a run, whether the job has succeeded on each member that has reported."""
 
     def take(self, run: str, job: Job, members: Collection[str]) -> Slot:
-        """Return this node's slot in a run of these members that starts now."""
+        """Return this member's slot in a run that starts now, in which `members` take part."""
         me = self._agent.name
         before = [name for name in members if name < me]
         after = [name for name in members if name > me]
@@ -120,8 +121,6 @@ class Slots:
         if self._agent.member(node) is None:
             return
         self._reports.setdefault(run, {})[node] = ok
-        if len(self._reports) > REPORTS_MAX:
-            self._reports.popitem(last=False)
         if (slot := self._slots.get(run)) is not None:
             slot.ended(node, ok=ok)
 
@@ -137,6 +136,6 @@ class Slots:
                 slot.ended(member.name, ok=False)
 
     def stop(self) -> None:
-        """Wait no longer for any slot."""
+        """Give up all runs that wait for their turn, because the plugin is stopping."""
         for slot in list(self._slots.values()):
             slot.stop("the plugin is stopping")

@@ -6,19 +6,20 @@ from typing import Final
 from .jobs import Job
 
 MARGIN: Final = 30.0
-"""Seconds that a step may need besides its waits, as for storing a withdrawal or a result."""
+"""Seconds that are added to the timeouts in a job's settings, for the work that they do not cover:
+storing a withdrawal or a result, and reporting the end to the other members."""
 
 
 class Step(StrEnum):
-    """The values of the steps during which a withdrawal exists are stored with it."""
+    """A step of a deploy on one member. Withdrawals store these values, so they must not change."""
 
     WAITING = "waiting"
-    """For its turn, and for enough healthy instances elsewhere."""
+    """The member waits for its turn, and for enough healthy instances on other members."""
     DRAINING = "draining"
     RUNNING = "running"
     CHECKING = "checking"
     RETURNING = "returning"
-    """The withdrawal has ended, and the readers apply that."""
+    """The withdrawal has ended, and the member waits until the readers list its instances again."""
     DONE = "done"
     SKIPPED = "skipped"
     FAILED = "failed"
@@ -39,7 +40,7 @@ TRANSITIONS: Final = {
 
 
 def time_limits(job: Job, members: int) -> dict[Step, float]:
-    """Return the seconds after which each step fails, in a run of so many members."""
+    """Return the seconds after which each step fails; `members` is the number that take part."""
     limits = {
         Step.DRAINING: job.drain_timeout + job.drain_delay + MARGIN,
         Step.RUNNING: job.timeout + MARGIN,

@@ -13,11 +13,9 @@ from serfd.hooks import Agent, CommandError
 
 from .announcer import Announcer
 from .messages import RUN, Gate, Progress, Start
-from .roll_call import DeployState, RollCall
+from .roll_call import ASK_INTERVAL, DeployState, RollCall
 from .slots import Slot
 
-ASK_INTERVAL: Final = 0.25
-"""Seconds between two rounds of questions."""
 REQUEST_TIME_MAX: Final = 10.0
 """Seconds after which a member that does not know a deploy, or does not answer, stops it."""
 OLD_ANSWER_TIME: Final = 3.0
@@ -29,7 +27,7 @@ class Stopped(Exception):
 
 
 class Turn:
-    """This member's place in one run."""
+    """Waits for this member's turn in one deploy, and notices members that will never report."""
 
     def __init__(
         self, agent: Agent, run: str, job: str, service: str, roster: Sequence[str],
@@ -45,13 +43,15 @@ class Turn:
         self._announcer = announcer
         self._gate = gate
         self._doubted_since: dict[str, float] = {}
+        """Since when each member has been silent or unaware of the run, on the reactor's clock."""
         self._old: set[str] = set()
         """The members that have the job but answer no questions: only their reports count."""
 
     async def wait(self, *, is_repair: bool) -> None:
-        """Return when it has come, and all who are still to run are ready. Raises Stopped.
+        """Return when this member's turn has come, and all unfinished members know of the deploy.
 
-        Members that repair go before all others, and among themselves the last by name goes first.
+        Raises Stopped if the deploy must not go on. With `is_repair`, this member has no healthy
+        instance and needs the job. Such members go first, in the reverse order of their names.
         """
         slot, me = self._slot, self._agent.name
         while not (is_repair or slot.verdict.called):
@@ -73,11 +73,11 @@ class Turn:
                 if state is DeployState.REPAIRING and name > me:
                     repairing.add(name)
             await slot.changes.until(has_come, ASK_INTERVAL)
-        slot.await_no_report()
+        slot.drop_deadline()
         self.check()
 
     def close(self) -> None:
-        """This member's part has ended."""
+        """Stop waiting for the other members, because this member's part has ended."""
         self._slot.stop("")
 
     def check(self) -> None:
@@ -92,7 +92,7 @@ class Turn:
         return DeployState.WORKING in found or DeployState.REPAIRING in found
 
     async def _ask(self, members: Collection[str]) -> dict[str, DeployState]:
-        """Ask members, and draw the conclusions."""
+        """Return the states of these members, and note in the slot which of them have finished."""
         members = sorted(members)
         answers = await self._roll_call.ask(self._run, self._job, members)
         old = {name for name, each in answers.items() if each is DeployState.OLD} - self._old
@@ -133,7 +133,10 @@ class Turn:
         return "it has an instance" if has_instance else "it has matching tags"
 
     def _end_for(self, member: str, why: str, *, ok: bool) -> None:
-        """Report for a member that will not; `ok`: the others go on without it."""
+        """Announce a result on behalf of a member that will never send one.
+
+        With `ok` the deploy goes on without that member; otherwise it stops.
+        """
         if member == self.roster[0]:
             self._announcer.roster(self._run, self.roster)
         self._announcer.progress(Progress(id=self._run, node=member, state="failed", text=why))
@@ -141,7 +144,7 @@ class Turn:
         self._slot.ended(member, ok=ok)
 
     async def _old_with_the_job(self, members: Collection[str]) -> set[str]:
-        """Return those that have a job of this name, which they run without a drain.
+        """Return those of these 0.3.0 members that have the job; they run it without a drain.
 
         A runner that is too old for questions answers nothing but requests, and a valid one would
         run the job. So this one has an argument that no job has: it is refused where the job

@@ -7,12 +7,15 @@ hears requests a moment before it trusts its view, and its refusal would stop th
 from collections.abc import Callable
 from typing import Final
 
-from serfd.hooks import Agent, Status, Trust
+from serfd.hooks import Agent, Status, Timer, Trust
 
-VIEW_WAIT: Final = 5.0
-"""Seconds; less than the other members of a deploy wait for one that has missed the request."""
+from .turn import REQUEST_TIME_MAX
+
+VIEW_WAIT: Final = REQUEST_TIME_MAX / 2
+"""Seconds for which a request is held back at most. The other members of a deploy must not give up
+on this one meanwhile."""
 WAITING_MAX: Final = 64
-"""Calls that wait; further ones are made at once."""
+"""The most calls that are held back; further ones are made at once."""
 
 _TRANSIENT: Final = (Trust.JOINING, Trust.RECOVERING, Trust.FETCHING)
 
@@ -23,7 +26,7 @@ class ViewWait:
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._waiting: list[Callable[[], None]] = []
-        self._cancel: Callable[[], None] = lambda: None
+        self._timer = Timer.in_plugin(agent, self._end)
         agent.on_trust_change(self._trust_changed)
 
     def call(self, function: Callable[[], None]) -> None:
@@ -32,7 +35,7 @@ class ViewWait:
             self._waiting.append(function)
         elif not self._waiting and self._is_completing():
             self._waiting.append(function)
-            self._cancel = self._agent.later(VIEW_WAIT, self._end)
+            self._timer.set(VIEW_WAIT)
         else:
             function()
 
@@ -46,7 +49,7 @@ class ViewWait:
             self._end()
 
     def _end(self) -> None:
-        self._cancel()
+        self._timer.cancel()
         waiting, self._waiting = self._waiting, []
         for function in waiting:
             function()

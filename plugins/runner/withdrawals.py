@@ -4,12 +4,12 @@ serfd stores each withdrawal with its run and its step, so no crash can leave an
 without saying why.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
-from serfd.hooks import Agent, Member, NodeProblem, Withdrawal
+from serfd.hooks import Agent, Member, NodeProblem, ProblemSet, Withdrawal
 
 from .jobs import Job
 from .steps import Step
@@ -29,7 +29,7 @@ def is_left_without_instance(member: Member, service: str) -> bool:
 
 
 def at_step(withdrawal: Withdrawal, step: str) -> Withdrawal:
-    """Return it with another step. docs/spec/draining.md prescribes the reason's form."""
+    """Return the withdrawal at another step, with the reason that docs/spec/draining.md defines."""
     how = _ENDINGS.get(step, "is under way")
     return replace(
         withdrawal, step=str(step), reason=f"deploy {withdrawal.run} {how} (job {withdrawal.job})"
@@ -37,7 +37,7 @@ def at_step(withdrawal: Withdrawal, step: str) -> Withdrawal:
 
 
 def named(instances: Iterable[str]) -> str:
-    """Return ids for a sentence."""
+    """Return the ids of instances as a list for people, in which `NODE` reads "the node"."""
     return ", ".join(each or "the node" for each in instances)
 
 
@@ -47,15 +47,14 @@ class Withdrawals:
     def __init__(self, agent: Agent, jobs: Mapping[str, Job]) -> None:
         self._agent = agent
         self._services = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
-        """By job."""
-        self._problems: dict[tuple[str, str], Callable[[], None]] = {}
-        """By cause and remedy, the function that ends each."""
+        """The service that each job drains, in lower case, by the job's name."""
+        self._problems = ProblemSet(agent.report_problem)
         self.close = agent.registry.follow_withdrawals(self._make_known)
         agent.watch(lambda it: it.name == agent.name, self._make_known, trusted=False)
         self._make_known()
 
     def instances(self, service: str) -> list[str]:
-        """Return the ids that a deploy drains; `NODE` if tags imply the service."""
+        """Return the ids of this member's instances of a service; `[NODE]` if tags imply it."""
         me = self._agent.me
         found = self._agent.catalog.services_of(me, service)
         return [each.id for each in found if each in me.services] or ([NODE] if found else [])
@@ -67,7 +66,7 @@ class Withdrawals:
         return at_step(Withdrawal(author="deploy", service=scope, run=run, job=job), Step.DRAINING)
 
     def of(self, service: str) -> list[Withdrawal]:
-        """Return what deploys of a service, in lower case, have withdrawn."""
+        """Return the withdrawals that deploys of a service have made; its name is in lower case."""
         instances = self.instances(service)
         return [
             each
@@ -77,7 +76,10 @@ class Withdrawals:
         ]
 
     def in_maintenance(self, service: str) -> list[str]:
-        """Return the ids that stay away, whoever has withdrawn them; without any, the service."""
+        """Return the ids of this member's instances of a service that anybody has withdrawn.
+
+        If a deploy has withdrawn the service and it has no instance here, return its name.
+        """
         withdrawn = self._agent.registry.maintenance()
         if instances := self.instances(service):
             return [each for each in instances if each in withdrawn or NODE in withdrawn]
@@ -89,11 +91,14 @@ class Withdrawals:
         _ = stored.addErrback(lambda _: None)  # the registry reports a file that fails
 
     def release(self, withdrawal: Withdrawal) -> None:
-        """End a deploy's withdrawal, and no other."""
+        """End a deploy's withdrawal. An operator's maintenance of the same instances stays."""
         _ = self._agent.registry.release(withdrawal).addErrback(lambda _: None)
 
     def mark_interrupted(self) -> dict[str, list[str]]:
-        """Note that the runs under way have ended; return what each has withdrawn, by its id."""
+        """At the plugin's start, mark the withdrawals of unfinished runs as interrupted.
+
+        Return the names of what each such run has withdrawn, by the run's id.
+        """
         found: dict[str, list[str]] = {}
         for each in self._all():
             if each.step not in _ENDINGS:
@@ -112,7 +117,7 @@ class Withdrawals:
         self._set_tags({_TAG_PREFIX + each: "no-instance" for each in sorted(missing)})
 
     def _list_problems(self, left: Iterable[Withdrawal], missing: set[str]) -> None:
-        problems = set()
+        problems = []
         for each in left:
             name, is_missing = each.scope.name, each.service in missing
             command = "serfctl maint -disable" + (f" -service {name}" if name else "")
@@ -121,14 +126,11 @@ class Withdrawals:
                 remedy = f"it has no instance now: run the job again, or give it up with {command}"
             else:
                 remedy = f"run the job again, or repair it and type {command} -wait"
-            problems.add((cause, remedy))
-        for problem in self._problems.keys() - problems:
-            self._problems.pop(problem)()
-        for problem in sorted(problems - self._problems.keys()):
-            self._problems[problem] = self._agent.report_problem(NodeProblem("deploy", *problem))
+            problems.append(NodeProblem("deploy", cause, remedy))
+        self._problems.replace(problems)
 
     def _set_tags(self, wanted: Mapping[str, str]) -> None:
-        """Tell the other members, who must wait for this one in the next deploy."""
+        """Set the tags that make the next deploy include this member, which has no instance now."""
         agent = self._agent
         current = {tag: it for tag, it in agent.me.tags.items() if tag.startswith(_TAG_PREFIX)}
         if wanted != current:

@@ -195,6 +195,20 @@ def test_an_instance_returns_untouched_if_a_reader_does_not_confirm(site):
     assert (site.runs, site.listed()) == ([], "n2 n3 n4")
 
 
+def test_a_deploy_that_ends_while_a_passing_instance_is_still_watched_leaves_it_as_failed(site):
+    site = site(healthy_for="30s")
+    site.begin()
+    site.until_it_runs_on("n2")
+    site.cluster.run(JOB_TIME + 2)
+    registry = site.agent("n2").registry
+    assert ([it.step for it in registry.withdrawals()], registry.check_fault("web")) == (
+        ["checking"],
+        "",
+    )
+    site.cluster.reload("runner", on="n2", jobs={"deploy": JOB})
+    assert [it.step for it in registry.withdrawals()] == ["failed"]
+
+
 @pytest.mark.parametrize("how", ["crash", "restart", "reload"])
 def test_a_member_that_is_interrupted_stops_the_deploy_and_says_what_is_withdrawn(site, how):
     site = site()
