@@ -1,12 +1,11 @@
-"""Reads from a command which units it controls."""
+"""Reads from a command what it needs: the units that it controls, and what cannot be granted."""
 
 import os
 import re
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import dropwhile, groupby
 
-from serfd.permissions.values import Obstacle, Pattern, UnitVerb
+from serfd.permissions.shell_words import line_for_shell, split_line, unwrapped
+from serfd.permissions.values import STATE_DIR, Obstacle, Pattern, UnitVerb, Unknown
 
 _VERBS = {
     **{verb: verb for verb in ("start", "stop", "reload", "restart", "kill", "reset-failed")},
@@ -23,9 +22,13 @@ _WITH_VALUE = (
     "--property", "-t", "--type", "--state", "-n", "--lines", "-o", "--output",
 )  # fmt: skip
 _ELSEWHERE = re.compile("--user|-[HM].*|--(host|machine)(=.*)?")
-_BEFORE_PROGRAM = re.compile(
-    r"if|then|elif|else|while|until|do|[!{]|exec|command|(.*/)?(env|timeout)|[\d.]+[smh]?|\w+=.*"
-)
+_NEED_NOTHING = frozenset((
+    ":", "[", "[[", "}", "true", "false", "test", "exit", "set", "cd", "export", "read", "wait",
+    "fi", "for", "done", "echo", "printf", "sleep", "date", "hostname", "logger",
+))  # fmt: skip
+"""Programs and words of the shell that work for any user, whatever their arguments are."""
+_SUBSTITUTION = re.compile(r"\$\(|`")
+_WRITABLE = re.compile(f"/dev/(null|stdout|stderr)|({STATE_DIR}|/run/serfd)/[^$]*")
 _UNIT = re.compile(r"[\w:.\\@-]*", re.ASCII)
 _UNIT_TYPES = (
     ".service", ".socket", ".target", ".timer", ".path", ".mount", ".automount", ".swap", ".slice",
@@ -37,43 +40,63 @@ _PLACE = re.compile(r"\{(\w+)\}")
 def needed_to_run(
     command: str | Sequence[str], arguments: Mapping[str, str]
 ) -> Iterator[UnitVerb | Obstacle]:
-    """Yield what a program with its arguments, or a line for the shell, asks of systemd.
+    """Yield what a program with its arguments, or a line for the shell, is known to need.
 
     `arguments` has the pattern of each `{NAME}` in it. Raises ValueError.
     """
-    for words in _simple_commands(command) if isinstance(command, str) else [command]:
-        program, *rest = [*dropwhile(_BEFORE_PROGRAM.fullmatch, words)] or [""]
-        match os.path.basename(program), rest:
-            case "systemctl", _:
-                yield from _of_systemctl(rest, arguments)
-            case "sh" | "bash", [flags, line, *_] if re.fullmatch("-[a-z]*c", flags):
-                yield from needed_to_run(line, arguments)
-            case "sudo", _:
-                yield Obstacle("sudo does not work under the unit: call systemctl without it")
-            case _:
-                pass
+    return (each for each in needs_of(command, arguments) if not isinstance(each, Unknown))
 
 
-def _simple_commands(line: str) -> Iterator[list[str]]:
-    """Yield the words of each command in a line for the shell, without redirections."""
-    lexer = shlex.shlex(line.replace("\\\n", ""), posix=True, punctuation_chars=";&|()<>\n")
-    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t", True, ""
-    try:
-        words = list(lexer)
-    except ValueError:  # an open quote, which the shell will report
-        return
-    kept: list[str] = []
-    rest = iter(words)
-    for word in rest:
-        if re.fullmatch("&?[<>]+&?", word):
-            next(rest, None)
-            if kept and kept[-1].isdigit():
-                kept.pop()
-        else:
-            kept.append(word)
-    for is_separator, group in groupby(kept, lambda word: not word.strip(";&|()\n")):
-        if not is_separator:
-            yield list(group)
+def needs_of(
+    command: str | Sequence[str], arguments: Mapping[str, str]
+) -> Iterator[UnitVerb | Obstacle | Unknown]:
+    """Like `needed_to_run`, but also yield each program whose needs are not known."""
+    commands, written = split_line(command) if isinstance(command, str) else ([list(command)], [])
+    for words in commands:
+        if words := unwrapped(words):
+            yield from _of_program(words[0], words[1:], arguments)
+    for path in written:
+        if not _WRITABLE.fullmatch(os.path.normpath(os.path.join(STATE_DIR, path))):
+            yield Unknown(f"> {path}")
+
+
+def _of_program(
+    program: str, words: Sequence[str], arguments: Mapping[str, str]
+) -> Iterator[UnitVerb | Obstacle | Unknown]:
+    name = os.path.basename(program)
+    if os.path.dirname(program) == "/etc/init.d":
+        name, words = "service", [name, *words]
+    plain = [word for word in words if not word.startswith("-")]
+    match name, plain:
+        case "systemctl", _:
+            yield from _of_systemctl(words, arguments)
+        case "sh" | "bash" | "dash", _:
+            if (line := line_for_shell(words)) is None:
+                yield Unknown(plain[0] if plain else program)
+            else:
+                yield from needs_of(line, arguments)
+        case "sudo" | "su" | "doas" | "pkexec" | "runuser", _:
+            yield Obstacle(f"{name} does not work under the unit: call systemctl without it")
+        case "service" | "invoke-rc.d", [_, "status"]:
+            pass
+        case "service" | "invoke-rc.d", [unit, verb, *_] if verb in _VERBS:
+            yield Obstacle(f"{program} gets no rule: write `systemctl {verb} {unit}` instead")
+        case "nginx", _ if "-s" in words:
+            yield Obstacle("only root may signal nginx: write `systemctl reload nginx` instead")
+        case "kill" | "pkill" | "killall", _:
+            yield Obstacle(
+                f"{name} cannot signal another user's process: "
+                "write `systemctl reload UNIT` or `systemctl kill -s SIGNAL UNIT` instead"
+            )
+        case "docker" | "docker-compose" | "podman", _:
+            yield Obstacle(
+                f"{name} needs the engine's socket, which amounts to root: "
+                "let a unit run the command, and start that unit with systemctl"
+            )
+        case _ if name not in _NEED_NOTHING or any(map(_SUBSTITUTION.search, words)):
+            yield Unknown(program)
+        case _:
+            pass
 
 
 def _of_systemctl(

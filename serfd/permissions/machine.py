@@ -3,8 +3,11 @@
 import grp
 import os
 import pwd
+import re
 import stat
+import subprocess
 from contextlib import suppress
+from pathlib import Path
 
 from serfd.errors import ConfigError
 
@@ -13,6 +16,9 @@ USER = "serfd"
 LINKS_MAX = 40
 """Symbolic links in one path, as in Linux."""
 
+LOCAL_AUTHORITY = "/etc/polkit-1/localauthority"
+"""Where polkit up to 0.105 has its `.pkla` files."""
+_FIRST_POLKIT_WITH_RULES = 106
 _UNIT_DIRS = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
 
 
@@ -70,6 +76,24 @@ class Machine:
     def has_unit(self, name: str) -> bool:
         """Whether a unit is installed."""
         return any(self.status(f"{folder}/{name}") for folder in _UNIT_DIRS)
+
+    def polkit_without_rules(self) -> str:
+        """Return polkit's version if that is too old to read JavaScript rules, or else nothing."""
+        try:
+            command = [self.at("/usr/bin/pkaction"), "--version"]
+            said = subprocess.run(command, capture_output=True, timeout=10, check=False).stdout
+        except (OSError, subprocess.TimeoutExpired):
+            return ""
+        found = re.search(rb"version (0\.(\d+))", said)  # after 0.120 came 121
+        return found[1].decode() if found and int(found[2]) < _FIRST_POLKIT_WITH_RULES else ""
+
+    def has_pkla_for_user(self) -> bool:
+        """Whether the operator has written a `.pkla` file that names serfd's user or its group."""
+        identity = re.compile(rf"^Identity=.*unix-\w+:{re.escape(self.user)}(;|\s*$)", re.MULTILINE)
+        with suppress(OSError):
+            files = Path(self.at(LOCAL_AUTHORITY)).glob("*/*.pkla")
+            return any(identity.search(each.read_text(errors="replace")) for each in files)
+        return False
 
     def main_name(self, unit: str) -> str:
         """Return the name by which polkit knows a unit, which differs if this is an alias."""

@@ -4,7 +4,7 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
-from serfd.permissions.commands import needed_to_run
+from serfd.permissions.commands import needs_of
 from serfd.permissions.values import (
     STATE_DIR,
     AddressFamily,
@@ -13,12 +13,13 @@ from serfd.permissions.values import (
     Group,
     Path,
     Permission,
+    Unknown,
 )
 
 _FIRST_OPEN_PORT = 1024
 
-Reasons: TypeAlias = dict[Permission, list[str]]
-"""Permissions, each with the reasons for it."""
+Reasons: TypeAlias = dict[Permission | Unknown, list[str]]
+"""Permissions, and programs whose needs are unknown, each with the reasons for it."""
 
 
 class Needs:
@@ -47,7 +48,7 @@ class Needs:
 
         `arguments` has a regular expression for each `{NAME}` in the name of a unit.
         """
-        for permission in needed_to_run(command, arguments):
+        for permission in needs_of(command, arguments):
             self._add(permission, reason)
 
     def listen(self, address: str, reason: str, *, group: str = "") -> None:
@@ -76,7 +77,7 @@ class Needs:
         """Connect to the unix socket of Docker or Podman."""
         self._add(Engine(socket), reason)
 
-    def _add(self, permission: Permission, reason: str) -> None:
+    def _add(self, permission: Permission | Unknown, reason: str) -> None:
         self._reasons.setdefault(permission, []).append(f"{self._table} {reason}")
 
 

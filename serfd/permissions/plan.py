@@ -3,10 +3,11 @@
 import grp
 import os
 import stat
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from serfd.permissions.machine import Machine
+from serfd.permissions.machine import LOCAL_AUTHORITY, Machine
 from serfd.permissions.needs import Reasons
 from serfd.permissions.values import (
     STATE_DIR,
@@ -19,6 +20,7 @@ from serfd.permissions.values import (
     Pattern,
     Permission,
     UnitVerb,
+    Unknown,
 )
 
 PODMAN = Engine("/run/podman/podman.sock")
@@ -36,7 +38,10 @@ _RUN_BY_ROOT = (
     "/etc/haproxy", "/etc/nginx", "/etc/keepalived", "/etc/apache2", "/etc/dnsmasq.d",
     "/etc/systemd", "/etc/cron.d", "/etc/crontab", "/etc/sudoers.d", "/etc/polkit-1", "/etc/passwd",
     "/etc/shadow", "/usr/bin", "/usr/sbin", "/usr/lib", "/usr/local/bin", "/usr/local/sbin",
+    "/usr/libexec", "/usr/local/lib", "/bin", "/sbin", "/lib", "/boot", "/var/spool/cron",
+    "/var/lib/dpkg", "/opt/serfd/bin", "/opt/serfd/lib", "/opt/serfd/pyvenv.cfg",
 )  # fmt: skip
+"""Root runs what is there. The owner of a directory above one of them can replace it."""
 _ROOT_GROUPS = ("root", "docker", "lxd", "incus-admin", "libvirt", "disk", "shadow")
 _ROOT_CAPABILITIES = (
     "CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_DAC_READ_SEARCH", "CAP_FOWNER", "CAP_MKNOD",
@@ -49,17 +54,29 @@ _ROOT_CAPABILITIES = (
 class Plan:
     """The permissions as this machine grants them, with real paths and the main names of units."""
 
-    granted: Reasons = field(default_factory=dict)
+    granted: dict[Permission, list[str]] = field(default_factory=dict)
     owned: list[Path] = field(default_factory=list)
     """The files and directories that must belong to serfd's user, each after its directory."""
     as_root: list[str] = field(default_factory=list)
     """A sentence for each permission that amounts to root."""
+    unknown: dict[str, list[str]] = field(default_factory=dict)
+    """The programs whose needs are not known, each with the reasons why it is run."""
+    unread_rules: str = ""
+    """Why this machine's polkit will not grant the verbs for units; empty if it will."""
 
 
-def make_plan(needed: Reasons, machine: Machine, config_dir: str) -> Plan:
-    """Return how to grant what the configuration in `config_dir` needs. Raises ConfigError."""
+def make_plan(
+    needed: Reasons, machine: Machine, config_dir: str, code_dirs: Sequence[str] = ()
+) -> Plan:
+    """Return how to grant what the configuration in `config_dir` needs. Raises ConfigError.
+
+    `code_dirs` are the directories of serfd's code and plugins, which root runs with `serfctl`.
+    """
     plan, shared = Plan(), (*_SHARED, machine.resolved(config_dir))
     for need, reasons in needed.items():
+        if isinstance(need, Unknown):
+            plan.unknown[need.name] = list(dict.fromkeys(reasons))
+            continue
         granted: list[Permission] = [need]
         if isinstance(need, Path):
             granted, owned = _for_path(need, machine, shared)
@@ -72,8 +89,21 @@ def make_plan(needed: Reasons, machine: Machine, config_dir: str) -> Plan:
             granted = []
         for each in granted:
             plan.granted[each] = list(dict.fromkeys([*plan.granted.get(each, ()), *reasons]))
-    plan.as_root = list(filter(None, map(_why_root, plan.granted)))
+    run_by_root = (*_RUN_BY_ROOT, *code_dirs)
+    why_root = (_why_root(each, machine, run_by_root, shared[-1]) for each in plan.granted)
+    plan.as_root = list(filter(None, why_root))
+    if any(isinstance(each, UnitVerb) for each in plan.granted):
+        plan.unread_rules = _why_rules_are_unread(machine)
     return plan
+
+
+def _why_rules_are_unread(machine: Machine) -> str:
+    version = machine.polkit_without_rules()
+    return version and (
+        f"polkit {version} reads no JavaScript rules, so serfd may control no unit: upgrade the "
+        f"system, or allow the user {machine.user} org.freedesktop.systemd1.manage-units in a "
+        f".pkla file in {LOCAL_AUTHORITY}/50-local.d, which holds for all units and amounts to root"
+    )
 
 
 def _for_path(
@@ -123,13 +153,21 @@ def _for_engine(need: Engine, machine: Machine) -> list[Permission]:
     return [Obstacle(f"start the engine, and let a group other than root open {engine.socket}")]
 
 
-def _why_root(permission: Permission) -> str:
+def _why_root(
+    permission: Permission, machine: Machine, run_by_root: tuple[str, ...], config_dir: str
+) -> str:
     """Return why a permission amounts to root; nothing if it does not."""
     match permission:
         case Engine(socket):
             return f"whoever may open {socket} can start a privileged container"
-        case Path(path) if _is_within(path, _RUN_BY_ROOT):
+        case Path(path) if _is_within(path, run_by_root) or any(
+            _is_within(each, (path,)) for each in (*run_by_root, config_dir)
+        ):
             return f"whoever may write {path} can make root run a program"
+        case Path(path) if any(machine.status(f"{path}/{each}") for each in ("bin", "sbin")):
+            return f"{path} does, if root runs one of the programs in it"
+        case Path(path) if _is_within(path, ("/usr",)):
+            return f"{path} does, if a program that runs as root loads files from it"
         case Path(path) if _is_within(path, ("/etc",)) and path != "/etc/hosts":
             return f"{path} does, if a program that runs as root takes commands from it"
         case Group(name) if name in _ROOT_GROUPS:

@@ -79,7 +79,15 @@ def warnings(plan: Plan) -> str:
         for each, reasons in plan.granted.items()
         if isinstance(each, Obstacle)
     ]
+    if plan.unread_rules:
+        left.append(plan.unread_rules)
     return _section("This amounts to root", plan.as_root) + _section("Left to you", left)
+
+
+def unknown_programs(plan: Plan, user: str) -> str:
+    """Return the programs whose needs are not known, and which the operator must try."""
+    lines = [f"{name}: {', and '.join(reasons)}" for name, reasons in plan.unknown.items()]
+    return _section(f"Their needs are unknown; see that these work for the user {user}", lines)
 
 
 def _section(title: str, lines: Iterable[str]) -> str:

@@ -92,6 +92,12 @@ class Obstacle(Struct, frozen=True):
     advice: str
 
 
+class Unknown(Struct, frozen=True):
+    """A program, or a redirection of the shell, whose needs serfd cannot tell."""
+
+    name: str
+
+
 Permission: TypeAlias = Path | Capability | AddressFamily | Group | Engine | UnitVerb | Obstacle
 
 

@@ -1,7 +1,7 @@
 import pytest
 
-from serfd.permissions.commands import needed_to_run
-from serfd.permissions.values import Obstacle, Pattern, UnitVerb
+from serfd.permissions.commands import needed_to_run, needs_of
+from serfd.permissions.values import Obstacle, Pattern, UnitVerb, Unknown
 
 
 @pytest.mark.parametrize(
@@ -16,6 +16,11 @@ from serfd.permissions.values import Obstacle, Pattern, UnitVerb
         ("touch x; systemctl reload a&&sleep 1", ["reload a.service"]),
         ("systemctl stop 'a' >/dev/null 2>&1\nrm b", ["stop a.service"]),
         ("if true; then A=1 timeout 5 systemctl stop a; fi", ["stop a.service"]),
+        ("flock -w 5 /run/serfd/lock systemctl reload a", ["reload a.service"]),
+        ("flock /run/serfd/lock -c 'systemctl reload a'", ["reload a.service"]),
+        ("bash -e -o pipefail -c 'systemctl reload a'", ["reload a.service"]),
+        ("nice -n 5 timeout -s KILL 5 env -i A=1 systemctl stop a", ["stop a.service"]),
+        ("service a status", []),
         ("echo systemctl stop a", []),
         ("systemctl is-active a || systemctl --user start a", []),
         ("systemctl stop 'a", []),
@@ -32,12 +37,31 @@ def test_a_command_needs_the_verbs_and_units_that_it_names(command, expected):
         ("systemctl stop 'web*'", "'web*' is not the name of one unit"),
         ("systemctl enable a", "cannot limit `systemctl enable`"),
         ("sudo systemctl stop a", "sudo does not work"),
+        ("service nginx reload", "write `systemctl reload nginx`"),
+        ("/etc/init.d/haproxy restart", "write `systemctl restart haproxy`"),
+        ("/usr/sbin/nginx -s reload", "write `systemctl reload nginx`"),
+        ("pkill -HUP dnsmasq", "cannot signal another user's process"),
+        ("docker kill -s HUP haproxy", "needs the engine's socket"),
     ],
 )
 def test_what_no_rule_can_allow_is_named(command, advice):
     [found] = needed_to_run(command, {})
     assert isinstance(found, Obstacle)
     assert advice in found.advice
+
+
+@pytest.mark.parametrize(
+    ("command", "unknown"),
+    [
+        ("/usr/local/bin/promote --now", ["/usr/local/bin/promote"]),
+        ("sh -e reload.sh; nginx -t && systemctl reload nginx", ["reload.sh", "nginx"]),
+        ("echo 1 > /proc/sys/net/ipv4/ip_forward", ["> /proc/sys/net/ipv4/ip_forward"]),
+        ('echo "$(promote)"', ["echo"]),
+        ("if test -e x; then echo up >> log 2>&1; sleep 1 >/dev/null; fi", []),
+    ],
+)
+def test_programs_with_unknown_needs_are_named(command, unknown):
+    assert [each.name for each in needs_of(command, {}) if isinstance(each, Unknown)] == unknown
 
 
 def test_an_argument_stands_for_its_pattern():

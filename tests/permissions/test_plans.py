@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from serfd.config.load import load
+from serfd.ctl.commands.permissions import installed
+from serfd.ctl.invocation import Failure
 from serfd.ctl.main import main
 from serfd.errors import ConfigError
 from serfd.host.declared_needs import declared_needs
@@ -223,3 +225,63 @@ def test_the_command_shows_the_needs_of_a_directory_or_its_fault(site, capsys):
     (site.config / "b.toml").write_text("[plugins.dsn]")
     assert main(["permissions", "-dir", str(site.config)]) == 1
     assert "did you mean 'dns'" in capsys.readouterr().err
+
+
+def test_a_configuration_with_an_unknown_program_is_not_said_to_need_nothing(site, capsys):
+    (site.config / "a.toml").write_text('[plugins.owner.things.db]\ngained = "promote s3cret"')
+    assert main(["permissions", "-dir", str(site.config)]) == 0
+    shown = capsys.readouterr().out
+    assert "    promote: [plugins.owner] runs a program of db\n" in shown
+    assert "no further" not in shown
+    assert "s3cret" not in shown
+
+
+@pytest.mark.parametrize(
+    ("folder", "is_root"),
+    [
+        ("/opt/serfd", True),
+        ("/opt/tools", True),
+        ("/usr/share", True),
+        ("/var/spool/cron", True),
+        ("/opt/serfd/state", False),
+        ("/srv/www", False),
+    ],
+)
+def test_a_directory_with_what_root_runs_amounts_to_root(site, folder, is_root):
+    site.at("/opt/tools/bin").mkdir(parents=True)
+    assert bool(site.plan(f'snapshot_path = "{folder}/snapshot"').as_root) == is_root
+
+
+def test_so_does_a_directory_above_the_plugins_that_root_imports(site):
+    needed = declared_needs(load([], flags={"state_dir": "/srv/x"}))
+    [warning] = make_plan(needed, site.machine, "/etc/serfd", ["/srv/x/plugins"]).as_root
+    assert warning == "whoever may write /srv/x can make root run a program"
+
+
+def give_polkit(site, version):
+    program = site.at("/usr/bin/pkaction")
+    program.parent.mkdir(parents=True, exist_ok=True)
+    program.write_text(f"#!/bin/sh\necho pkaction version {version}\n")
+    program.chmod(0o755)
+
+
+@pytest.mark.parametrize(("version", "is_old"), [("0.105", True), ("0.117", False), ("122", False)])
+def test_a_polkit_that_reads_no_rules_is_named_if_units_are_controlled(site, version, is_old):
+    give_polkit(site, version)
+    assert ("reads no JavaScript rules" in site.shown(BALANCER)) == is_old
+    assert site.shown("") == ""
+
+
+def test_with_that_polkit_an_installation_fails_until_the_operator_has_seen_to_it(
+    site, tmp_path, monkeypatch
+):
+    (tmp_path / "systemctl").symlink_to("/bin/true")  # this machine's systemd is left alone
+    monkeypatch.setenv("PATH", str(tmp_path))
+    give_polkit(site, "0.105")
+    with pytest.raises(Failure, match="except the control of units"):
+        installed(site.plan(BALANCER), site.machine)
+    assert site.at(texts.DROP_IN).exists()
+    pkla = site.at("/etc/polkit-1/localauthority/50-local.d/serfd.pkla")
+    pkla.parent.mkdir(parents=True)
+    pkla.write_text(f"[serfd]\nIdentity=unix-user:{USER.pw_name}\n")
+    assert "Nothing had to be changed" in installed(site.plan(BALANCER), site.machine)

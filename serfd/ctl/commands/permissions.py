@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 import shlex
 import subprocess
+import sys
 
+import serfd
 from serfd.config.load import load
+from serfd.config.settings import Config
 from serfd.ctl.commands.init import CONFIG_DIR
 from serfd.ctl.invocation import Failure
 from serfd.errors import ConfigError
@@ -27,16 +30,36 @@ def permissions(given: Parsed) -> str:
     if given.flag("install") and os.geteuid():
         raise Failure("Only root can use -install; nothing was changed")
     try:
-        plan = make_plan(declared_needs(load([folder])), machine, folder)
+        config = load([folder])
+        plan = make_plan(declared_needs(config), machine, folder, _code_dirs(config))
         if given.flag("install"):
-            return _install(plan, machine)
+            return installed(plan, machine)
     except ConfigError as error:
         raise Failure(f"{error}; nothing was changed") from None
     if report := texts.report(plan, machine.user):
         options = ["-dir", folder] if given.text("dir") else []
         command = shlex.join(["serfctl", "permissions", *options, "-install"])
-        return f"{report}{texts.warnings(plan)}To grant this, as root:\n    {command}\n"
-    return texts.warnings(plan) or "This configuration needs no further permissions.\n"
+        return f"{report}{_notes(plan, machine)}To grant this, as root:\n    {command}\n"
+    return _notes(plan, machine) or "This configuration needs no further permissions.\n"
+
+
+def _code_dirs(config: Config) -> list[str]:
+    """Return the directories from which this command, which root types, loads code."""
+    folders = [os.path.join(sys.prefix, each) for each in ("bin", "lib")]
+    folders += [os.path.dirname(serfd.__file__), *config.plugin_dirs]
+    return [os.path.realpath(each) for each in folders]
+
+
+def _notes(plan: Plan, machine: Machine) -> str:
+    return texts.warnings(plan) + texts.unknown_programs(plan, machine.user)
+
+
+def installed(plan: Plan, machine: Machine) -> str:
+    """Grant a plan and return the report. Raises Failure if polkit will not read its rules."""
+    report = _install(plan, machine)
+    if plan.unread_rules and not machine.has_pkla_for_user():
+        raise Failure(f"{report}\nEverything is granted except the control of units")
+    return report
 
 
 def _install(plan: Plan, machine: Machine) -> str:
@@ -49,7 +72,8 @@ def _install(plan: Plan, machine: Machine) -> str:
     if is_running and subprocess.run(["systemctl", "daemon-reload"], check=False).returncode:
         raise Failure("The files are written, but `systemctl daemon-reload` has failed")
     if not changes:
-        return f"{texts.warnings(plan)}Nothing had to be changed.\n"
+        return f"{_notes(plan, machine)}Nothing had to be changed.\n"
     done = "".join(f"{escape_line(path)}: {what}\n" for path, what in changes.items())
     units = "podman.socket serfd" if texts.PODMAN_DROP_IN in changes else "serfd"
-    return f"{done}\n{texts.warnings(plan)}To put it into effect:\n    systemctl restart {units}\n"
+    notes = _notes(plan, machine)
+    return f"{done}\n{notes}To put it into effect:\n    systemctl restart {units}\n"

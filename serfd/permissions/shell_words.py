@@ -1,0 +1,79 @@
+"""Finds the programs that a line for the shell runs, also behind `flock`, `env` and the like."""
+
+import os
+import re
+import shlex
+from collections.abc import Mapping, Sequence
+from itertools import groupby
+
+_BEFORE_PROGRAM = re.compile(r"if|then|elif|else|while|until|do|[!{]|\w+=.*", re.DOTALL)
+_WRAPPERS: Mapping[str, tuple[int, tuple[str, ...]]] = {
+    "command": (0, ()),
+    "env": (0, ("-u", "--unset", "-C", "--chdir")),
+    "exec": (0, ("-a",)),
+    "flock": (1, ("-w", "--wait", "--timeout", "-E", "--conflict-exit-code")),
+    "ionice": (0, ("-c", "--class", "-n", "--classdata")),
+    "nice": (0, ("-n", "--adjustment")),
+    "nohup": (0, ()),
+    "setsid": (0, ()),
+    "timeout": (1, ("-s", "--signal", "-k", "--kill-after")),
+}
+"""Programs that run another one. Each has the number of its arguments before that program, and its
+options that take a value."""
+
+
+def split_line(line: str) -> tuple[list[list[str]], list[str]]:
+    """Return the words of each command in a line, and the files that its redirections write."""
+    lexer = shlex.shlex(line.replace("\\\n", ""), posix=True, punctuation_chars=";&|()<>\n")
+    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t", True, ""
+    try:
+        words = list(lexer)
+    except ValueError:  # an open quote, which the shell will report
+        return [], []
+    kept: list[str] = []
+    written = []
+    rest = iter(words)
+    for word in rest:
+        if re.fullmatch("&?[<>]+&?", word):
+            target = next(rest, "")
+            if word.endswith(">") and target:
+                written.append(target)
+            if kept and kept[-1].isdigit():
+                kept.pop()
+        else:
+            kept.append(word)
+    groups = groupby(kept, lambda word: not word.strip(";&|()\n"))
+    return [list(group) for is_separator, group in groups if not is_separator], written
+
+
+def unwrapped(words: Sequence[str]) -> list[str]:
+    """Return the program that a command finally runs, with its arguments; empty if it has none."""
+    rest = list(words)
+    while rest:
+        if _BEFORE_PROGRAM.fullmatch(rest[0]):
+            del rest[0]
+        elif (wrapper := _WRAPPERS.get(name := os.path.basename(rest[0]))) is not None:
+            operands, with_value = wrapper
+            del rest[0]
+            while rest and rest[0].startswith("-"):
+                del rest[: 2 if rest[0] in with_value else 1]
+            del rest[:operands]
+            if name == "flock" and rest[:1] in (["-c"], ["--command"]):
+                return ["sh", "-c", *rest[1:]]
+        else:
+            break
+    return rest
+
+
+def line_for_shell(words: Sequence[str]) -> str | None:
+    """Return the line that a shell's arguments give it with `-c`; None if they name a script."""
+    has_line = False
+    rest = iter(words)
+    for word in rest:
+        if not word.startswith(("-", "+")):
+            return word if has_line else None
+        if not word.startswith("--"):
+            has_line |= "c" in word
+            if word.endswith(("o", "O")):  # as in `-o pipefail`
+                next(rest, None)
+    return None
