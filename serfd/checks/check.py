@@ -134,6 +134,7 @@ class Check:
             tls=self._tls,
             follow_redirects=settings.follow_redirects,
             without_body=None if settings.complete_body else unfinished.append,
+            discard_until=self._agent.reactor.seconds() + self._timeout,
         )
         return self._judge(response)
 

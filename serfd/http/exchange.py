@@ -114,6 +114,11 @@ class Exchange:
         """The response without its body, once that much has arrived."""
         return self._reader.head
 
+    @property
+    def bytes_left(self) -> float:
+        """Of a body beyond the limits, how many bytes have yet to arrive; infinite if unknown."""
+        return self._reader.bytes_left
+
     def received(self, data: bytes) -> Response | None:
         """Return the response once it is complete. No data means that the connection has ended.
 

@@ -1,23 +1,26 @@
 """HTTP requests on the reactor: with a thread each, a few hanging servers would delay all."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from string import punctuation
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urljoin
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 
 from serfd.http.exchange import Exchange, Url, merged
 from serfd.http.response import BadResponse, Response
-from serfd.net.dial import connected
+from serfd.net.dial import AnyStream, connected
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
 BODY_MAX = 65_536
-"""Bytes of a response's body; the rest is not read."""
+"""The most bytes of a response's body that the caller gets."""
+DISCARDED_MAX = 64 << 20
+"""The most bytes of the rest of a body that are read and discarded."""
 REDIRECTS_MAX = 10
 """Redirects that one request follows."""
 
@@ -68,11 +71,15 @@ async def fetch(
     tls: "Callable[[], Awaitable[SSLContext]]",
     follow_redirects: bool,
     without_body: Callable[[Response], None] | None = None,
+    discard_until: float = 0.0,
 ) -> Response:
     """Return the response; `tls` is called only for `https://`. Cancel to limit the time.
 
     `without_body` is for a caller that can do without the body. A faulty body then counts as empty,
-    and if the caller cancels while the body is being read, the function gets the rest.
+    and if the caller cancels while the body is being read, the function gets the response's head.
+
+    A body beyond `BODY_MAX` does not delay the response. Its rest is read in the background until
+    the time `discard_until` on the reactor's clock, so that the server logs no broken pipe.
 
     Raises OSError, and what `dial` raises.
     """
@@ -80,7 +87,7 @@ async def fetch(
         context = await tls() if request.url.scheme == "https" else None
         exchange = request.exchange()
         try:
-            response = await _send(reactor, request, exchange, context)
+            response = await _send(reactor, request, exchange, context, discard_until)
         except OSError:
             if without_body is None or exchange.head is None:
                 raise
@@ -97,11 +104,30 @@ async def fetch(
 
 
 async def _send(
-    reactor: Any, request: Request, exchange: Exchange, tls: "SSLContext | None"
+    reactor: Any,
+    request: Request,
+    exchange: Exchange,
+    tls: "SSLContext | None",
+    discard_until: float,
 ) -> Response:
     url = request.url
-    async with connected(reactor, url.host, url.port, tls, request.server_name) as stream:
+    async with AsyncExitStack() as closing:
+        connection = connected(reactor, url.host, url.port, tls, request.server_name)
+        stream = await closing.enter_async_context(connection)
         stream.write(exchange.request)
         while (response := exchange.received(await stream.read())) is None:
             pass
+        if exchange.bytes_left and (time_left := discard_until - reactor.seconds()) > 0:
+            size = min(exchange.bytes_left, DISCARDED_MAX)
+            discarding = Deferred.fromCoroutine(_discard(stream, size, closing.pop_all()))
+            _ = discarding.addTimeout(time_left, reactor).addErrback(
+                lambda failure: failure.trap(TimeoutError, OSError)
+            )
         return response
+
+
+async def _discard(stream: AnyStream, size: float, closing: AsyncExitStack) -> None:
+    """Read `size` bytes, or to the end of the connection, and then close it."""
+    async with closing:
+        while size > 0 and (data := await stream.read()):
+            size -= len(data)

@@ -6,6 +6,7 @@ and nothing is forwarded. So lines may end in LF, lines that are no headers are 
 of the connection may end the headers. A body that is shorter than announced is still an error.
 """
 
+import math
 import re
 from collections.abc import Generator, Mapping
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -15,7 +16,7 @@ HEAD_MAX = 307_200
 LINES_MAX = 5000
 """Lines of a response's headers, with those of interim responses and trailers."""
 CHUNKS_MAX = 2048
-"""Chunks of a body that are read; the rest of the response is not."""
+"""The most chunks of a body that are parsed; a body with more ends there."""
 
 _START_SIZE = len("HTTP/2 200")
 _STATUS = re.compile(r"\s*HTTP/[0-9](?:\.[0-9])?\s+([0-9]{3})(?![0-9])(.*)", re.IGNORECASE)
@@ -52,6 +53,8 @@ class ResponseReader:
         self._status = 0
         self.head: Response | None = None
         """The response without its body, once that much has arrived."""
+        self.bytes_left = 0.0
+        """Of a body beyond the limits, how many bytes have yet to arrive; infinite if unknown."""
         self._reading = self._response()
 
     def received(self, data: bytes) -> Response | None:
@@ -115,9 +118,12 @@ class ResponseReader:
         if "chunked" in headers.get("transfer-encoding", "").lower():
             return (yield from self._chunks())
         if length := _LENGTH.match(headers.get("content-length", "")):
-            return (yield from self._exactly(min(int(length[1]), self._body_max)))
+            body = yield from self._exactly(min(int(length[1]), self._body_max))
+            self.bytes_left = max(0, int(length[1]) - len(body) - len(self._unread))
+            return body
         while len(self._unread) < self._body_max and not self._is_closed:
             yield
+        self.bytes_left = 0 if self._is_closed else math.inf
         return bytes(self._unread[: self._body_max])
 
     def _chunks(self) -> _Reading[bytes]:
@@ -130,12 +136,13 @@ class ResponseReader:
                 raise self._bad_body("malformed")
             if (size := int(found[1], 16)) == 0:
                 yield from self._headers()  # the trailers
-                break
+                return bytes(body)
             body += yield from self._exactly(min(size, self._body_max - len(body)))
             if len(body) == self._body_max:
                 break
             if (yield from self._line()):
                 raise self._bad_body("malformed")
+        self.bytes_left = math.inf
         return bytes(body)
 
     def _header_line(self) -> _Reading[str]:

@@ -403,3 +403,36 @@ def test_fifty_checks_never_start_together_and_always_within_their_interval():
         waiting.append((pace.next(now, now, 10.0), number))
     assert min(later - earlier for earlier, later in pairwise(starts)) >= 0.109
     assert starts[-1] / 100 >= 8.0
+
+
+@pytest.mark.parametrize(
+    ("framing", "end"),
+    [
+        (b"Content-Length: 300000\r\n\r\n", "the last byte"),
+        (b"Content-Length: 400000\r\n\r\n", "the timeout"),
+        (b"Transfer-Encoding: chunked\r\n\r\nfffff\r\n", "the server closes"),
+        (b"\r\n", "the server closes"),
+        (b"\r\n", "the timeout"),
+    ],
+)
+def test_a_large_page_is_judged_at_once_and_then_read_to_its_end(framing, end):
+    reactor = MemoryReactorClock()
+    check = Check(Machine(reactor), CheckSettings(http="http://127.0.0.1/"), 5, {})
+    found: list[Finding] = []
+    _ = check.run().addBoth(found.append)
+    stream, transport = reactor.tcpClients.pop()[2].buildProtocol(None), StringTransport()
+    transport.dataBuffer = b""
+    stream.makeConnection(transport)
+    reactor.advance(0)
+    stream.dataReceived(b"HTTP/1.1 200 OK\r\n" + framing + bytes(100_000))
+    assert found == [(PASSING, "200 OK")]
+    reactor.advance(4)
+    stream.dataReceived(bytes(199_999))
+    assert not transport.disconnecting
+    stream.dataReceived(bytes(1))
+    if end == "the timeout":
+        reactor.advance(1)
+    elif end == "the server closes":
+        stream.connectionLost()
+    assert transport.disconnecting
+    assert reactor.getDelayedCalls() == []
