@@ -2,11 +2,10 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from msgspec import Struct
 from twisted.internet.defer import Deferred, gatherResults, succeed
 
 from serfd import __version__
@@ -15,6 +14,8 @@ from serfd.agent.drain import order_messages
 from serfd.agent.drain.topic import DRAINS
 from serfd.agent.history import History
 from serfd.agent.overview.overview import Overview
+from serfd.agent.plugin_problems import problems_of
+from serfd.agent.plugin_stats import PluginStats as PluginStats
 from serfd.agent.problem_feed.feed import ProblemFeed
 from serfd.agent.running_node import NodeDriver, RunningNode
 from serfd.agent.services.check_output import CHECK_OUTPUT, output_of
@@ -50,47 +51,6 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.serf.node import Node
 
 _log = logging.getLogger("serfd.agent")
-
-
-class PluginStats(Struct, frozen=True):
-    """One plugin's numbers since it was built."""
-
-    name: str
-    state: str
-    """`loaded`, `starting`, `running`, `failing`, `stopping` or `stopped`."""
-    source: str
-    """The plugin's file, or the installed package."""
-    durable: bool
-    """Whether the events in its mailbox survive a restart of the daemon."""
-    calls: int
-    """Hooks and functions called, including `start` and `stop`."""
-    errors: int
-    """Calls that raised."""
-    timeouts: int
-    """Calls that were cancelled because they took too long."""
-    merged: int
-    """Changes of members that were delivered together with others."""
-    lost: int
-    """Events never delivered, because the mailbox was full or the plugin had to stop."""
-    waiting: int
-    """Events in the mailbox now."""
-    seconds: float
-    """Time in which the plugin blocked the daemon."""
-    last_error: str
-    """Empty if there was no error."""
-    stalls: int = 0
-    """How often the plugin blocked the daemon for more than 100 ms."""
-    stalled_hook: str = ""
-    """The hook or function that did so last."""
-    is_stalling: bool = False
-    """Whether that was within the last five minutes."""
-    own_process: bool = False
-    pid: int = 0
-    """The plugin's own process; 0 if none is running."""
-    restarts: int = 0
-    """How often that process was replaced after a crash or a kill."""
-    set_aside: int = 0
-    """Events given up because the process ended on each attempt; they also count as `lost`."""
 
 
 class Agent(RunningNode):
@@ -331,7 +291,7 @@ class Agent(RunningNode):
     def problems(self) -> list[NodeProblem]:
         """Return what is wrong with this node now, errors first."""
         served = map(_last_resort, sorted(self.watches.failing))
-        return self.problem_list.current([*_problems_of(self.plugins()), *served])
+        return self.problem_list.current([*problems_of(self.plugins()), *served])
 
     def record(self, kind: str, text: str, member: str = "") -> None:
         """Add an entry about a member, by default this node, to the history."""
@@ -417,17 +377,6 @@ class Agent(RunningNode):
         text = "\n".join([count, *(f"\t* {failure}" for failure in failures), "\n"])
         _log.warning("error joining: %s", "; ".join(failures))
         raise JoinFailed(text)
-
-
-def _problems_of(plugins: Sequence[PluginStats]) -> Iterator[NodeProblem]:
-    for plugin in plugins:
-        if plugin.state == "failing":
-            cause = f"plugin {plugin.name} is failing: see serfctl plugins"
-            yield NodeProblem("plugin", cause, "correct it and reload serfd", "error")
-        if plugin.is_stalling:
-            cause = f"plugin {plugin.name} blocked the daemon in {plugin.stalled_hook}"
-            remedy = f"set own_process = true in [plugins.{plugin.name}]"
-            yield NodeProblem("stall", cause, remedy)
 
 
 def _last_resort(service: str) -> NodeProblem:

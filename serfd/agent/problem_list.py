@@ -64,6 +64,8 @@ class ProblemList:
         """Why the last join failed."""
         self.examined: list[NodeProblem] = []
         """What the last examination has found about this node."""
+        self.is_starved: Callable[[], bool] = lambda: False
+        """Whether the machine keeps the process off the CPU again and again; set by the daemon."""
 
     @property
     def symptoms(self) -> Symptoms:
@@ -84,7 +86,11 @@ class ProblemList:
 
     def current(self, of_plugins: Iterable[NodeProblem]) -> list[NodeProblem]:
         """Return all problems, errors first."""
-        of_node = (*self._of_network(), *self._of_view(), *self._of_formats(), *self._of_process())
+        shared = self.on_shared_address()
+        # A member that probes itself in place of the others also seems slow, deaf and suspected.
+        of_network = (*self._of_network(),) if shared is None else (shared,)
+        of_process = self._of_process(is_slowness_explained=shared is not None)
+        of_node = (*of_network, *self._of_view(), *self._of_formats(), *of_process)
         found = map(self._printable, (*of_node, *of_plugins))
         return sorted((*found, *self._reported.values()), key=urgency)
 
@@ -94,6 +100,20 @@ class ProblemList:
         remote = (peer for peer in table if not peer.addr.startswith(_LOOPBACK_PREFIXES))
         hosts = (peer.address.host for peer in remote if peer is not table.local)
         return loopback_problem(self.bound, self.advertised, hosts)
+
+    def on_shared_address(self) -> NodeProblem | None:
+        """Return the problem if other members advertise this node's address, and no other works.
+
+        Beside a member that works, such an entry is only a former name of this host.
+        """
+        node, own = self._node, self.advertised
+        if any(peer.is_present and peer.address != own for peer in node.memberlist.table):
+            return None
+        others = (
+            it for it in node.members() if it.name != node.name and it.status is not Status.LEFT
+        )
+        names = [each.name for each in others if (each.ip, each.port) == own]
+        return shared_address_problem(sorted(names), own) if names else None
 
     def _printable(self, problem: NodeProblem) -> NodeProblem:
         if problem.severity not in ("error", "warning"):
@@ -169,8 +189,12 @@ class ProblemList:
         words = dict.fromkeys(f"{cut(line.partition(':')[0], 40)} is ignored" for line in lines)
         yield from filter(None, [unknown_in_file("the snapshot", list(words))])
 
-    def _of_process(self) -> Iterator[NodeProblem]:
-        if (score := self._node.memberlist.health_score) > HEALTH_SCORE_FINE:
+    def _of_process(self, *, is_slowness_explained: bool) -> Iterator[NodeProblem]:
+        if self.is_starved():
+            cause = "the machine keeps serfd off the CPU for over 100 ms at a time"
+            yield NodeProblem("stall", cause, "reduce the machine's load, or raise its CPU quota")
+        score = self._node.memberlist.health_score
+        if score > HEALTH_SCORE_FINE and not is_slowness_explained:
             cause = f"health score {score}: it is slow, or its network loses packets"
             yield NodeProblem("slow", cause, f"check the machine's load; {_DOCTOR}", "error")
         if count := self._internal_errors():
@@ -182,6 +206,18 @@ def stream_problem(peer: str, error: str) -> NodeProblem:
     """Return what the failure of a TCP exchange with `peer` means."""
     kind, cause, remedy = _explained(error)
     return NodeProblem(kind, f"{peer} {cause}", remedy, "error")
+
+
+def shared_address_problem(members: Iterable[str], address: Address) -> NodeProblem:
+    """Return the problem of other members whose advertised address leads to this node."""
+    return NodeProblem(
+        "address",
+        f"the address {address} leads to this node, but is advertised by "
+        f"{cut(', '.join(members), 200)}",
+        "on each host, set advertise or bind to an address that only that host has, and restart; "
+        "serfctl force-leave removes a former name of this host",
+        "error",
+    )
 
 
 def loopback_problem(bound: Address, advertised: Address, ips: Iterable[str]) -> NodeProblem | None:

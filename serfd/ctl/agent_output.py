@@ -184,7 +184,8 @@ def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
         if plugin.get("Stalls"):
             errors.append(
                 f"{name} blocked the daemon (stalls: {plugin['Stalls']}), last in "
-                f"{escape_line(plugin['StalledHook'])}: set own_process = true in its table\n"
+                f"{escape_line(plugin['StalledHook'])}: if the plugin is your own, set "
+                "own_process = true in its table\n"
             )
         if plugin.get("Restarts"):
             errors.append(

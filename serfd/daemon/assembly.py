@@ -91,6 +91,7 @@ class Daemon:
         self._voter_file = VoterFile(agent, config.state_dir)
         agent.watches.serves_when_all_fail = config.serve_when_all_fail
         agent.plugins = self.host.stats
+        agent.problem_list.is_starved = lambda: self.host.watchdog.is_starved
         agent.before_leave = self.host.prepare_leave
 
     def load(self) -> None:

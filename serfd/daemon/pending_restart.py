@@ -15,7 +15,7 @@ _log = logging.getLogger("serfd.agent")
 
 
 class PendingRestart:
-    """Reports them as a problem for as long as they differ from those of the start."""
+    """Lists a problem for as long as such settings differ from those of the start."""
 
     def __init__(self, config: Config, report: Report) -> None:
         """`config` is the configuration of the start."""
@@ -35,6 +35,7 @@ class PendingRestart:
             _log.warning("rpc_tls is switched on or off: needs a restart")
             waiting.append("rpc_tls")
         cause = f"changed settings wait for a restart: {', '.join(waiting)}"
-        problem = NodeProblem("restart", cause, "restart serfd, or undo the change and reload")
+        remedy = "restart serfd, or undo the change and reload"
+        problem = NodeProblem("restart", cause, remedy, subject="configuration", may_pass=False)
         self._problem.set(problem if waiting else None)
         return waiting

@@ -23,6 +23,7 @@ from serfd.daemon import systemd
 from serfd.daemon.assembly import Daemon
 from serfd.daemon.exposure import exposed
 from serfd.daemon.pending_restart import PendingRestart
+from serfd.daemon.refused_reload import RefusedReload
 from serfd.daemon.setup import (
     rpc_text,
     serve_rpc,
@@ -102,6 +103,7 @@ class Service:
         self._daemon: Daemon
         self._joining: ClusterJoin
         self._pending_restart: PendingRestart
+        self._refused_reload: RefusedReload
         self._state_directories: StateDirectories
         self._status_report: systemd.StatusReport
         self._rpc: RpcFactory
@@ -150,6 +152,7 @@ class Service:
 
         Returns a line for the user. Raises SerfdError.
         """
+        from serfd.daemon.broken_groups import broken_groups
         from serfd.host.dry_run import no_bytecode, scratch_state
 
         logs.set_up("WARN", sys.stderr)
@@ -168,7 +171,10 @@ class Service:
         ClusterJoin(agent, config, self._reactor, rng=Random())
         agent.registry.prepare(config.services)
         with no_bytecode(), scratch_state(config) as scratch:
-            names = ", ".join(plugin.name for plugin in load_plugins(scratch, agent))
+            plugins = load_plugins(scratch, agent)
+            for warning in broken_groups(scratch, plugins):
+                _log.warning("%s", warning)
+        names = ", ".join(plugin.name for plugin in plugins)
         return f"The configuration is good. Plugins: {names or 'none'}."
 
     def _warn(self) -> None:
@@ -198,6 +204,7 @@ class Service:
         agent = node.agent
         agent.log, agent.reload = ring, self._reload
         self._pending_restart = PendingRestart(config, agent.report_problem)
+        self._refused_reload = RefusedReload(agent)
         self._joining = joining = ClusterJoin(agent, config, reactor, rng=Random())
         self._daemon = daemon = Daemon(config, agent, joining)
         if (interval := systemd.watchdog_interval()) is not None:
@@ -377,8 +384,10 @@ class Service:
     def _reload_failed(self, failure: Any) -> Reloaded:
         """Log a bug. systemd must learn that the reload is over, or it waits for its timeout."""
         _log.error("Reload failed", extra={"details": failure})
+        error = "internal error, see the log"
+        self._refused_reload.failed(error)
         systemd.notify("READY=1")
-        return Reloaded(error="internal error, see the log")
+        return Reloaded(error=error)
 
     async def _read_again(self) -> Reloaded:
         """Read the files again. If anything in them is invalid, nothing changes."""
@@ -393,6 +402,7 @@ class Service:
             change = await self._daemon.prepare_reload(config)
         except SerfdError as error:
             _log.error("Failed to reload configs, nothing is changed: %s", error)
+            self._refused_reload.failed(" ".join(str(error).split()))
             systemd.notify("READY=1")
             return Reloaded(error=f"nothing is changed: {error}")
         if self._is_ending():
@@ -409,6 +419,7 @@ class Service:
         self._state_directories.reloaded(config)
         await change()
         use_seeds()  # last, so that the new members meet this node with its new tags
+        self._refused_reload.succeeded()
         systemd.notify("READY=1")
         _log.info("Reload complete")
         return Reloaded(needs_restart=waiting)

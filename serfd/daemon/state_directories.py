@@ -96,7 +96,7 @@ def _problem(root: str, plugins: list[str]) -> NodeProblem | None:
             remedy = f"move {files[0]} away, which is not a directory"
         elif foreign := [path for path in bad if path.stat().st_uid != user]:
             remedy = _chown(user, foreign)
-    return NodeProblem("file", f"state_dir: {cause}", remedy)
+    return NodeProblem("file", f"state_dir: {cause}", remedy, subject="state_dir", may_pass=False)
 
 
 def _is_usable(path: Path) -> bool:

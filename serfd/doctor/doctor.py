@@ -21,8 +21,10 @@ from serfd.config.settings import GossipConfig
 from serfd.doctor.findings import Here, findings, untested
 from serfd.doctor.visit import Visit
 from serfd.effects import Address
-from serfd.errors import CommandError
+from serfd.errors import CommandError, UnavailableError
 from serfd.events import Member, Status, Trust
+from serfd.net import interfaces
+from serfd.net.sockets import ANYWHERE
 from serfd.problems import Diagnosis, NodeProblem
 from serfd.text import shown
 
@@ -160,10 +162,21 @@ class Doctor:
     ) -> list[NodeProblem]:
         await _all(each.as_member(self._gossip.packet_size_max, progress) for each in visits)
         problems = self._agent.problem_list
-        here = Here(self._agent.name, problems.advertised, problems.bound.port, self._gossip)
-        if problems.on_loopback():
+        if problems.on_loopback() or problems.on_shared_address():
             return []  # that explains whatever has failed
+        name, port = self._agent.name, problems.bound.port
+        here = Here(name, problems.advertised, port, self._gossip, self._listens_at)
         return list(findings(here, visits))
+
+    def _listens_at(self, address: Address) -> bool:
+        """Whether this node is bound to all addresses of its host, and this is one of them."""
+        bound = self._agent.problem_list.bound
+        if bound.host not in (ANYWHERE, "::") or bound.port != address.port:
+            return False
+        try:
+            return bool(interfaces.holder_of(address.host))
+        except UnavailableError:  # a sandbox may forbid netlink
+            return False
 
     async def _test_seed(
         self,

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from serfd.agent.problem_list import loopback_problem, stream_problem
+from serfd.agent.problem_list import loopback_problem, shared_address_problem, stream_problem
 from serfd.config.settings import GossipConfig
 from serfd.doctor.visit import SIZE_MIN, Visit
 from serfd.effects import Address
@@ -26,6 +26,8 @@ class Here(NamedTuple):
     advertised: Address
     bound_port: int
     gossip: GossipConfig
+    listens_at: Callable[[Address], bool] = lambda _: False
+    """Whether this node listens at an address besides the advertised one."""
 
 
 _Test = Callable[[Here, Visit], NodeProblem | bool]
@@ -36,7 +38,10 @@ _THEM = "\0"
 def findings(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
     """Yield what the visits to members have shown."""
     for visit in visits:
-        if problem := loopback_problem(visit.address, visit.address, [here.advertised.host]):
+        problem = loopback_problem(visit.address, visit.address, [here.advertised.host])
+        if problem is None and not visit.tcp_out and _leads_here(here, visit.address):
+            problem = shared_address_problem([visit.name], visit.address)
+        if problem is not None:
             yield _placed(problem, visit.name, visit.name)
             visits = [each for each in visits if each is not visit]
     tests: list[_Test] = [_answers, _advertised, _udp, _tcp_in, _size, _clock, _settings]
@@ -75,6 +80,11 @@ def untested(visits: Sequence[Visit]) -> Iterator[str]:
         if visit.size is None:
             gaps.setdefault("packet size, for lack of UDP", []).append(visit.name)
     return (f"{', '.join(names)}: {gap}" for gap, names in gaps.items())
+
+
+def _leads_here(here: Here, address: Address) -> bool:
+    """Whether a visit to this address reaches this node itself, as one to Docker's bridge does."""
+    return address == here.advertised or here.listens_at(address)
 
 
 def _placed(fault: NodeProblem, them: str, *nodes: str) -> NodeProblem:

@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from serfd.agent.plugin_problems import stall_remedy
 from serfd.errors import ConfigError
 from serfd.host.attribution import Owner
 from serfd.host.building import LoadedPlugin
@@ -54,6 +55,9 @@ class HookCaller:
         self.name = plugin.name
         self._pool = pool_of(plugin.name)
         self._hooks = plugin.hooks
+        self._stall_advice = "set own_process = true, or use agent.in_thread()"
+        if plugin.is_bundled:
+            self._stall_advice = stall_remedy(plugin.name, is_bundled=True)
         self._agent = plugin.agent
         self._settings = plugin.settings
         self.clock = runtime.clock
@@ -155,10 +159,9 @@ class HookCaller:
             self._tally.stalls += 1
             self._tally.stalled_hook, self._tally.stalled_at = call.hook, self.clock.seconds()
             log.warning(
-                "plugin %s: %s blocked the daemon for %d ms; set own_process = true, or use "
-                "agent.in_thread()%s",
-                self.name, call, seconds * 1000, ". It was here:" if place else "",
-                extra={"details": place},
+                "plugin %s: %s blocked the daemon for %d ms; %s%s",
+                self.name, call, seconds * 1000, self._stall_advice,
+                ". It was here:" if place else "", extra={"details": place},
             )  # fmt: skip
 
     # The steps.
@@ -276,6 +279,7 @@ class HookCaller:
             return function(*args)
         self._is_measuring = True
         step = self._watchdog.begin(self.name, call, self._agent.hook_timeout)
+        step.advice = self._stall_advice
         try:
             return function(*args)
         finally:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 
-from serfd.agent.agent import PluginStats
 from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox, Pending
+from serfd.agent.plugin_stats import PluginStats
 from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.host.building import LoadedPlugin
@@ -31,6 +31,7 @@ from serfd.host.hook_calls import (
     hook_of,
 )
 from serfd.host.set_aside import set_aside
+from serfd.host.watchdog import STALL_SHOWN
 from serfd.limits import Backoff
 from serfd.metrics import Metrics
 
@@ -39,8 +40,6 @@ if TYPE_CHECKING:  # imported only by a daemon that has such plugins
 
 AHEAD_MAX = 63
 """The most events that a child gets in advance, which saves it a round trip for each."""
-STALL_SHOWN = Seconds(300.0)
-"""A stall counts as a present problem for this long."""
 
 FAILURES_MAX = 3
 """After this many failed calls in a row, a plugin rests before the next call."""
@@ -187,6 +186,8 @@ class PluginRunner:
         self._crashes = FailureStreak(START_FAILURES_MAX)
         self._queried_again_at = self._started_at = 0.0
         self._crashes_in_event = self._set_aside = 0
+        self._why_down = ""
+        """Why `start` is called again; empty before the first failure, and after a success."""
         self._caller = self._make_caller(runtime)
 
     def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
@@ -238,7 +239,18 @@ class PluginRunner:
             pid=0 if child is None else child.pid,
             restarts=self._tally.restarts,
             set_aside=self._set_aside,
+            is_bundled=self.plugin.is_bundled,
+            outage=self._outage(),
         )
+
+    def _outage(self) -> str:
+        """Return why the plugin does not run although it should; nothing if it runs."""
+        if self._state not in (PluginState.STARTING, PluginState.START_FAILED, *RUNNING):
+            return ""
+        # The moments between the crashes of a crash loop do not end the outage.
+        if self._crashes.length > 1 and self.clock.seconds() - self._started_at < REST.longest:
+            return "its process keeps ending"
+        return self._why_down
 
     # Events, queries and timers.
 
@@ -397,12 +409,13 @@ class PluginRunner:
                 self._give_up()
         elif is_started:
             self._enter(PluginState.RUNNING)
-            self._started_at = self.clock.seconds()
+            self._started_at, self._why_down = self.clock.seconds(), ""
             self._record(self._starts, result)
             self._caller.serve(runs=True)
             self._schedule()
         else:
             _ = self._caller.release(REST.first, for_good=False)
+            self._why_down = "it cannot be started"
             self._start_later(self._starts, "start failed, next attempt")
 
     def _crashed(self) -> None:
@@ -412,6 +425,7 @@ class PluginRunner:
             if self.clock.seconds() - self._started_at > REST.longest + self._hook_timeout:
                 self._crashes.length = 0
             self._cancel_next()
+            self._why_down = "its process has ended"
             self._start_later(self._crashes, "starting a new process")
 
     def _start_later(self, streak: FailureStreak, what: str) -> None:

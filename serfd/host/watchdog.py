@@ -7,6 +7,8 @@ measured but neither located nor interrupted.
 serfd announces most steps with `begin`. But a plugin can also give a function to Twisted, which
 calls it unannounced. To find those, the watchdog looks at the stack whenever an iteration of the
 reactor has taken another `LOOK_INTERVAL`.
+
+Time for which the machine has kept the process off the CPU does not make a step a stall.
 """
 
 import _signal  # type: ignore[import-not-found]
@@ -18,6 +20,7 @@ import sys
 import threading
 import time
 import traceback
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
@@ -27,9 +30,14 @@ from serfd.config.durations import Seconds
 from serfd.errors import UnavailableError
 from serfd.host.attribution import Author, Authors, call_of, callers, module_of
 from serfd.host.hook_calls import HookCall
+from serfd.host.off_cpu import OffCpu, Reading
 
 BLOCKING_MAX = Seconds(0.1)
 """Seconds for which a plugin may hold the reactor before that counts as a stall."""
+STALL_SHOWN = Seconds(300.0)
+"""Seconds for which a stall counts as a present problem."""
+STARVED_STEPS = 3
+"""The machine counts as overloaded if it has held up this many steps within `STALL_SHOWN`."""
 LOAD_TIME = Seconds(30.0)
 """The least that `load_time` returns without a `load_timeout`."""
 LOAD_ADVICE = "raise load_timeout if it needs longer"
@@ -76,6 +84,10 @@ class Step:
     """Its stack at the moment when it became a stall."""
     last_place = ""
     """Its stack when it was interrupted; empty if it was not."""
+    reading: Reading | None = None
+    """The thread's counters at its beginning, or when `excused` was last raised."""
+    excused = 0.0
+    """Seconds for which it was kept off the CPU before that reading."""
     next_report = 0.0
     report_level = logging.ERROR
     advice = "set own_process = true"
@@ -133,12 +145,23 @@ class Watchdog:
         self._feed: Callable[[], None] = lambda: None
         self._feed_interval = math.inf
         self._thread = threading.current_thread()
-        if self._thread is threading.main_thread() and not signal.getsignal(signal.SIGALRM):
+        is_main = self._thread is threading.main_thread()
+        if is_main and not signal.getsignal(signal.SIGALRM):
             signal.signal(signal.SIGALRM, _rung)
+        self._off_cpu = OffCpu() if is_main and seconds is time.monotonic else None
+        self._starved_at: deque[float] = deque(maxlen=STARVED_STEPS)
+        """When the latest steps ended that took too long only because of the machine."""
+
+    @property
+    def is_starved(self) -> bool:
+        """Whether the machine has lately kept steps off the CPU again and again."""
+        times = self._starved_at
+        return len(times) == STARVED_STEPS and self._seconds() - times[0] < STALL_SHOWN
 
     def begin(self, plugin: str, call: HookCall, time_max: float) -> Step:
         """Begin a step, which is interrupted after `time_max` seconds."""
         step = Step(plugin, call, time_max, self._seconds())
+        self._take_reading(step, step.began)
         if self._step is None:
             self._step = step
             if self._timer > self._blocking_max:
@@ -146,14 +169,14 @@ class Watchdog:
         return step
 
     def end(self, step: Step) -> float:
-        """End a step, and return the seconds that it took."""
+        """End a step, and return the seconds for which it has held up the daemon."""
         took = self._seconds() - step.began
         if self._step is step:
             self._step = None
             self._set_idle_timer()
         elif self._step is not None:
             step.place = self._step.place
-        return took
+        return self._charged(step, took)
 
     @contextmanager
     def loading(self, plugin: str, what: str, hook_timeout: float) -> Iterator[None]:
@@ -206,8 +229,33 @@ class Watchdog:
         self._end_unannounced()
         while self._to_report:
             step = self._to_report.pop(0)
-            took = step.seen_at + LOOK_INTERVAL / 2 - step.began
+            took = self._charged(step, step.seen_at + LOOK_INTERVAL / 2 - step.began)
             step.author.blocked(step.call, took, step.place, was_interrupted=bool(step.last_place))
+
+    # Time off the CPU.
+
+    def _take_reading(self, step: Step, now: float) -> None:
+        if self._off_cpu is not None:
+            step.reading = self._off_cpu.reading(now)
+            # The process may have been held up just before the reading, which then misses that.
+            step.excused += max(0.0, step.reading.at - now)
+
+    def _own_time(self, step: Step, took: float) -> float:
+        """Return how many of the seconds that a step has taken it spent computing or waiting."""
+        if self._off_cpu is None or step.reading is None:
+            return took
+        return max(0.0, took - step.excused - self._off_cpu.seconds_since(step.reading))
+
+    def _charged(self, step: Step, took: float) -> float:
+        """Return the seconds to charge for a step: all if it was a stall, or else only its own."""
+        if took <= self._blocking_max:
+            return took
+        own = self._own_time(step, took)
+        if own >= self._blocking_max:
+            return took
+        if took - own > self._blocking_max:
+            self._starved_at.append(self._seconds())
+        return own
 
     # The timer.
 
@@ -237,6 +285,9 @@ class Watchdog:
         took = now - step.began
         if took < self._blocking_max:
             wait = self._blocking_max - took
+        elif not step.place and (own := self._own_time(step, took)) < self._blocking_max:
+            step.excused, wait = took - own, self._blocking_max - own
+            self._take_reading(step, now)
         else:
             self._note_stall(step, took, frame)
             wait = min(min(step.next_report, step.time_max) - took, self._feed_interval)
@@ -269,6 +320,7 @@ class Watchdog:
         self._end_unannounced()
         if calls:
             self._unannounced = _Unannounced(*calls[-1], now)
+            self._take_reading(self._unannounced, now)
 
     def _end_unannounced(self) -> None:
         step, self._unannounced = self._unannounced, None

@@ -165,10 +165,11 @@ def reachability_warning(address: str) -> str:
     if chosen == default or not ways:
         return ""
     choices = ", ".join(f"{ip} ({names.get(index, index)})" for index, ip in usable)
+    which = "only" if sum(each.is_private for each in candidates()) == 1 else "first"
     return (
-        f"advertising {address} of {names.get(chosen, chosen)}, the only private address, but the "
-        f"default route uses {names.get(default, default)} ({ways[0]}): other nodes may be unable "
-        f"to reach this one. Set advertise (--advertise) to one of {choices}"
+        f"advertising {address} of {names.get(chosen, chosen)}, the {which} private address, but "
+        f"the default route uses {names.get(default, default)} ({ways[0]}): other nodes may be "
+        f"unable to reach this one. Set advertise (--advertise) to one of {choices}"
     )
 
 

@@ -263,7 +263,7 @@ def stats(session: Session) -> Body:
 def plugins(session: Session) -> Body:
     """List the plugins and their state; Serf does not have this command."""
     names = {it.title().replace("_", ""): it for it in PluginStats.__struct_fields__}
-    del names["IsStalling"]  # `problems` reports that
+    del names["IsStalling"], names["IsBundled"], names["Outage"]  # `problems` reports these
     found = session.agent.plugins()
     return {"Plugins": [{name: getattr(each, it) for name, it in names.items()} for each in found]}
 

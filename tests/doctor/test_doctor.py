@@ -13,7 +13,7 @@ from serfd.errors import CommandError
 from serfd.gossip.examiner import CALLS_BURST
 from serfd.net.wall_clock import WallClock
 from serfd.telemetry.process_figures import measure_process
-from serfd.wire.swim_messages import Ping, Suspect, encode
+from serfd.wire.swim_messages import Alive, Ping, Suspect, encode
 from tests.agent import test_joining
 from tests.agent.test_joining import PORT, Udp, Wire
 
@@ -250,3 +250,29 @@ def test_a_node_that_keeps_failing_is_told_to_raise_fail_after(network):
         network.loses = lambda source, to, size: False
         network.run(5)
     assert ["raise fail_after" in each for each in remedies()] == [True]
+
+
+def announce(network, number, name, host):
+    """Tell a node that a member is alive at this host."""
+    versions = network.agents[number].table.local.versions
+    alive = Alive(1, name, bytes(map(int, host.split("."))), PORT, b"", versions)
+    network.drivers[f"10.0.0.{number}"].packet_received(encode(alive), Address("10.0.0.9", PORT))
+
+
+def test_an_address_that_all_members_advertise_is_named(network):
+    network.grow(1, reconnect_timeout="24h")
+    announce(network, 1, "twin", "10.0.0.1")
+    for _ in ("while it is alive", "when it has failed"):
+        for found in (network.agents[1].problems(), network.examine(1).findings):
+            assert "10.0.0.1:7946 leads to this node, but is advertised by twin" in found[0].cause
+            assert "set advertise" in found[0].remedy
+            assert {each.kind for each in found} <= {"address", "isolated"}
+        network.run(30)
+
+
+def test_beside_members_that_work_it_is_only_a_finding_about_that_member(network):
+    network.grow(2, reconnect_timeout="24h")
+    announce(network, 1, "former", "10.0.0.1")
+    network.run(30)
+    assert blamed(network.examine(1, "former").findings) == {("address", "former")}
+    assert network.agents[1].problems() == []

@@ -234,3 +234,9 @@ def test_an_address_without_a_better_alternative_causes_no_warning(links):
     ip("route add default via 10.5.0.254")
     assert private_address() == "10.5.0.1"
     assert reachability_warning("10.5.0.1") == ""
+
+
+def test_one_of_several_private_addresses_is_not_called_the_only_one(links):
+    add_addresses("8.8.8.1/24 v0", "172.17.0.1/16 w0", "10.9.0.1/32 w0")
+    ip("route add default via 8.8.8.2")
+    assert "172.17.0.1 of w0, the first private address" in reachability_warning(private_address())

@@ -672,6 +672,7 @@ def test_serfctl_reload_prints_the_outcome_and_status_names_what_waits(agents, r
     assert code == 1
     assert said.startswith("Error reloading: nothing is changed: ")
     assert "unknown key 'bogus'" in said
+    assert re.search("last reload has failed: .*unknown key 'bogus'", serfctl("status", "-all")[1])
 
     for _ in range(2):  # the second reload changes nothing, and the setting still waits
         reloading.write({"rpc_auth": "secret", "retry_join": [seed.bind]})
@@ -683,6 +684,11 @@ def test_serfctl_reload_prints_the_outcome_and_status_names_what_waits(agents, r
     code, said = serfctl("status")
     assert (code, "secret" in said) == (0, False)
     assert "changed settings wait for a restart: rpc_auth" in said
+    assert "reload has failed" not in said
+    assert re.findall(r"reload (failed|succeeded)", serfctl("history")[1]) == [
+        "failed",
+        "succeeded",
+    ]
 
     reloading.write({})
     assert serfctl("reload") == (0, "Reload complete\n")

@@ -1,0 +1,33 @@
+"""The problems that follow from the numbers of the plugins."""
+
+from collections.abc import Iterable, Iterator
+
+from serfd.agent.plugin_stats import PluginStats
+from serfd.problems import NodeProblem
+
+
+def problems_of(plugins: Iterable[PluginStats]) -> Iterator[NodeProblem]:
+    """Yield a problem for each plugin that does not run, keeps failing, or has blocked lately."""
+    for plugin in plugins:
+        name, is_failing = plugin.name, plugin.state == "failing"
+        if is_failing or plugin.outage:
+            why = f"{plugin.outage}; " if plugin.outage else ""
+            yield NodeProblem(
+                "plugin",
+                f"plugin {name} is failing: {why}see serfctl plugins",
+                "correct it and reload serfd",
+                "error" if is_failing else "warning",
+                subject=name,
+                is_outage=bool(plugin.outage),
+            )
+        if plugin.is_stalling:
+            cause = f"plugin {name} blocked the daemon in {plugin.stalled_hook}"
+            remedy = stall_remedy(name, is_bundled=plugin.is_bundled)
+            yield NodeProblem("stall", cause, remedy, subject=name)
+
+
+def stall_remedy(plugin: str, *, is_bundled: bool) -> str:
+    """Return what helps against a plugin that blocks the daemon."""
+    if is_bundled:  # some of them cannot work in a process of their own
+        return "check the machine's load, swap and disks; if they are idle, report it as a bug"
+    return f"set own_process = true in [plugins.{plugin}]"

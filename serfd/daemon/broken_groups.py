@@ -1,0 +1,63 @@
+"""For `--check`: finds the resources whose `follows` cannot work, and which would never run."""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from msgspec import Struct, structs
+
+from serfd.config.settings import Config
+from serfd.host.loader import LoadedPlugin, prepare_all
+from serfd.ownership.groups import Groups, NoLeaderError
+from serfd.ownership.owned_resource import ResourceSettings
+
+
+class _Resource(Struct):
+    plugin: str
+    name: str
+    follows: str
+    process: str
+    """The name of its plugin if that has its own process; empty for the daemon."""
+
+
+def broken_groups(config: Config, plugins: Sequence[LoadedPlugin]) -> Iterator[str]:
+    """Yield a warning for each resource that will not find the resource that it follows."""
+    resources = [each for plugin in plugins for each in _resources_of(plugin, config)]
+    # A user's plugin may create resources that its settings do not show.
+    knows_all = all(each.is_bundled or each.child is not None for each in plugins)
+    for follower in (each for each in resources if each.follows):
+        what = f"[plugins.{follower.plugin}] {follower.name} will never run"
+        try:
+            leader = _followed_by(follower, [r for r in resources if r.process == follower.process])
+        except NoLeaderError as error:
+            try:
+                leader = _followed_by(follower, resources)
+            except NoLeaderError:
+                if knows_all:
+                    yield f"{what}: {error}"
+                continue
+            apart = sorted({follower.process, leader.process} - {""})
+            if leader.process != follower.process:
+                tables = " and ".join(f"[plugins.{name}]" for name in apart)
+                yield (
+                    f"{what}: it follows {leader.name}, which is in another process; "
+                    f"remove own_process from {tables}"
+                )
+
+
+def _followed_by(follower: _Resource, resources: list[_Resource]) -> _Resource:
+    groups: Groups[_Resource] = Groups()
+    groups.resources = resources
+    return groups.followed_by(follower)
+
+
+def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
+    settings: Struct | None = plugin.settings
+    if plugin.child is not None and plugin.is_bundled:
+        # The typed settings are in the other process. A bundled plugin is safe to import here.
+        alone = {plugin.name: config.plugins.get(plugin.name, {})}
+        [prepared] = prepare_all(structs.replace(config, plugins=alone, event_handlers=[]))
+        settings = prepared.settings
+    process = "" if plugin.child is None else plugin.name
+    for value in () if settings is None else structs.astuple(settings):
+        for name, table in value.items() if isinstance(value, Mapping) else ():
+            if isinstance(table, ResourceSettings):
+                yield _Resource(plugin.name, name, table.follows, process)

@@ -1,0 +1,79 @@
+"""Measures the time for which the machine has kept the main thread from running.
+
+A call that takes long may have computed or waited, which is its own doing. But the process may also
+have been preempted on a busy host, throttled by a CPU quota, or stopped by a signal.
+"""
+
+import os
+import resource
+import signal
+import time
+from contextlib import suppress
+from functools import cache
+from typing import NamedTuple
+
+READING_AGE_MAX = 0.01
+"""Seconds for which a reading is used again, since each costs three system calls."""
+
+
+class Reading(NamedTuple):
+    """The main thread's counters at one moment. Times are in seconds."""
+
+    at: float
+    on_cpu: float
+    queued: float
+    """For how long it was ready to run, and got no CPU."""
+    sleeps: int
+    """How often it has given up the CPU to wait for something."""
+    continuations: int
+    """How often the process has received SIGCONT."""
+
+
+class OffCpu:
+    """Reads the kernel's counters. Only the main thread may use it."""
+
+    _continuations = 0
+
+    def __init__(self) -> None:
+        """Count SIGCONT from now on, unless other code handles that signal."""
+        if not signal.getsignal(signal.SIGCONT):
+            signal.signal(signal.SIGCONT, OffCpu._continued)
+            signal.siginterrupt(signal.SIGCONT, False)  # noqa: FBT003 - positional only
+        self._latest = self._read()
+
+    def reading(self, now: float) -> Reading:
+        """Return a reading that is at most `READING_AGE_MAX` older than the monotonic `now`."""
+        if now - self._latest.at > READING_AGE_MAX:
+            self._latest = self._read()
+        return self._latest
+
+    def seconds_since(self, before: Reading) -> float:
+        """Return for how many seconds since a reading the thread was kept from running."""
+        self._latest = self._read()
+        return seconds_between(before, self._latest)
+
+    def _read(self) -> Reading:
+        queued = 0.0
+        with suppress(OSError, ValueError, IndexError):  # a kernel or a sandbox may lack the file
+            queued = int(os.pread(_scheduler_statistics(), 128, 0).split()[1]) / 1e9
+        sleeps = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
+        return Reading(time.monotonic(), time.thread_time(), queued, sleeps, OffCpu._continuations)
+
+    @staticmethod
+    def _continued(number: int, frame: object) -> None:
+        OffCpu._continuations += 1
+
+
+def seconds_between(before: Reading, after: Reading) -> float:
+    """Return for how many seconds between two readings the thread was kept from running."""
+    # A thread that never slept wanted the CPU all the time. The kernel counts a stop as sleep, and
+    # does not tell how long it was, so after a stop only the time on the CPU is the thread's own.
+    if after.sleeps == before.sleeps or after.continuations != before.continuations:
+        return max(0.0, (after.at - before.at) - (after.on_cpu - before.on_cpu))
+    return after.queued - before.queued
+
+
+@cache
+def _scheduler_statistics() -> int:
+    """Return a descriptor of the main thread's statistics, which stays open. Raises OSError."""
+    return os.open("/proc/self/schedstat", os.O_RDONLY)
