@@ -21,6 +21,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from copy import copy
 from functools import cached_property
 from itertools import islice
 from typing import Any, NamedTuple
@@ -35,10 +36,12 @@ from serfd.hooks import (
     Member,
     NodeProblem,
     RenderError,
+    Service,
     hookimpl,
     install_command,
     is_port,
     is_printable,
+    later_fields,
     read_text,
 )
 
@@ -109,6 +112,7 @@ class ShownInstance(dict[str, Any]):
 
 
 _ATTRIBUTES = frozenset(dir(ShownInstance))
+_LATER_FIELDS = later_fields(Service).__struct_fields__
 
 
 class Original:
@@ -124,6 +128,7 @@ class Original:
             "id": service.id, "name": service.name, "member": None, "host": host,
             "port": service.port, "address": address, "tags": service.tags, "meta": service.meta,
             "weight": weight, "health": instance.health,
+            **{name: getattr(service, name) for name in _LATER_FIELDS},
         }  # fmt: skip
         # One test for all texts, which nearly always pass it.
         texts = service.id, service.name, host, *service.tags, *service.meta, *service.meta.values()
@@ -139,6 +144,8 @@ class Original:
         made = ShownInstance(self._fields)
         made["member"] = members[self.instance.member.name]
         made["tags"], made["meta"] = list(made["tags"]), Labels(made["meta"])
+        for name in _LATER_FIELDS:
+            made[name] = copy(made[name])
         made._original = self
         return made
 

@@ -188,7 +188,7 @@ def unknown_from_members(what: str, by_member: Mapping[str, Sequence[str]]) -> N
         f"{_listed(parts)}"
     )
     remedy = "upgrade serfd on this node to the release of those members"
-    return NodeProblem("format", cause, remedy, subject=what, may_pass=False)
+    return NodeProblem("format", cause, remedy, subject=what)
 
 
 @cache

@@ -2,7 +2,11 @@
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_origin
+
+import msgspec
+
+from serfd.hooks import ServiceSettings, later_fields
 
 from .engine import Container
 from .ports import Endpoint, Ports
@@ -19,7 +23,9 @@ from .values import (
 )
 
 _LABEL = re.compile(r"serfd\.(?:([0-9]+)\.)?(.*)", re.DOTALL)
-_KEYS = ("service", "port", "id", "address", "tags", "weight", "warning_weight")
+_LATER = {each.name: each.type for each in msgspec.structs.fields(later_fields(ServiceSettings))}
+"""The type of each further field of an instance. Its label has the same name."""
+_KEYS = ("service", "port", "id", "address", "tags", "weight", "warning_weight", *_LATER)
 _KINDS = ("http", "https", "tcp", "grpc", "ttl")
 _FREE_TEXT = ("meta.", "check.headers.", "check.body", "check.expect")
 """How the labels begin whose values are taken as they are, even with quotes or empty."""
@@ -77,11 +83,22 @@ def _instance(container: Container, port: str, values: Mapping[str, str], ports:
     }
     if values.get("warning_weight"):
         table["warning_weight"] = number(f"{prefix}warning_weight", values["warning_weight"])
+    table |= {key: _later(prefix, key, values[key]) for key in _LATER if values.get(key)}
     if address:
         table["address"] = address
     if check := _check(f"{prefix}check.", _below("check.", values), endpoint):
         table["check"] = check
     return Declared(values.get("id") or (f"{name}:{port}" if port else name), endpoint, table)
+
+
+def _later(prefix: str, key: str, text: str) -> object:
+    """Return a label's text as the type of its field; a list is separated by commas."""
+    kind = _LATER[key]
+    try:
+        value = split_tags(text) if get_origin(kind) is tuple else text
+        return msgspec.to_builtins(msgspec.convert(value, kind, strict=False))
+    except msgspec.ValidationError as error:
+        raise LabelError(f"{prefix}{key} is {text[:40]!r}: {error}") from None
 
 
 def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from serfd.hooks import HttpAnswer, Instance, Member, readable
+from serfd.hooks import HttpAnswer, Instance, Member, later_values, readable
 
 from .access import Caller
 from .models import InstanceJson, MemberJson, Session
@@ -51,7 +51,7 @@ def instance_json(instance: Instance) -> InstanceJson:
     service = instance.service
     return InstanceJson(
         service.name, service.id, instance.member.name, instance.host, service.port,
-        service.tags, dict(service.meta), instance.weight, instance.health,
+        service.tags, dict(service.meta), instance.weight, instance.health, **later_values(service),
     )  # fmt: skip
 
 

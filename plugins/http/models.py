@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 from msgspec import UNSET, UnsetType
 
-from serfd.hooks import NodeProblem, PluginStats, Struct
+from serfd.hooks import NodeProblem, PluginStats, Service, Struct, later_fields
 
 
 class MemberJson(Struct, omit_defaults=True):
@@ -178,7 +178,10 @@ class Problem(Struct):
     """What the client or the operator can do about it."""
 
 
-class InstanceJson(Struct):
+_LaterFields: Any = later_fields(Service)
+
+
+class InstanceJson(_LaterFields):  # type: ignore[misc]
     """A service on a member."""
 
     name: str

@@ -57,7 +57,7 @@ class Start(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """When it was signed, in seconds since 1970."""
 
 
-class Done(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Done(Struct, frozen=True, kw_only=True):
     """A member's report that its part of a run has ended. Repeating one changes nothing."""
 
     id: Id

@@ -16,6 +16,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
+from serfd.formats import Unknowns
 from serfd.gossip.questions import Answered, Question
 
 TIMEOUT = 2.0
@@ -186,10 +187,15 @@ def pack(value: object) -> bytes:
     return packed
 
 
-def unpack(packed: bytes, kind: type[T]) -> T:
-    """Return the value that `pack` has encoded. Raises ValueError unless it is of this type."""
+def unpack(packed: bytes, kind: type[T], unknown: Unknowns | None = None) -> T:
+    """Return the value that `pack` has encoded. Raises ValueError unless it is of this type.
+
+    With `unknown`, an entry that is not of its type is left out, and noted there.
+    """
     try:
         plain = msgpack.unpackb(packed, unicode_errors="surrogateescape", strict_map_key=False)
+        if unknown is not None:
+            return unknown.read(plain, kind)
         return msgspec.convert(plain, kind, builtin_types=(bytes,))
     except (msgpack.UnpackException, msgspec.MsgspecError, TypeError, RecursionError) as error:
         raise ValueError(error) from None

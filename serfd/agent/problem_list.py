@@ -188,6 +188,7 @@ class ProblemList:
         lines = layer.snapshot.past.unknown if layer.snapshot else ()
         words = dict.fromkeys(f"{cut(line.partition(':')[0], 40)} is ignored" for line in lines)
         yield from filter(None, [unknown_in_file("the snapshot", list(words))])
+        yield from layer.services.format_problems()
 
     def _of_process(self, *, is_slowness_explained: bool) -> Iterator[NodeProblem]:
         if self.is_starved():

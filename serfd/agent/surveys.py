@@ -3,7 +3,8 @@
 docs/spec/questions.md has the messages.
 """
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Annotated, Any, Generic, Protocol, TypeVar
 
@@ -15,7 +16,9 @@ from twisted.python.failure import Failure
 from serfd.agent import asking
 from serfd.agent.asking import Carrier, NoAnswer, Topic
 from serfd.bounded import BoundedMap
+from serfd.formats import NAMED_MAX, Unknowns, unknown_from_members
 from serfd.net.wakeup import Wakeup
+from serfd.problems import ProblemSlot, Report
 
 ANSWER_TIME = 1.25
 """Seconds after which a member counts as silent."""
@@ -29,6 +32,8 @@ BATCH_TIME = 0.03
 """Seconds after which the next batch is asked, although some members have not answered yet."""
 READERS_MAX = 16
 """Members that can read a node's answers on one topic at a time, if these need several packets."""
+UNKNOWN_MAX = 64
+"""Members whose answers on one topic are remembered as having unknown parts."""
 
 Q = TypeVar("Q", bound=Struct)
 A = TypeVar("A")
@@ -41,6 +46,9 @@ class Asker(Carrier, Protocol):
 
     @property
     def name(self) -> str: ...
+
+    @property
+    def report_problem(self) -> Report: ...
 
 
 class _Part(Struct, array_like=True):
@@ -62,6 +70,9 @@ class LongTopic(Generic[Q, A]):
         self._agent, self._answer, self._reply = agent, answer, reply
         self._topic = Topic(name, question, _Part)
         self._being_read: BoundedMap[tuple[str, int], bytes] = BoundedMap(READERS_MAX)
+        self._unknown: BoundedMap[str, Sequence[str]] = BoundedMap(UNKNOWN_MAX)
+        """By member, what this release could not read of its last answer."""
+        self._problem = ProblemSlot(agent.report_problem)
         self._listen()
 
     async def ask(self, member: str, question: Q) -> A | NoAnswer:
@@ -76,10 +87,7 @@ class LongTopic(Generic[Q, A]):
                 return part
             content += part.content
             if len(content) >= part.total or not part.content:
-                try:
-                    return asking.unpack(content, self._answer)
-                except ValueError:
-                    return NoAnswer.SILENT
+                return self._read(member, content)
 
     async def survey(self, members: Iterable[str], question: Q) -> dict[str, A | NoAnswer]:
         """Return the answer of each member. Silent ones do not hold up the others."""
@@ -100,7 +108,33 @@ class LongTopic(Generic[Q, A]):
             await gatherResults(running, consumeErrors=True)
         except FirstError as error:
             error.subFailure.raiseException()
+        for member in list(self._unknown):
+            if isinstance(answers.get(member, NoAnswer.SILENT), NoAnswer):
+                self._name_unknown(member, ())  # it may have left the cluster
         return answers
+
+    def _read(self, member: str, content: bytes) -> A | NoAnswer:
+        """Return what this release knows of an answer, and list the rest as a problem."""
+        with suppress(ValueError):
+            answer = asking.unpack(content, self._answer)
+            if len(asking.pack(answer)) == len(content):  # so no key was ignored
+                self._name_unknown(member, ())
+                return answer
+        unknown = Unknowns(builtin_types=(bytes,))
+        try:
+            answer = asking.unpack(content, self._answer, unknown)
+        except ValueError:
+            return NoAnswer.SILENT
+        self._name_unknown(member, unknown.descriptions()[: NAMED_MAX + 1])
+        return answer
+
+    def _name_unknown(self, member: str, parts: Sequence[str]) -> None:
+        if parts:
+            self._unknown[member] = parts
+        elif self._unknown.pop(member, None) is None:
+            return
+        what = f"answers about {self._topic.name.removeprefix('/')}"
+        self._problem.set(unknown_from_members(what, self._unknown))
 
     def _listen(self) -> None:
         asking.answer(self._agent, self._topic, self._part_for)

@@ -50,7 +50,21 @@ class Member(Value):
         """The version of Serf's protocol that it speaks."""
 
 
-class Instance(Value):
+class _WithFields(Value):
+    """A value that may have fields which this client is too old to know by name."""
+
+    __slots__ = ("fields",)
+    fields: dict[str, Any]
+
+    def __eq__(self, other: object) -> bool:
+        return super().__eq__(other) and self.fields == getattr(other, "fields", None)
+
+    def __repr__(self) -> str:
+        shown = super().__repr__()
+        return f"{shown[:-1]}, fields={self.fields!r})" if self.fields else shown
+
+
+class Instance(_WithFields):
     """A service on a member."""
 
     __slots__ = ("address", "health", "id", "meta", "name", "node", "port", "tags", "weight")
@@ -70,6 +84,8 @@ class Instance(Value):
         self.weight: int = fields["Weight"]
         self.health: str = fields["Health"]
         """`passing`, `warning`, `critical` or `maint`: the worse of its own and its node's."""
+        self.fields: dict[str, Any] = fields.get("Fields") or {}
+        """Its further fields by name, as far as they differ from their defaults."""
 
     @property
     def endpoint(self) -> str:

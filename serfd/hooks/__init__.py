@@ -28,6 +28,7 @@ from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.view.watches import Watch
 from serfd.bounded import BoundedMap
 from serfd.config.durations import Seconds, parse_duration
+from serfd.config.instance_fields import later_fields, later_values
 from serfd.config.services import ServiceSettings
 from serfd.config.settings import TlsFiles
 from serfd.denials import permission_hint
@@ -209,6 +210,8 @@ __all__ = [
     "HolderError",
     "run_command",
     "ServiceSettings",
+    "later_fields",
+    "later_values",
     "ProvidedInstance",
     "CheckStatus",
     "CheckSettings",

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
+from serfd.config.instance_fields import later_values
 from serfd.errors import SerfdError
 from serfd.events import Instance, Member, MemberEvent, Query, QueryAnswer, UserEvent
 from serfd.serf.coordinates import Coordinate
@@ -180,11 +181,13 @@ class PackedMembers:
 def packed_instance(instance: Instance) -> bytes:
     """Encode an entry of `instances_body`."""
     service = instance.service
+    later = later_values(service)
     return pack(
         {
             "Address": instance.host, "Health": instance.health, "ID": service.id,
             "Meta": dict(service.meta), "Name": service.name, "Node": instance.member.name,
             "Port": service.port, "Tags": service.tags, "Weight": instance.weight,
+            **({"Fields": later} if later else {}),
         }
     )  # fmt: skip
 

@@ -7,8 +7,9 @@ from serfd.errors import CommandError
 from serfd.events import SERVICES_TAG
 from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.serf.members import SIGNS_TAG, tags_of
+from serfd.wire.drain_messages import READS_ALL
 from serfd.wire.serf_messages import READS_NOTHING, encode_tags
-from serfd.wire.service_messages import READS_WHOLE
+from serfd.wire.service_messages import READS_WHOLE, with_full_digest
 
 _DISPLACEABLE = (
     ("unfit-", ("1", "drained")),
@@ -32,6 +33,10 @@ class OwnTags:
         self._announcement: dict[str, str] = {}
         """The tag of the services. It is in `meta` but not in `tags`, which users set and store."""
         self._signs = ""
+        self._full_digest = b""
+        """The digest of the services with their later fields; empty if they have none."""
+        self.hides_later_fields = False
+        """Whether the tags leave no room for that digest, so that no member gets those fields."""
         self._trailers: Sequence[bytes] = (READS_NOTHING,)
         self.replace(tags)
 
@@ -63,7 +68,10 @@ class OwnTags:
             signed = {**self._own(tags), SIGNS_TAG: self._signs}
             if len(longer := encode_tags(signed, protocol=self._protocol)) <= META_SIZE_MAX:
                 meta = longer
-        self.meta = meta
+        full = with_full_digest(meta, self._full_digest) if self._full_digest else meta
+        fits = len(full) + len(READS_ALL + READS_WHOLE) <= META_SIZE_MAX
+        self.hides_later_fields = bool(self._full_digest) and not fits
+        self.meta = meta = full if fits else meta
         if encode_tags({}, protocol=self._protocol):  # protocol 2 has only a role
             room = META_SIZE_MAX - len(meta)
             if trailer := next((each for each in self._trailers if len(each) <= room), b""):
@@ -81,8 +89,13 @@ class OwnTags:
                 "bytes"
             )
 
-    def announce(self, value: str) -> None:
-        """Set the tag of the services to a checked value; an empty one removes it."""
+    def announce(self, value: str, full_digest: bytes = b"") -> None:
+        """Set the tag of the services to a checked value; an empty one removes it.
+
+        `full_digest` names the definitions with their later fields. It is announced only if there
+        is room, so that a change of health always fits.
+        """
+        self._full_digest = full_digest
         self._announcement = {SERVICES_TAG: value} if value else {}
         self.replace(self._with_room(self.tags, self._announcement))
 

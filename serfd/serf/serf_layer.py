@@ -295,13 +295,13 @@ class SerfLayer:
             old = record.snapshot(before)
             signs = self.signs.of(peer.name)
             self.signs.follow(record)
+            self.services.follow(record)
             has_other_trailer = after_tags(before.meta) != after_tags(peer.meta)
             if (
                 has_other_trailer or signs != self.signs.of(peer.name)
             ) and old == record.snapshot():
                 self.members.updated(peer.name)  # what a member reads, or its signs, is no event
                 return
-            self.services.follow(record)
             self.membership.updated(record, old)
 
     def member_left(self, peer: Peer) -> None:

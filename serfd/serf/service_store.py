@@ -1,13 +1,21 @@
 """Definitions of services by their digest: one copy, however many members have the same."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from serfd.bounded import Sizes
+from serfd.errors import WireError
 from serfd.events import HEALTHS, Service
-from serfd.wire.service_messages import INSTANCES_MAX, Announcement, pieces_of
+from serfd.formats import NAMED_MAX
+from serfd.wire.service_messages import (
+    INSTANCES_MAX,
+    Announcement,
+    digest_of,
+    pieces_of,
+    without_later_fields,
+)
 
 MEMORY_MAX = 256 << 20
 """Bytes that the definitions of all members may take, by a generous estimate."""
@@ -20,10 +28,14 @@ _INSTANCE_COST, _STRING_COST = 1024, 96
 
 
 class _Entry:
-    __slots__ = ("cost", "data", "positions", "services", "unwell")
+    __slots__ = ("cost", "data", "faults", "older", "positions", "services", "unwell")
 
-    def __init__(self, data: bytes, by_position: Mapping[int, Service]) -> None:
+    def __init__(
+        self, data: bytes, by_position: Mapping[int, Service], faults: Sequence[str]
+    ) -> None:
         self.data = data
+        self.faults = tuple(dict.fromkeys(faults))[: NAMED_MAX + 1]
+        self.older = _for_older(data)
         self.services = services = tuple(by_position.values())
         self.positions = bytes(by_position)
         """Where each instance's health is in the tag, which counts invalid instances too."""
@@ -32,6 +44,7 @@ class _Entry:
         strings = sum(len(it.tags) + 2 * len(it.meta) + len(it.checks) for it in services)
         # Beside its encoding, a character can take four bytes.
         self.cost = 5 * len(data) + _INSTANCE_COST * (1 + len(services)) + _STRING_COST * strings
+        self.cost += sum(map(len, self.older.values()))
 
     def with_health(self, index: int, health: int) -> Service:
         if (index, health) not in self.unwell:
@@ -44,6 +57,8 @@ class ServiceStore:
 
     def __init__(self, sizes: Sizes) -> None:
         self._entries: dict[bytes, _Entry] = {}
+        self._older: dict[bytes, list[_Entry]] = {}
+        """The entries that have later fields, by the digest under which 0.5.0 asks for them."""
         self._users: Counter[bytes] = Counter()
         self._unused: dict[bytes, None] = {}
         self._cost = 0
@@ -63,11 +78,23 @@ class ServiceStore:
             self._forget_oldest()
         return self._cost < (MEMORY_MAX * (1 + RESERVE) if is_change else MEMORY_MAX)
 
-    def add(self, digest: bytes, data: bytes, services: Mapping[int, Service]) -> None:
+    def add(
+        self,
+        digest: bytes,
+        data: bytes,
+        services: Mapping[int, Service],
+        faults: Sequence[str] = (),
+    ) -> None:
         """Keep definitions, encoded and as instances by position. The caller retains the digest."""
         if digest not in self._entries:
-            entry = self._entries[digest] = _Entry(data, services)
+            entry = self._entries[digest] = _Entry(data, services, faults)
             self._cost += entry.cost
+            for older in entry.older:
+                self._older.setdefault(older, []).append(entry)
+
+    def faults(self, digest: bytes) -> Sequence[str]:
+        """Return the first of what could not be read in definitions that are here."""
+        return self._entries[digest].faults
 
     def retain(self, digest: bytes) -> None:
         """One more member has these definitions, or waits for them."""
@@ -86,11 +113,20 @@ class ServiceStore:
 
     def encoded(self, digests: Iterable[bytes]) -> dict[bytes, bytes]:
         """Return those of the definitions that are here, by their digests."""
-        return {each: self._entries[each].data for each in digests if each in self._entries}
+        return {
+            each: self._entries[each].data if each in self else self._older[each][0].older[each]
+            for each in digests
+            if each in self or each in self._older
+        }
 
     def by_row(self, digest: bytes) -> dict[bytes, Service]:
-        """Return the instances of definitions that are here, by their encoding."""
+        """Return the instances of definitions that are here, by their encoding.
+
+        Definitions with faults give none, so that their rows are read and reported again.
+        """
         entry = self._entries[digest]
+        if entry.faults:
+            return {}
         rows = pieces_of(entry.data)[1:]
         return {rows[at]: each for at, each in zip(entry.positions, entry.services, strict=True)}
 
@@ -111,4 +147,18 @@ class ServiceStore:
     def _forget_oldest(self) -> None:
         digest = next(iter(self._unused))
         del self._unused[digest]
-        self._cost -= self._entries.pop(digest).cost
+        entry = self._entries.pop(digest)
+        self._cost -= entry.cost
+        for older in entry.older:
+            self._older[older].remove(entry)
+            if not self._older[older]:
+                del self._older[older]
+
+
+def _for_older(data: bytes) -> dict[bytes, bytes]:
+    """Return definitions without their later fields, by digest; nothing if they have none."""
+    try:
+        older = without_later_fields(data)
+        return {} if older is data else {digest_of(older): older}
+    except WireError:
+        return {}

@@ -1,15 +1,18 @@
 """The services of all members, kept in step with the tag by which each announces its own."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, zip_longest
 
 from msgspec.structs import replace
 
+from serfd.config.instance_fields import later_values
 from serfd.config.settings import GossipConfig
 from serfd.events import HEALTHS, SERVICES_TAG, Service
+from serfd.formats import unknown_from_members
 from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.merges import SLICE_GAP
+from serfd.problems import NodeProblem
 from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.members import Members, Record, tags_of
 from serfd.serf.membership import Membership
@@ -67,6 +70,9 @@ class Services:
         self._previous: dict[str, tuple[Service, ...]] = {}
         """The services that such a member keeps meanwhile, with their last certain health."""
         self._to_review: dict[str, None] = {}
+        self._unknown: dict[str, Sequence[str]] = {}
+        """By member, the parts of its services that this release cannot read."""
+        context.sizes.add("members with unreadable services", self._unknown, lambda: len(members))
         context.sizes.add("members with services", self._shown, lambda: len(members))
         context.sizes.add("members whose services are lacking", self.lacking, lambda: len(members))
 
@@ -87,15 +93,16 @@ class Services:
     def publish(self, services: Sequence[Service]) -> None:
         """Replace this node's services, with one rumour. Raises CommandError."""
         self._own = own = self.check(services)
-        tag = ""
+        tag, full_digest = "", b""
         if services:
             if own.digest not in self._store:
                 self._store.add(own.digest, own.encoded, dict(enumerate(own.services)))
-            tag = wire.encode_tag(own.digest, services)
-        self._tags.announce(tag)
+            tag = wire.encode_tag(own.older_digest, services)
+            full_digest = b"" if own.digest == own.older_digest else own.digest
+        self._tags.announce(tag, full_digest)
         if self._tags.meta != self._memberlist.local.meta:
             if self._memberlist.table.leaving:  # The rumour would bring this node back.
-                self._show(self._memberlist.local.name, wire.decode_tag(tag))
+                self._show(self._memberlist.local.name, _announced(self._tags.meta))
             else:
                 self._memberlist.update_meta(None)
 
@@ -107,11 +114,22 @@ class Services:
 
     def withheld(self) -> tuple[list[str], list[str]]:
         """Return this node's instances that older members do not get, and those members."""
-        if not (count := wire.left_out_of_excerpt(self._own.encoded)):
+        if not (count := wire.left_out_of_excerpt(self._own.for_older)):
             return [], []
         others = (peer for peer in self._memberlist.table if peer is not self._memberlist.local)
         older = [peer.name for peer in others if peer.is_present and _reads_excerpts(peer.meta)]
         return [each.id for each in self._own.services[-count:]], sorted(older)
+
+    def format_problems(self) -> Iterator[NodeProblem]:
+        """Yield what this node cannot read of other members' services, or tell of its own."""
+        peers = (record.peer for record in map(self._members.get, self._unknown) if record)
+        present = {peer.name: self._unknown[peer.name] for peer in peers if peer.is_present}
+        if problem := unknown_from_members("services", present):
+            yield problem
+        if self._tags.hides_later_fields:
+            names = sorted({name for each in self._own.services for name in later_values(each)})
+            cause = f"the tags leave no room to announce {', '.join(names)} of the instances"
+            yield NodeProblem("catalog", cause, "shorten the tags by 32 bytes", may_pass=False)
 
     # Changes of members.
 
@@ -119,11 +137,16 @@ class Services:
         """A member is new or has changed: give it its services, or fetch them."""
         name, meta = record.peer.name, record.peer.meta
         has_tag = _TAG_BYTES in meta
-        if not (has_tag or name in self._shown or name in self.lacking):
+        if not (has_tag or name in self._shown or name in self.lacking or name in self._unknown):
             return
-        announced = wire.decode_tag(tags_of(meta).get(SERVICES_TAG, "")) if has_tag else None
+        announced = _announced(meta) if has_tag else None
+        is_own = record.peer is self._memberlist.local
+        if is_own and announced is not None and announced.digest == self._own.older_digest:
+            announced = announced._replace(digest=self._own.digest)  # it had no room in the tags
         if announced is None or announced.digest in self._store:
             self._show(name, announced)
+            if announced is None and has_tag and SERVICES_TAG in tags_of(meta):
+                self._unknown[name] = [f"all instances are left out (the tag {SERVICES_TAG})"]
             self.give_up(name)
             return
         lacked = self.lacking.get(name)
@@ -163,6 +186,7 @@ class Services:
     def forget(self, name: str) -> None:
         """A member is no longer listed."""
         self.give_up(name)
+        self._unknown.pop(name, None)
         if (digest := self._shown.pop(name, None)) is not None:
             self._store.release(digest)
 
@@ -185,7 +209,7 @@ class Services:
         if faults:  # The definitions match the digest, so no other member has better ones.
             line = "Ignoring what is invalid in the services of %s: %s"
             self._context.log.warn_limited("definitions", line, shown(owner), faults[0])
-        self._store.add(digest, data, services)
+        self._store.add(digest, data, services, faults)
         return True
 
     def try_over(self, names: Iterable[str]) -> None:
@@ -248,7 +272,10 @@ class Services:
 
     def _show(self, name: str, announced: Announcement | None) -> None:
         old = self._shown.pop(name, None)
+        self._unknown.pop(name, None)
         if announced is not None:
+            if faults := self._store.faults(announced.digest):
+                self._unknown[name] = faults
             self._shown[name] = announced.digest
             self._store.retain(announced.digest)
             self._members.set_services(name, self._store.services(announced))
@@ -262,6 +289,14 @@ class Services:
             self._to_review.pop(name, None)
             self.fetches.cancel(lacked.digest, name)
             self._store.release(lacked.digest)
+
+
+def _announced(meta: bytes) -> Announcement | None:
+    """Return what a member's metadata says, with the digest of its fullest definitions."""
+    announced = wire.decode_tag(tags_of(meta).get(SERVICES_TAG, ""))
+    if announced is None or (full := wire.full_digest_in(meta)) is None:
+        return announced
+    return announced._replace(digest=full)
 
 
 def _reads_excerpts(meta: bytes) -> bool:

@@ -22,7 +22,7 @@ class LongTopic(surveys.LongTopic[Q, A]):
         `question` is a `Struct` with integer fields `serial` and `offset`, which `ask` fills in.
         """
         self._plugin = agent
-        asker: Any = agent  # the base class needs only its name, clock and randomness
+        asker: Any = agent  # the base class needs only what every agent has
         super().__init__(asker, name, question, answer, reply)
 
     def _listen(self) -> None:

@@ -35,6 +35,16 @@ class OwnDefinitions:
         """The name under which they are fetched."""
         return wire.digest_of(self.encoded)
 
+    @cached_property
+    def for_older(self) -> bytes:
+        """Their encoding for releases up to 0.5.0, which lacks the later fields."""
+        return wire.without_later_fields(self.encoded)
+
+    @cached_property
+    def older_digest(self) -> bytes:
+        """The name under which releases up to 0.5.0 fetch them."""
+        return self.digest if self.for_older is self.encoded else wire.digest_of(self.for_older)
+
     def changed_to(
         self, services: Sequence[Service], checked: "OwnDefinitions | None" = None
     ) -> "OwnDefinitions":

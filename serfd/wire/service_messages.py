@@ -10,11 +10,13 @@ from functools import lru_cache
 from itertools import accumulate
 from typing import Annotated, Any, NamedTuple, TypeAlias
 
-from msgspec import DecodeError, Meta, Raw, msgpack
+from msgspec import DecodeError, Meta, Raw, Struct, ValidationError, convert, msgpack
+from msgspec.structs import asdict, astuple
 
+from serfd.config.instance_fields import later_defaults, later_fields, later_values, texts_in
 from serfd.config.services import is_service_address
 from serfd.errors import WireError
-from serfd.events import HEALTHS, Service
+from serfd.events import HEALTHS, SERVICES_TAG, Service
 from serfd.text import is_printable
 from serfd.wire.portable_text import MARK, escaped, unescaped
 
@@ -32,14 +34,32 @@ READS_WHOLE = b"\x01"
 WARNING_WEIGHT_KEY = "serfd~warning_weight"
 _WHOLE_KEY = "serfd~whole"
 _VERSION = "1"
+_DIGEST_TEXT_SIZE = DIGEST_SIZE // 3 * 4
+_FULL_ENTRY = msgpack.encode(SERVICES_TAG) + bytes([0xA1 + _DIGEST_TEXT_SIZE]) + b"+"
+"""What precedes the full digest in the tags: a name, the header of a string, and a plus sign."""
 _SHARED_MAX = 256
 """Characters of a value up to which equal ones are kept once."""
 
 _Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
 _U16: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
-_Row: TypeAlias = tuple[
-    _Name, _Name, _U16, str, tuple[str, ...], dict[str, str], _U16, tuple[str, ...]
-]
+
+
+class _Row(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    id: _Name
+    name: _Name
+    port: _U16
+    address: str
+    tags: tuple[str, ...]
+    meta: dict[str, str]
+    weight: _U16
+    checks: tuple[str, ...]
+    later: dict[str, Any] | None = None
+    """The fields that are newer than 0.5.0, by name. A row without any has only eight columns."""
+
+
+_EIGHT_COLUMNS, _NINE_COLUMNS = b"\x98", b"\x99"
+"""How a row begins."""
+_COLUMNS = msgpack.Decoder(list[Raw])
 _ROW = msgpack.Decoder(_Row)
 _ROWS = msgpack.Decoder(Annotated[list[Raw], Meta(max_length=INSTANCES_MAX)])
 
@@ -58,7 +78,7 @@ class Instances(NamedTuple):
     valid: dict[int, Service]
     """The valid instances, as passing, by their position among all."""
     faults: list[str]
-    """Why each of the others was left out."""
+    """Why each of the others was left out, and which unknown fields were ignored."""
 
 
 def digest_of(definitions: bytes) -> bytes:
@@ -90,6 +110,30 @@ def decode_tag(text: str) -> Announcement | None:
     return Announcement(data[:DIGEST_SIZE], int.from_bytes(data[DIGEST_SIZE:], "little"))
 
 
+def with_full_digest(tags: bytes, digest: bytes) -> bytes:
+    """Add the digest of the definitions with their later fields to a node's encoded tags.
+
+    It becomes a first entry with the name of the services' tag. Every decoder of tags keeps the
+    last of two entries with one name, so neither Serf nor a serfd shows it as a tag.
+    """
+    size = _header_size(tags)
+    count = 1 + (tags[1] & 0x0F if size == 2 else int.from_bytes(tags[2:4], "big"))
+    header = bytes([0x80 + count]) if count < 16 else b"\xde" + count.to_bytes(2, "big")
+    return b"".join((tags[:1], header, _FULL_ENTRY, b2a_base64(digest, newline=False), tags[size:]))
+
+
+def full_digest_in(meta: bytes) -> bytes | None:
+    """Return the digest that `with_full_digest` has added to a node's metadata, if there is one."""
+    start = _header_size(meta)
+    if not meta.startswith(_FULL_ENTRY, start):
+        return None
+    try:
+        digest = a2b_base64(meta[start + len(_FULL_ENTRY) :][:_DIGEST_TEXT_SIZE], strict_mode=True)
+    except ValueError:
+        return None
+    return digest if len(digest) == DIGEST_SIZE else None
+
+
 def encode_definitions(services: Iterable[Service]) -> bytes:
     """Everything but health; equal services give equal bytes."""
     return joined(list(map(encode_row, services)))
@@ -102,12 +146,34 @@ def encode_row(service: Service) -> bytes:
         service.id, service.name, service.port, service.address, service.tags,
         dict(sorted(meta.items())), service.weight, service.checks,
     )  # fmt: skip
-    return msgpack.encode(escaped(row))
+    later = {
+        name: dict(sorted(value.items())) if isinstance(value, Mapping) else value
+        for name, value in later_values(service).items()
+    }
+    return msgpack.encode((*escaped(row), later) if later else escaped(row))
 
 
-def decode_row(row: bytes, position: int) -> Service:
-    """Read one valid MessagePack value as an instance that passes. Raises WireError."""
-    return _service(decode_checked(_ROW, Raw(row), f"instance {position + 1}"))
+def decode_row(row: bytes, position: int, ignored: list[str] | None = None) -> Service:
+    """Read one valid MessagePack value as an instance that passes. Raises WireError.
+
+    A phrase for each field that this release does not know is appended to `ignored`.
+    """
+    columns: _Row = decode_checked(_ROW, Raw(row), f"instance {position + 1}")
+    if columns.later and ignored is not None:
+        unknown = sorted(columns.later.keys() - later_defaults(Service).keys())
+        ignored += [f"the field {name[:40]!r} is ignored" for name in unknown]
+    return _service(columns)
+
+
+def without_later_fields(definitions: bytes) -> bytes:
+    """Return definitions as releases up to 0.5.0 read them: no row has a ninth column."""
+    header, *rows = pieces_of(definitions)
+    if not any(row.startswith(_NINE_COLUMNS) for row in rows):
+        return definitions
+    return header + b"".join(
+        b"".join((_EIGHT_COLUMNS, *_COLUMNS.decode(row)[:8])) if row[:1] == _NINE_COLUMNS else row
+        for row in rows
+    )
 
 
 def joined(rows: Sequence[bytes]) -> bytes:
@@ -136,7 +202,8 @@ def excerpt_of(definitions: bytes) -> bytes:
     rows = _rows_of(definitions)
     if not (count := _count_in_excerpt(rows)):
         raise WireError(f"an instance has more than {EXCERPT_ROWS_MAX} bytes")
-    *fields, meta, weight, checks = decode_checked(_ROW, rows[count - 1], f"instance {count}")
+    row = decode_checked(_ROW, rows[count - 1], f"instance {count}")
+    *fields, meta, weight, checks, _ = astuple(row)
     last = (*fields, {**meta, _WHOLE_KEY: _hash(definitions).hex()}, weight, checks)
     return joined([*rows[: count - 1], msgpack.encode(last)])
 
@@ -146,7 +213,7 @@ def is_excerpt(definitions: bytes) -> bool:
     if _WHOLE_KEY.encode() not in definitions:
         return False
     try:
-        return _WHOLE_KEY in decode_checked(_ROW, pieces_of(definitions)[-1], "instance")[5]
+        return _WHOLE_KEY in decode_checked(_ROW, pieces_of(definitions)[-1], "instance").meta
     except WireError:
         return False
 
@@ -172,7 +239,7 @@ def decode_definitions(data: bytes, known: Mapping[bytes, Service] = {}) -> Inst
     ids: set[str] = set()
     for position, row in enumerate(rows):
         try:
-            service = known.get(row) or decode_row(row, position)
+            service = known.get(row) or decode_row(row, position, found.faults)
             if service.id in ids:
                 raise WireError(f"two instances have the same id, {service.id[:40]!r}")
         except WireError as error:
@@ -210,6 +277,11 @@ def decode_checked(decoder: "msgpack.Decoder[Any]", data: bytes | Raw, what: str
         raise WireError(f"{what}: {error}") from None
 
 
+def _header_size(meta: bytes) -> int:
+    """Return the bytes before the first tag: Serf's magic byte, and the header of the map."""
+    return 4 if meta[1:2] == b"\xde" else 2
+
+
 def _hash(data: bytes) -> bytes:
     from hashlib import sha256  # loads OpenSSL, 3 MB that a cluster without services does not need
 
@@ -226,8 +298,11 @@ def _count_in_excerpt(rows: Iterable[bytes]) -> int:
 
 
 def _service(row: _Row) -> Service:
-    instance, name, port, address, tags, meta, weight, checks = row
+    instance, name, port, address, tags, meta, weight, checks, plain = astuple(row)
+    later = _later_values(instance, plain) if plain else {}
     text = "".join((instance, name, *tags, *meta, *meta.values(), *checks))
+    if later:
+        text += "".join(texts_in(list(later.values())))
     if MARK in text:
         instance, name, tags, meta, checks = unescaped((instance, name, tags, meta, checks))
     if not is_printable(text):
@@ -241,8 +316,16 @@ def _service(row: _Row) -> Service:
     own_meta, with_warning = unpack_warning_weight(meta)
     return Service(
         id=instance, name=name, port=port, address=address, tags=tags, meta=own_meta, weight=weight,
-        warning_weight=with_warning, checks=checks,
+        warning_weight=with_warning, checks=checks, **later,
     )  # fmt: skip
+
+
+def _later_values(instance: str, plain: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the later fields that this release knows, with their types. Raises WireError."""
+    try:
+        return asdict(convert(plain, later_fields(Service)))
+    except ValidationError as error:
+        raise WireError(f"the instance {instance[:40]!r}: {error}") from None
 
 
 @lru_cache(maxsize=1024)

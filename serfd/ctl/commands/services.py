@@ -41,8 +41,9 @@ def _sorted(found: Sequence[Mapping[str, Any]]) -> list[Instance]:
 
 
 def _json(found: Sequence[Mapping[str, Any]]) -> str:
-    fields = Instance.__slots__
-    return json_text({"instances": [{f: getattr(it, f) for f in fields} for it in _sorted(found)]})
+    names = Instance.__slots__
+    shown = [{name: getattr(it, name) for name in names} | it.fields for it in _sorted(found)]
+    return json_text({"instances": shown})
 
 
 def _text(found: Sequence[Mapping[str, Any]]) -> str:
