@@ -75,6 +75,7 @@ class Candidates:
         self._failed: set[str] = set()
         self._ailing: set[str] = set()
         """Those whose health is `AILING`. A change matters for what the holder reports."""
+        self._in_maintenance: set[str] = set()
         self._tagged: dict[str, frozenset[str]] = {}
         """The candidates that have tags about ownership, with the names of those tags."""
         self._joined: dict[str, float] = {}
@@ -197,6 +198,7 @@ class Candidates:
             failed=self._failed.union(failed) if failed else self._failed,
             elected=elected,
             minds_maintenance=self.minds_maintenance,
+            is_taken_out=0 < len(self._in_maintenance) == len(self._hashes),
         )
 
     def why_excluded(self, voters: Collection[str]) -> str:
@@ -289,7 +291,7 @@ class Candidates:
                 self._outdated()
 
     def _groups(self) -> Iterable[set[str]]:
-        return self._alive, self._unwell, self._failed, self._ailing
+        return self._alive, self._unwell, self._failed, self._ailing, self._in_maintenance
 
     def _facts(self, name: str) -> object:
         groups = [name in group for group in self._groups()]
@@ -312,6 +314,8 @@ class Candidates:
             self._unwell.add(name)
         if member.tags.get(HEALTH) in AILING:
             self._ailing.add(name)
+        if member.tags.get(HEALTH) == "maint":
+            self._in_maintenance.add(name)
         if member.status is Status.FAILED:
             self._failed.add(name)
         if matches and member.status is Status.ALIVE:

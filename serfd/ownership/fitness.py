@@ -5,7 +5,9 @@ from collections.abc import Callable, Collection, Sequence
 
 from serfd.checks.verdict import Health
 from serfd.host.plugin_agent import PluginAgent
+from serfd.net.timer import Timer
 from serfd.ownership.candidates import AILING, HEALTH
+from serfd.ownership.lease_problems import subject_of
 from serfd.ownership.protocol.values import View
 from serfd.problems import NodeProblem, ProblemSlot
 
@@ -34,7 +36,7 @@ class Fitness:
         """The requirements that name nothing on this node."""
         self._starting_since = math.inf
         self._rests_until = -math.inf
-        self._cancel_timer: Callable[[], None] = lambda: None
+        self._timer = Timer.in_plugin(agent, changed)
         self._unfollow: Callable[[], None] = lambda: None
         self._problem = ProblemSlot(agent.report_problem)
         self.has_given_up = False
@@ -45,7 +47,7 @@ class Fitness:
 
     @property
     def is_fit(self) -> bool | None:
-        """None if neither setting is used."""
+        """Whether this node would serve the resource; None if it has neither setting."""
         if not (self._passes or self._give_up_after):
             return None
         return all(self._passes.values()) and self._agent.reactor.seconds() >= self._rests_until
@@ -59,7 +61,7 @@ class Fitness:
         """Stop following the checks."""
         self._unfollow()
         self._unfollow = lambda: None
-        self._cancel_timer()
+        self._timer.cancel()
         self._problem.set(None)
 
     def note_start(self, *, is_held: bool, has_started: bool, has_failed: bool) -> None:
@@ -79,23 +81,21 @@ class Fitness:
                     self._name, self._give_up_after,
                 )  # fmt: skip
             self.has_given_up, self._rests_until = True, now + REST
-        self._cancel_timer()
-        due = min((at for at in (give_up_at, self._rests_until) if at > now), default=math.inf)
-        if due < math.inf:
-            # A little later, so that rounding cannot make the timer early.
-            self._cancel_timer = self._agent.later(due - now + 1e-6, self._changed)
+        coming = (at for at in (give_up_at, self._rests_until) if at > now)
+        self._timer.set_at(min(coming, default=math.inf))
 
     def report(self, view: View, *, is_held: bool, strangers: Collection[str]) -> None:
         """Update what `serfctl status` says. `strangers` lack the resource's table."""
-        me, what = self._agent.name, f"{self._agent.plugin} {self._name}"
+        me, what = self._agent.name, subject_of(self._agent, self._name)
         problem = None
         if self._unknown and me in view.order:
             cause = f"{what} requires {self._unknown[0]!r}, but {me} has no such check or service"
-            problem = NodeProblem("settings", cause, "add it, or correct `requires`")
+            remedy = "add it, or correct `requires`"
+            problem = NodeProblem("settings", cause, remedy, subject=what)
         elif is_held and not self._passes and (healthy := self._healthier(view, strangers)):
             cause = f"{what} stays on {me}, which is critical, although {healthy} is healthy"
             remedy = "name the checks that it needs in `requires`, or use serfctl owner -move"
-            problem = NodeProblem("owner", cause, remedy)
+            problem = NodeProblem("owner", cause, remedy, subject=what)
         self._problem.set(problem)
 
     def _healthier(self, view: View, strangers: Collection[str]) -> str:

@@ -11,13 +11,16 @@ from hashlib import sha256
 from typing import Any, Generic, Protocol, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.view.selection import Selection
 from serfd.config.durations import Seconds
 from serfd.errors import ConfigError
 from serfd.host.plugin_agent import PluginAgent
+from serfd.net.timer import Timer
 from serfd.ownership.lease import Lease
+from serfd.ownership.lease_problems import GRACE, subject_of
 from serfd.ownership.owners import ALLOWANCE, TERM, Owners, check_lease, check_voters
 from serfd.ownership.protocol.holder_state import HolderState
 from serfd.problems import NodeProblem, ProblemSlot
@@ -155,7 +158,10 @@ class Holder:
         self._retry_max = retry_max
         self._logged_at = -math.inf
         """When the last failure was logged."""
-        self._cancel_retry: Callable[[], None] = lambda: None
+        self._retry_timer = Timer.in_plugin(agent, self._retry)
+        self._failing_since = math.inf
+        """When the first attempt began that has failed since this node last took the resource."""
+        self._outage_timer = Timer.in_plugin(agent, self._report_outage)
         if lease is not None:
             lease.set_acted(self, has_acted=False)
             lease.when_abandoned(self._abandon)
@@ -253,7 +259,7 @@ class Holder:
         return self._state.needs_step or (self._state.is_wanted and bool(self._repeated))
 
     def _start(self) -> None:
-        self._cancel_retry()
+        self._retry_timer.cancel()
         if not self._state.is_busy and self._has_work():
             self._state.is_busy = True
             # Not in a hook: a step may take longer than a hook may, and must not be cut off.
@@ -276,7 +282,8 @@ class Holder:
             goal, was_held = state.is_wanted, state.is_held
             # A step that begins now makes up for a repetition that was asked for before.
             repeated, self._repeated = self._repeated if goal and was_held else None, None
-            state.begin_step(self._agent.reactor.seconds(), is_repetition=repeated is not None)
+            began = self._agent.reactor.seconds()
+            state.begin_step(began, is_repetition=repeated is not None)
             if state.is_held is not was_held:
                 self._changed()
             self._use_lease()
@@ -285,9 +292,11 @@ class Holder:
             except Exception as error:  # noqa: BLE001 - logged; the step is repeated
                 if repeated is not None:
                     self._repeated = repeated
+                elif goal:
+                    self._failing_since = min(self._failing_since, began)
                 pause = self._failed(error)
                 if state.is_step_wanted:
-                    self._cancel_retry = self._agent.later(pause, self._retry)
+                    self._retry_timer.set(pause)
                     return
             else:
                 self._succeeded()
@@ -315,6 +324,8 @@ class Holder:
     def _succeeded(self) -> None:
         state, was_held, was_taken = self._state, self._state.is_held, self._state.was_taken
         state.step_succeeded()
+        if state.is_held:
+            self._failing_since = math.inf
         self._set_problem("")
         if was_taken:
             text = f"{self._name}: {'taken' if state.is_taking else 'released'}"
@@ -334,17 +345,36 @@ class Holder:
         self._set_problem(what)
         # With a short `retry_max`, the same failure is logged once a minute only.
         now = self._agent.reactor.seconds()
-        if self.error != before or pause < self._retry_max or now > self._logged_at + 59:
+        if self.error != before or pause < self._retry_max or now > self._logged_at + RETRY_MAX - 1:
             self._logged_at = now
             self._agent.logger.error("%s%s", what, next_one, extra=details)
         return pause
 
     def _set_problem(self, what: str) -> None:
-        remedy = "remove the cause, which the log shows; serfd keeps trying"
-        cause = f"{self._agent.plugin} {what}"
-        self._problem.set(NodeProblem("owner", cause, remedy) if what else None)
-        if self._lease is not None:
-            self._lease.set_error(self, self.error if what else "")
+        """List a failure as a problem, or end the problem if `what` is empty.
+
+        A start that has been failing for longer than a failover may take is an outage.
+        """
+        agent, lease = self._agent, self._lease
+        outage_at = math.inf
+        if what and self._state.has_failed_start and not self.is_held:
+            memory = TERM + ALLOWANCE if lease is None else lease.terms.memory
+            outage_at = self._failing_since + memory + GRACE
+        is_outage = agent.reactor.seconds() >= outage_at
+        self._outage_timer.set_at(math.inf if is_outage else outage_at)
+        problem = NodeProblem(
+            "owner", f"{agent.plugin} {what}",
+            "remove the cause, which the log shows; serfd keeps trying",
+            subject=subject_of(agent, self._name) if lease is None else lease.subject,
+            is_outage=is_outage,
+        )  # fmt: skip
+        self._problem.set(problem if what else None)
+        if lease is not None:
+            lease.set_error(self, self.error if what else "")
+
+    def _report_outage(self) -> None:
+        if (problem := self._problem.current) is not None:
+            self._problem.set(replace(problem, is_outage=True))
 
     def _use_lease(self) -> None:
         if self._lease is not None:
@@ -399,7 +429,7 @@ class OwnedThings(dict[str, T], Generic[S, T]):
         self._make = make
 
     def first_tags(self) -> Mapping[str, str]:
-        """For that hook: tell the other members which resources this node cannot serve yet."""
+        """For the hook `first_tags`: say which resources this node cannot serve yet."""
         tags: dict[str, str] = {}
         for thing in self.values():
             tags |= thing.owners.first_tags(besides=tags)
@@ -466,7 +496,7 @@ async def command_output(
 
 
 def _without_arguments(command: Command) -> str:
-    """Arguments may hold a token, and an error reaches the log and any member that asks."""
+    """Return a command as errors name it: without its arguments, which may hold a secret."""
     words = command.split() if isinstance(command, str) else command
     if isinstance(command, str) and not re.match(r"\s*[\w./-]+(\s|$)", command):
         return "its shell command"

@@ -9,13 +9,13 @@ from collections.abc import Callable, Collection, Mapping
 from hashlib import sha256
 
 from msgspec.structs import replace
-from twisted.internet.interfaces import IDelayedCall
 
 from serfd.agent.resources.resources import Order
 from serfd.host.plugin_agent import PluginAgent
+from serfd.net.timer import Timer
 from serfd.ownership.departures import Departures
 from serfd.ownership.lateness import Lateness
-from serfd.ownership.lease_problems import LeaseProblems
+from serfd.ownership.lease_problems import LeaseProblems, subject_of
 from serfd.ownership.lease_report import LeaseReport
 from serfd.ownership.protocol.grants import MARGIN
 from serfd.ownership.protocol.knowledge import Heard
@@ -63,7 +63,7 @@ class Lease:
         self._lateness = Lateness(self._state)
         self._at_rest = agent.shared(_AtRest)
         self._fail_after = math.inf
-        """As it was at the last full step."""
+        """This node's `fail_after` at the last full step, in seconds; infinite if it has none."""
         self._report_due = math.inf
         self._problems = LeaseProblems(agent, name, witnesses)
         self._listing = LeaseReport(agent, name, key, self._session)
@@ -72,7 +72,7 @@ class Lease:
         self._when_abandoned: list[Callable[[], None]] = []
         self._reported_holder: tuple[str, str, bool, bool, list[str]] = ("", "", False, False, [])
         self._has_members = self._is_stepping = self._must_step = False
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(agent.reactor, self._time_passed)
         self._unsubscribe: Callable[[], None] | None = None
         self.mark_heard: Callable[[], object] = lambda: None
         """Set it to a function that is to be called when a vote has raised the watermark."""
@@ -86,6 +86,11 @@ class Lease:
         # by a quorum expires. Grants go on while this node is stopping.
         self.last_holder = ""
         self.granted_until = -math.inf
+
+    @property
+    def subject(self) -> str:
+        """The plugin's and the resource's name, as the `subject` of problems about the resource."""
+        return subject_of(self._agent, self._name)
 
     @property
     def is_held(self) -> bool:
@@ -166,11 +171,11 @@ class Lease:
 
     @property
     def mark_since(self) -> int:
-        """Where a holder that knew no watermark began; `mark` says nothing about earlier work."""
+        """The watermark at which the first holder began; `mark` says nothing about earlier work."""
         return self._state.watermark.since
 
     def fetch_mark(self) -> None:
-        """Ask this node's voter for the watermark; voters are told without asking."""
+        """Ask this node's voter for the watermark now, instead of waiting for its next news."""
         self._session.is_urgent = True
         self._step()
 
@@ -190,7 +195,7 @@ class Lease:
         self._state.watermark.announced = mark
 
     def withdraw_announcement(self) -> None:
-        """Leave the announced work to any holder, unless the watermark has reached it."""
+        """Take back `announce`, so that any holder may do the work, unless it has begun here."""
         self._state.watermark.withdraw_announcement()
 
     @property
@@ -211,7 +216,7 @@ class Lease:
         return {name: vote.uptime for name, vote in self._known.votes.items()}
 
     witnesses = uptimes
-    """Another name for `uptimes`. It has nothing to do with the setting `witnesses`."""
+    """The old name of `uptimes`, kept for plugins that use it. It lists all voters that answer."""
 
     # For `runner`.
 
@@ -272,7 +277,7 @@ class Lease:
     # For `Owners`.
 
     def inherit(self, *, is_chosen: bool) -> None:
-        """Take the place of a lease that has held until a reload, perhaps because of a move."""
+        """Replace a lease that this node held until a reload; `is_chosen` if a move brought it."""
         self._session.overrides.inherit(self._now() + self.terms.memory)
         if is_chosen:
             self.choose(self.terms.memory)
@@ -311,7 +316,7 @@ class Lease:
         return self._session.overrides.wants_unfit_tag(self._session.members)
 
     def update_members(self, view: View, *, excluded: str = "") -> None:
-        """Take over what membership says. `excluded`: why this node is no candidate."""
+        """Give the lease its voters and candidates; `excluded` says why this node is none."""
         self._listing.excluded = excluded
         now, before = self._now(), self.view.voters
         if view.voters != before and self.terms.quorum:
@@ -360,7 +365,11 @@ class Lease:
             self.choose(order.chosen_for)
 
     def _step(self, *, is_timed: bool = False) -> None:
-        """Take a step; after the one in progress if a user or this node's voter answers at once."""
+        """Let the session take a step.
+
+        A user or this node's voter may call back during a step. The step that this asks for is
+        then taken after the one in progress.
+        """
         self._must_step = True
         if self._is_stepping or not self._has_members:
             return
@@ -479,10 +488,4 @@ class Lease:
         self._report_due = min(due, listing_due)
 
     def _set_timer(self) -> None:
-        due = min(self._state.due, self._report_due)
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-        if due < math.inf:
-            # A little later, so that rounding cannot make the timer early.
-            delay = max(0.0, due - self._now()) + 1e-6
-            self._timer = self._agent.reactor.callLater(delay, self._time_passed)
+        self._timer.set_at(min(self._state.due, self._report_due))

@@ -4,6 +4,8 @@ import math
 from collections.abc import Collection, Mapping
 from hashlib import sha256
 
+from msgspec.structs import replace
+
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.protocol.state import LeaseState
 from serfd.ownership.protocol.values import Phase
@@ -24,14 +26,21 @@ SHARED_SETTINGS = (
     "follows",
     "wait_for_restart",
 )
-"""Those in a digest, in its order; a later release may append further ones."""
+"""The settings in a digest, in its order; a later release may append further ones."""
 GRACE = 2.0
 """Seconds that a failover may take beyond `lease` and `allowance`."""
+RESTART_MAX = 60.0
+"""Seconds without a holder after which the wait for a restart is an outage, though it goes on."""
 PLUGINS_START = 30.0
 """Seconds after a daemon's start from which a resource that it does not know is missing there."""
 
 _DIGEST_SIZE = 2
 """Bytes for each setting."""
+
+
+def subject_of(agent: PluginAgent, name: str) -> str:
+    """Return the `subject` of the problems about one of a plugin's resources: `owner db`."""
+    return f"{agent.plugin} {name}"
 
 
 def settings_digest(settings: Mapping[str, object]) -> bytes:
@@ -69,7 +78,7 @@ class LeaseProblems:
         return min(due, self._update_spare(now, state))
 
     def note_witness(self, name: str, *, can_vote: bool) -> None:
-        """A witness has answered."""
+        """Record that a witness has answered, and whether its release knows ballots."""
         if can_vote:
             self._too_old.discard(name)
         else:
@@ -86,11 +95,14 @@ class LeaseProblems:
         due = self._unheld_since + state.known.terms.memory + GRACE
         if now < due:
             return due
-        self._set(self._outage, self._why_unheld(state))
-        return math.inf
+        is_restarting = bool(state.rivals) and state.known.terms.awaits_restart
+        outage_at = self._unheld_since + RESTART_MAX if is_restarting else due
+        is_outage = now >= outage_at and not state.known.view.is_taken_out
+        self._set(self._outage, replace(self._why_unheld(state), is_outage=is_outage))
+        return outage_at if now < outage_at else math.inf
 
     def _update_witness(self, now: float, state: LeaseState) -> float:
-        """Without its witness a pair works, but only until one of the two fails."""
+        """Warn of a silent witness: without it, a pair works only until one of the two fails."""
         is_asking = state.phase in (Phase.LOOKING, Phase.HOLDING) and state.known.view.has_joined
         answering = {vote.voter for vote in state.known.answering} if self._witnesses else ()
         silent = [name for name in self._witnesses if name not in answering]
@@ -132,7 +144,7 @@ class LeaseProblems:
         return math.inf
 
     def _too_many_voters(self, state: LeaseState) -> NodeProblem | None:
-        """Members that only their health or maintenance excludes go on voting."""
+        """Return a problem if the quorum is no majority of the voters, the unhealthy included."""
         known, view, quorum = state.known, state.known.view, state.known.terms.quorum
         if self.leader or not view.population or not state.is_involved():
             return None
@@ -151,14 +163,14 @@ class LeaseProblems:
         return NodeProblem("quorum", cause, remedy)
 
     def _is_held_by_stranger(self, state: LeaseState) -> bool:
-        """Two pairs have a resource of the same name, and the same witness, which grants one."""
+        """Whether a witness has granted the lease to another pair's resource of the same name."""
         holder = state.holder if self._witnesses else ""
         return bool(holder) and holder not in state.known.view.voters
 
     def _set(self, slot: ProblemSlot, problem: NodeProblem | None) -> None:
         if problem is not None and slot.current is None:
             self._agent.logger.warning("%s", problem.cause)
-        slot.set(problem)
+        slot.set(problem and replace(problem, subject=subject_of(self._agent, self._name)))
 
     def _why_unheld(self, state: LeaseState) -> NodeProblem:
         view, quorum, me = state.known.view, state.known.terms.quorum, state.known.name
@@ -186,7 +198,10 @@ class LeaseProblems:
             remedy = "end the maintenance of one of them: serfctl maint -disable"
         elif state.rivals and state.known.terms.awaits_restart:
             why = f"{state.rivals[0]} may be restarting, or still be starting or stopping it"
-            remedy = "start serfd there; the wait ends after `wait_for_restart` or `timeout`"
+            remedy = (
+                "start serfd there; the wait ends after `wait_for_restart` or `timeout`, or if "
+                f"the host is gone for good, with serfctl force-leave {state.rivals[0]}"
+            )
         elif state.rivals:
             why = f"{state.rivals[0]} may still be starting or stopping it"
             remedy = f"look at the log of {state.rivals[0]}; the wait ends after `timeout`"

@@ -7,17 +7,19 @@ has the leader's voters, and its only candidate is the member on which what it f
 
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
+from serfd.net.timer import Timer
 from serfd.ownership.fitness import Fitness
 from serfd.ownership.groups import Groups, NoLeaderError
 from serfd.ownership.holder import RETRY_MAX, Holder, OwnedSettings
+from serfd.ownership.lease_problems import subject_of
 from serfd.ownership.protocol.values import STEPS, View
 from serfd.ownership.restarts import RestartWait
 from serfd.ownership.scores import Scores
@@ -146,8 +148,9 @@ class OwnedResource:
         self._followed: OwnedResource | None = None
         self._followers: list[OwnedResource] = []
         self._problem = ProblemSlot(agent.report_problem)
-        self._cancel_problem: Callable[[], None] | None = None
-        self._deadline: IDelayedCall | None = None
+        self._leader_grace = Timer.in_plugin(agent, self._report_missing_leader)
+        # Not a timer of the plugin: those end before the hook `stop`.
+        self._deadline = Timer(agent.reactor, self._update)
         self._waiting: list[Deferred[None]] = []
         self._splits: Splits | None = None
         self._scores: Scores | None = None
@@ -240,7 +243,7 @@ class OwnedResource:
         return bool(self._reported) and is_in_time and self._has_running_follower()
 
     def _waits_until(self) -> float:
-        """Return when Exclusion matters more than the order in which a group stops.
+        """Return the time at which this resource stops even if its followers still run.
 
         n1 is cut off, and the `lost` of a follower hangs. n2 starts the leader after `allowance`
         all the same, so n1 must have stopped it by then.
@@ -281,7 +284,7 @@ class OwnedResource:
             each._update()
 
     def _abandoned(self) -> None:
-        """After the hook `stop`, nobody would stop a resource that still awaits a follower."""
+        """Stop waiting for the followers: after the hook `stop`, nobody would stop the resource."""
         if self._lease.view.is_closed:
             self._is_out_of_time = True
             self._update()
@@ -315,13 +318,15 @@ class OwnedResource:
                     successor._update()
 
     def _find_followed(self) -> None:
-        before, found, error = self._followed, None, ""
+        before, found = self._followed, None
         if not self.owners.is_closed:
-            try:
+            with suppress(NoLeaderError):
                 found = self._groups.followed_by(self)
-            except NoLeaderError as why:
-                error = str(why)
-        self._note_problem(error)
+        if found is not None or self.owners.is_closed:
+            self._leader_grace.cancel()
+            self._problem.set(None)
+        elif self._problem.current is None:
+            self._leader_grace.set_within(LEADER_GRACE)
         if found is before or (before is not None and self._is_running()):
             return
         self._followed = found
@@ -332,21 +337,16 @@ class OwnedResource:
             found._followers.append(self)
             found._update()
 
-    def _note_problem(self, error: str) -> None:
-        def report() -> None:
-            try:
-                self._groups.followed_by(self)
-            except NoLeaderError as why:
-                cause = f"{self.plugin} {self.name} cannot start: {why}"
-                self._agent.logger.error("%s", cause)
-                self._problem.set(NodeProblem("settings", cause, "correct `follows`, and reload"))
-
-        if error and self._cancel_problem is None:
-            self._cancel_problem = self._agent.later(LEADER_GRACE, report)
-        elif not error and self._cancel_problem is not None:
-            self._cancel_problem()
-            self._cancel_problem = None
-            self._problem.set(None)
+    def _report_missing_leader(self) -> None:
+        try:
+            self._groups.followed_by(self)
+        except NoLeaderError as why:
+            subject = subject_of(self._agent, self.name)
+            cause, remedy = f"{subject} cannot start: {why}", "correct `follows`, and reload"
+            self._agent.logger.error("%s", cause)
+            self._problem.set(
+                NodeProblem("settings", cause, remedy, subject=subject, may_pass=False)
+            )
 
     def _view(self) -> View:
         """Return a follower's voters and its one candidate; give its lease the group's terms."""
@@ -397,14 +397,8 @@ class OwnedResource:
         self._lease.set_acted(self, has_acted=has_acted)
 
     def _plan_deadline(self) -> None:
-        # Not a timer of the plugin: those end before the hook `stop`.
-        reactor = self._agent.reactor
-        if self._deadline is not None and self._deadline.active():
-            self._deadline.cancel()
-        if self._reported and not self._may_run() and self._waits_until() < math.inf:
-            # A little later, so that rounding cannot make the timer early.
-            delay = max(0.0, self._waits_until() - reactor.seconds()) + 1e-6
-            self._deadline = reactor.callLater(delay, self._update)
+        awaits_followers = self._reported and not self._may_run()
+        self._deadline.set_at(self._waits_until() if awaits_followers else math.inf)
 
     def _judge_fitness(self) -> None:
         fitness, lease, parts = self._fitness, self._lease, self._parts()
@@ -418,7 +412,7 @@ class OwnedResource:
         self.owners.hold_back(self.name, is_held_back=fitness.has_given_up)
 
     def _tell_fitness(self) -> None:
-        """The leader's tag speaks for the group."""
+        """Tell `Owners` whether this node is fit; a leader is unfit if any of its group is."""
         verdicts = (self._fitness.is_fit, *(part._is_fit for part in self._parts()))
         known = [is_fit for is_fit in verdicts if is_fit is not None]
         if known or self._has_told_fitness:

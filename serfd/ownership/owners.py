@@ -13,6 +13,7 @@ from twisted.internet.defer import DeferredLock
 
 from serfd.events import Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
+from serfd.net.timer import Timer
 from serfd.ownership.candidates import DRAINED, HEALTH, STICKY, UNFIT, Candidates, key_text
 from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
 from serfd.ownership.inheritances import Inheritance, Inheritances
@@ -32,7 +33,7 @@ ALLOWANCE = 3.0
 STICKY_MAX = 32
 """The most keys that are sticky on one node; a node's tags have room for about that many."""
 RESERVED = 1.5
-"""Seconds in which new `Owners` have taken what those before them reserved."""
+"""Seconds after a reload for which a lease stays reserved for the new `Owners` to take it."""
 BURST = 0.05
 """Seconds in which several changes of members count as one."""
 
@@ -118,8 +119,7 @@ class Owners:
         self._functions: list[Callable[[], object]] = []
         self._seen: object = None
         """What the owners depended on at the last report."""
-        self._due = math.inf
-        self._cancel: Callable[[], None] = lambda: None
+        self._timer = Timer.in_plugin(agent, self._owners_changed)
         self._reports = DeferredLock()
         """Held while the functions are called."""
         self._candidates = Candidates(
@@ -178,9 +178,10 @@ class Owners:
             self._plan(0)
 
     def first_tags(self, besides: Mapping[str, str] = {}) -> dict[str, str]:
-        """For that hook: say which keys this node cannot serve yet, as far as there is room.
+        """Return the tags `unfit-KEY` for the hook `first_tags`; none if they do not all fit.
 
-        Otherwise an unfit holder would let go for it. `besides`: other tags that need room.
+        They name the keys that this node cannot serve yet, so that an unfit holder does not let go
+        for this node. `besides` are other new tags that need room.
         """
         tags = {UNFIT + key: "1" for key, is_fit in self._is_fit.items() if not is_fit}
         return tags if self._agent.tags_room({**besides, **tags}) >= TAGS_SPARED else {}
@@ -265,7 +266,7 @@ class Owners:
         self._unsubscribe()
         self._candidates.close()
         self._tags.close()
-        self._cancel()
+        self._timer.cancel()
         self._functions = []
         self._elected.update({})
         self._end_declared_leases()
@@ -317,7 +318,10 @@ class Owners:
         return self._reports.locked
 
     def _declare(self, key: str | bytes) -> None:
-        """Give a key that the functions of `on_change` serve a lease; failing that, list it."""
+        """Give a lease to a key that a function of `on_change` asks for, if that is possible.
+
+        A key that gets none is listed for `serfctl owner` all the same.
+        """
         name = key_text(key)
         if name in self._leases:
             return
@@ -453,19 +457,15 @@ class Owners:
 
     def _plan(self, delay: float) -> None:
         """Report changes after `delay` seconds, unless that is due earlier."""
-        due = self._agent.reactor.seconds() + delay
-        if due < self._due and not self._is_stopped:
-            self._cancel()
-            self._due = due
-            self._cancel = self._agent.later(delay, self._owners_changed)
+        if not self._is_stopped:
+            self._timer.set_within(delay)
 
     async def _owners_changed(self) -> None:
-        self._due = math.inf
-        if (settled_at := self._candidates.next_settled()) < math.inf:
-            # A little later, so that rounding cannot make the timer early.
-            self._plan(max(0.0, settled_at - self._agent.reactor.seconds()) + 1e-6)
+        due = self._candidates.next_settled()
         if self._agent.awaits_others and (wait := self._alone_after - self._agent.uptime) > 0:
-            self._plan(wait + 1e-6)
+            due = min(due, self._agent.reactor.seconds() + wait)
+        if due < self._timer.due and not self._is_stopped:
+            self._timer.set_at(due)
         # A lease reports that itself, for as long as it lasts.
         if not self._leases and (size := self._candidates.count) > self._candidates_max:
             self._candidates_max = math.inf
@@ -530,7 +530,7 @@ class Owners:
         return lease.is_held
 
     def _drain_tags(self) -> dict[str, bool]:
-        """Return the tags that show a drain or should do so, each with whether it is due."""
+        """Return for each tag that shows a drain, or should, whether this node needs it now."""
         tags = self._agent.tags
         is_booting = self._is_booting and not self._settings["follows"]
         due = {UNFIT + key: is_booting or it.needs_unfit_tag for key, it in self._leases.items()}

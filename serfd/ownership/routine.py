@@ -18,7 +18,8 @@ _content = attrgetter(
     "rivals", "mark", "knows_holder", "mark_since", "role", "holder", "settings", "leftovers",
     "announced", "is_unfit", "local.given_back_by", "local.chosen", "local.is_superseded",
 )  # fmt: skip
-"""All of a vote but its times, and `ended`, which only the next ballot passes on."""
+"""Returns the fields of a vote whose change needs a full step. Those are all but its times and
+`ended`, which the lease only passes on in its next ballot."""
 
 
 class Routine:
@@ -32,7 +33,7 @@ class Routine:
         """The voters whose votes were fresh at the last full step."""
 
     def end(self) -> None:
-        """Take no short path any more."""
+        """Take only full steps until the next call of `begin`."""
         self._until = -math.inf
 
     def begin(self, until: float) -> None:

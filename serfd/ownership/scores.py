@@ -16,6 +16,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.host.plugin_agent import PluginAgent
+from serfd.net.timer import Timer
 from serfd.net.wakeup import Wakeup
 from serfd.ownership.holder import HolderError, command_output
 from serfd.ownership.lease import Lease
@@ -24,11 +25,11 @@ from serfd.wire.ballots import Role
 
 ASK_INTERVAL = 0.2
 """Seconds after which a question is sent again."""
-ANSWER_TIME = 1.0
+ANSWER_TIME = 5 * ASK_INTERVAL
 """Seconds for which one question waits for a candidate's program; then the winner asks anew."""
 OFFER = 2.0
 """Seconds for which the winner of the lease waits for a better candidate to take it."""
-OFFER_MARGIN = 0.5
+OFFER_MARGIN = OFFER / 4
 """That candidate stops asking for the lease so many seconds before the winner stops waiting."""
 SCORE_MAX = 64
 """Characters of the number that a `rank` program prints."""
@@ -68,7 +69,7 @@ class _Comparison(Struct):
 
 
 class Scores:
-    """Both sides: it compares the candidates when this node wins, and answers when another does."""
+    """Compares the candidates when this node wins the lease, and answers when another wins it."""
 
     def __init__(
         self,
@@ -84,7 +85,7 @@ class Scores:
         self._agent, self._name, self._lease = agent, name, lease
         self._program, self._timeout, self._decided = program, timeout, decided
         self._comparison: _Comparison | None = None
-        self._cancel_timer: Callable[[], None] = lambda: None
+        self._timer = Timer.in_plugin(agent, self._go_on)
         self._runs: dict[str, _Run] = {}
         """By the voter that has asked, the last one."""
         self._ends_of_runs = Wakeup(agent.reactor)
@@ -102,7 +103,7 @@ class Scores:
         if self._lease.is_held and not self._lease.is_chosen:
             until = self._agent.reactor.seconds() + self._timeout
             self._comparison = _Comparison(self._agent.random.getrandbits(48), until)
-            self._plan(0.0)
+            self._timer.set(0.0)
 
     def close(self) -> None:
         """Answer no more, and end the programs."""
@@ -113,17 +114,13 @@ class Scores:
 
     # The winner of the lease.
 
-    def _plan(self, delay: float) -> None:
-        self._cancel_timer()
-        self._cancel_timer = self._agent.later(delay, self._go_on)
-
     def _end_comparison(self) -> None:
-        self._cancel_timer()
+        self._timer.cancel()
         self._end_questions()
         self._comparison = None
 
     def _end_questions(self) -> None:
-        """A repetition after the next comparison has begun would restart a candidate's program."""
+        """Stop repeating the questions, which would restart a program in the next comparison."""
         while self._comparison is not None and self._comparison.questions:
             _cancel(self._comparison.questions.popitem()[1])
 
@@ -140,8 +137,8 @@ class Scores:
             self._end_comparison()
             self._decided()
             return
-        # A little later, so that rounding cannot make the timer early.
-        self._plan(min(ASK_INTERVAL, comparison.until - now + 1e-6))
+        self._timer.set_at(comparison.until)
+        self._timer.set_within(ASK_INTERVAL)
         if comparison.better is None:
             for member in self._unanswered(comparison):
                 if member not in comparison.questions:
@@ -199,7 +196,7 @@ class Scores:
         else:
             comparison.scores[member] = None
         if comparison.better is None and self._has_all(comparison):
-            self._plan(0.0)
+            self._timer.set(0.0)
 
     def _is_starting_up(self, member: str) -> bool:
         """Whether a candidate's daemon votes already, but its plugin has yet to start."""

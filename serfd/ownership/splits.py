@@ -9,9 +9,10 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from serfd.ownership.protocol.knowledge import Heard
+from serfd.ownership.protocol.values import RENEWALS
 
-SILENCE = 0.6
-"""Of a term: a voter that has missed two renewals in a row was out of touch."""
+SILENCE = 2.4 / RENEWALS
+"""The share of a term after which a silent voter has missed two renewals, and is out of touch."""
 
 
 class _Contact(NamedTuple):
@@ -23,7 +24,7 @@ class Splits:
     """Follows one holding. It has no clock and sends nothing."""
 
     def __init__(self, now: float, voters: Collection[str]) -> None:
-        """The holding begins now."""
+        """Create it at the moment when this node begins to hold the resource."""
         self._since = now
         self._last = dict.fromkeys(voters, _Contact(now, 0.0))
         self._is_in_doubt = False

@@ -70,7 +70,14 @@ def test_a_standby_whose_holder_seems_to_expire_sooner_only_moves_its_timer(
     own = lease._known.own
     lease._voted(replace(own, local=replace(own.local, remaining=0.5)))
     assert steps == []
-    assert lease._timer.getTime() == pytest.approx(lease._now() + 0.5, abs=1e-3)
+    assert lease._timer.due == pytest.approx(lease._now() + 0.5, abs=1e-3)
+
+
+def test_a_vote_that_only_names_other_rivals_takes_a_full_step(serf_cluster, monkeypatch):
+    lease, steps = with_keys(serf_cluster(3), 1)[1].leases["0"], []
+    monkeypatch.setattr(Lease, "_step_once", lambda lease: steps.append(lease))
+    lease._voted(replace(lease._known.own, rivals=("n3", "n1")))
+    assert steps == [lease]
 
 
 def test_ballots_are_repeated_less_often_while_votes_are_late_but_not_while_they_are_lost(

@@ -303,3 +303,16 @@ def test_repetitions_of_hanging_stops_do_not_keep_the_successor_waiting(cluster)
         assert programs.story() == "+role@n2 +address@n2"
         programs.seconds, programs.failing = {}, set()
         cluster.run(30)
+
+
+def test_a_leader_that_has_stopped_keeps_its_lease_until_its_follower_has_too(serf_cluster):
+    programs = Programs(cluster := serf_cluster(3, hook_timeout="5s"))
+    programs.load("leaders", {"db": table("db", **MAJORITY)})
+    programs.load("followers", {"ip": table("ip", follows="db")})
+    cluster.run(45)
+    programs.story()
+    programs.seconds["-ip@n1"] = 20
+    with cluster.errors_allowed():
+        cluster.unload("leaders", on="n1")
+    cluster.run(30)
+    assert programs.story() == "-db@n1 -ip@n1 +db@n2 +ip@n2"

@@ -114,6 +114,8 @@ class View(NamedTuple):
     """The candidates and witnesses, voters or not, if the quorum is meant to be a majority."""
     minds_maintenance: bool = False
     """Whether the resource's `tags` exclude a member that is in maintenance."""
+    is_taken_out: bool = False
+    """Whether all members that might hold are in maintenance, so that nobody is expected to."""
 
     def before(self, name: str) -> tuple[str, ...]:
         """Return the candidates that come before a candidate."""

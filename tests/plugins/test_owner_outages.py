@@ -1,0 +1,75 @@
+"""A resource that runs nowhere is an outage, unless a person has taken it out."""
+
+import pytest
+
+from tests.plugins.resources import MAJORITY, NODES, Programs, table
+
+pytestmark = pytest.mark.slow
+
+
+def running(serf_cluster, **settings):
+    programs = Programs(cluster := serf_cluster(3))
+    programs.load("owner", {"db": table("db", **MAJORITY, **settings)})
+    cluster.run(45)
+    assert (programs.running, problems(cluster, "n1")) == ({"db@n1"}, [])
+    return cluster, programs
+
+
+def problems(cluster, node):
+    found = cluster.plugin("owner", on=node).agent.problems()
+    return [(it.kind, it.is_outage) for it in found if it.subject == "owner db"]
+
+
+def test_a_start_that_keeps_failing_is_an_outage_until_it_succeeds(serf_cluster):
+    cluster, programs = running(serf_cluster)
+    programs.failing.add("+db@n2")
+    with cluster.errors_allowed():
+        cluster.unload("owner", on="n1")
+        cluster.run(5)
+        assert ("owner", False) in problems(cluster, "n2")
+        cluster.run(5)
+        assert ("owner", True) in problems(cluster, "n2")
+        programs.failing.clear()
+        cluster.run(10)
+    assert ("owner", True) not in problems(cluster, "n2")
+
+
+def test_a_stop_that_keeps_failing_on_a_standby_is_no_outage(serf_cluster):
+    cluster, programs = running(serf_cluster)
+    programs.failing.add("-db@n2")
+    with cluster.errors_allowed():
+        cluster.restart("n2")
+        cluster.run(30)
+        assert problems(cluster, "n2") == [("owner", False)]
+        programs.failing.clear()
+
+
+def test_a_resource_without_a_quorum_is_an_outage(serf_cluster):
+    cluster, programs = running(serf_cluster)
+    programs.crash("n1")
+    programs.crash("n2")
+    cluster.run(20)
+    assert problems(cluster, "n3") == [("quorum", True)]
+
+
+@pytest.mark.parametrize(("health", "is_outage"), [("maint", False), ("critical", True)])
+def test_it_is_no_outage_if_all_candidates_are_in_maintenance(serf_cluster, health, is_outage):
+    cluster, programs = running(serf_cluster, tags={"health": "(|passing)"})
+    for node in NODES:
+        cluster.update_tags(node, health="maint")
+    cluster.run(15)
+    cluster.update_tags("n3", health=health)
+    cluster.run(1)
+    assert (programs.running, problems(cluster, "n2")) == (set(), [("owner", is_outage)])
+
+
+def test_the_wait_for_a_restart_becomes_an_outage_after_a_minute(serf_cluster):
+    cluster, _ = running(serf_cluster, wait_for_restart="10m")
+    cluster.stop("n1")
+    cluster.run(55)
+    assert problems(cluster, "n2") == [("owner", False)]
+    cluster.run(10)
+    assert problems(cluster, "n2") == [("owner", True)]
+    cluster.restart("n1")
+    cluster.run(5)
+    assert problems(cluster, "n2") == []
