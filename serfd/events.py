@@ -64,6 +64,10 @@ HEALTHS: tuple[Health, ...] = ("passing", "warning", "critical", "maint")
 """From best to worst."""
 SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
+UNATTENDED_TAG = "maint~"
+"""The tag that a member has beside health=maint if no person has begun that maintenance."""
+OVERDUE = "overdue"
+"""The value of `UNATTENDED_TAG` on a member whose own `return_timeout` has passed."""
 
 
 class Service(InstanceFields, frozen=True, kw_only=True, gc=False):

@@ -65,6 +65,9 @@ class NodeStatus(Struct):
     plugins: Sequence[PluginState]
     problems: Sequence[NodeProblem]
     """What is wrong with it now, errors first."""
+    missing_instances: "Sequence[InstanceJson] | UnsetType" = UNSET
+    """The instances that `/v1/services` lacks because their member is missing, but is only
+    remembered or has left for a reboot. The key is left out if there are none."""
 
 
 class EntryJson(Struct):

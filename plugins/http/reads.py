@@ -6,6 +6,8 @@ from datetime import UTC, datetime
 from functools import partial
 from math import inf
 
+from msgspec import UNSET
+
 from serfd.hooks import (
     NOT_WELL,
     Agent,
@@ -61,6 +63,7 @@ class Reads:
         """Return a summary of this node and its cluster."""
         agent = self._agent
         counts = agent.status_counts()
+        gone = [it for it in agent.missing_members() if not _is_failed(agent.member(it.name))]
         return answer_json(
             NodeStatus(
                 name=agent.name,
@@ -72,6 +75,7 @@ class Reads:
                 last_event=self._log.last_id,
                 plugins=[PluginState(each.name, each.state) for each in agent.plugins()],
                 problems=agent.problems(),
+                missing_instances=list(map(instance_json, agent.catalog.instances(gone))) or UNSET,
             )
         )
 
@@ -246,3 +250,7 @@ def _changed_instances(since: str, listing: Listing) -> HttpAnswer:
         listing.body, json_of(nodes), json_list([parts[name] for name in names]),
     )  # fmt: skip
     return HttpAnswer(200, JSON, body, CURRENT)
+
+
+def _is_failed(member: Member | None) -> bool:
+    return member is not None and member.status is Status.FAILED

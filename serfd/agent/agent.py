@@ -43,6 +43,8 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.agent.drain.orders import Orders
     from serfd.agent.drain.readers import Readers
     from serfd.agent.drain.values import DrainState, ShowProgress
+    from serfd.agent.outages.members_file import MembersFile
+    from serfd.agent.outages.outages import Outages
     from serfd.agent.resources.resources import Resources
     from serfd.agent.view.service_changes import ServiceChanges
     from serfd.gossip.examiner import Listener, TestPing
@@ -100,6 +102,8 @@ class Agent(RunningNode):
         self.registry = Registry(self, self.history.add)
         self.overview = Overview(self)
         self.problem_feed = ProblemFeed(self, node.layer.signs)
+        self._members_file: MembersFile | None = None
+        node.follow_missing(self._missing_changed)
         self.log = LogRing()
         """The last lines of the log. Set by the daemon too."""
         self._may_leave: Deferred[None] | None = None
@@ -153,6 +157,23 @@ class Agent(RunningNode):
             self.watches, self.reactor,
             wall_clock=self.wall_clock, has_suspects=lambda: bool(self._node.memberlist.suspects),
         )  # fmt: skip
+
+    @cached_property
+    def outages(self) -> "Outages":
+        """What is down, as far as this node can tell from its own view."""
+        from serfd.agent.outages.outages import Outages
+
+        return Outages(
+            self._node, self.watches, self.reactor,
+            started_at=self.started_at, return_timeout=lambda: self.registry.return_timeout,
+        )  # fmt: skip
+
+    def remember_members(self, state_dir: str) -> None:
+        """Keep the members in `state_dir`, if there is one, to tell after a restart who is gone."""
+        if state_dir:
+            from serfd.agent.outages.members_file import MembersFile
+
+            self._members_file = MembersFile(self, self._node, self.watches, state_dir)
 
     def declare_readers(self, reads: Mapping[str, Sequence[str]]) -> None:
         """Take the services that each plugin reads; see `Readers.declare`."""
@@ -328,16 +349,25 @@ class Agent(RunningNode):
     def stop(self) -> Deferred[Any]:
         """End all checks, after the plugins have stopped; fires when all files are written."""
         self.problem_feed.stop()
-        for part in ("drains", "readers"):
+        for part in ("drains", "readers", "outages"):
             if part in vars(self):
                 vars(self)[part].stop()
-        return gatherResults([self.registry.stop(), self._stored_tags.file.stop()])
+        stopped = [self.registry.stop(), self._stored_tags.file.stop()]
+        if self._members_file is not None:
+            stopped.append(self._members_file.stop())
+        return gatherResults(stopped)
 
     def shut_down(self) -> None:
         """Stop the daemon; called after an RPC client's leave."""
         self._shut_down()
 
     # Steps.
+
+    def _missing_changed(self) -> None:
+        if self._members_file is not None:
+            self._members_file.review()
+        if "outages" in vars(self):
+            self.outages.review()
 
     def _voted(self, vote: Vote) -> None:
         if listener := self._sessions.get(vote.ballot.session):

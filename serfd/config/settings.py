@@ -390,6 +390,9 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     remote_maint: bool = False
     """Whether other members may begin and end this node's maintenance: `serfctl maint -node`."""
 
+    return_timeout: Seconds = Seconds(600.0)
+    """Maintenance that no person began, as for a reboot, counts as an outage after this long."""
+
     serve_when_all_fail: bool = False
     """If all instances of a service fail their checks, this node's readers serve them anyway."""
 
@@ -430,7 +433,7 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                 f"{FAIL_AFTER_MAX:g}s, or 0 for ordinary detection"
             )
         check_choice("profile", self.profile, PROFILES)
-        _check_positive(self, "reconnect_interval", "hook_timeout")
+        _check_positive(self, "reconnect_interval", "hook_timeout", "return_timeout")
         for key in ("bind", "rpc_addr", "advertise"):
             if getattr(self, key) and not (key == "rpc_addr" and self.rpc_socket is not None):
                 host, _ = split_service(getattr(self, key), key=key)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from serfd.ctl.output import columns
-from serfd.ctl.service_output import health_rows, some_names
+from serfd.ctl.service_output import health_rows, services_of, some_names
 from serfd.text import escape_line
 
 TYPE_CHECKING = False
@@ -13,13 +13,33 @@ if TYPE_CHECKING:
 
 NAMES_SHOWN = 20
 """Members that one row names; the JSON has all."""
+OUTAGES_SHOWN = 20
+"""Services that are down, and groups of instances, that get a row each; the JSON has all."""
 
 _AUTHORS = {"operator": "an operator", "deploy": "a deploy", "shutdown": "a shutdown"}
+_KINDS = ("service", "member", "instance")
+_CRITICAL = "critical instance(s)"
+_START_IT = "start serfd there; if it is gone for good, serfctl force-leave MEMBER"
 _UNHEARD = (
     ("silent", "Silent:", "no answer; run serfctl doctor MEMBER"),
-    ("failed", "Failed:", "start serfd there; if it is gone for good, serfctl force-leave MEMBER"),
+    ("failed", "Failed:", _START_IT),
     ("older", "Older:", "Serf or an older serfd, which only answers serfctl status there"),
 )
+
+
+def with_services(
+    status: Mapping[str, Any], instances: Sequence[Mapping[str, Any]]
+) -> dict[str, Any]:
+    """Return the agent's answer with the health of each service under the key `services`.
+
+    An instance that is down counts as critical, also if the catalog lacks it because its member is
+    only remembered, or lists it as in maintenance because its member is overdue.
+    """
+    by_key = {(each["Node"], each["Name"].lower(), each["ID"]): each for each in instances}
+    for each in _outages(status, "instance"):
+        node, name, id_ = key = each["member"], each["service"], each["instance"]
+        by_key[key] = {"Node": node, "Name": name, "ID": id_, "Health": "critical"}
+    return {**status, "services": services_of(list(by_key.values()))}
 
 
 def cluster_faults(status: Mapping[str, Any]) -> list[str]:
@@ -28,12 +48,28 @@ def cluster_faults(status: Mapping[str, Any]) -> list[str]:
     return _counted({"error(s)": errors, "silent member(s)": len(status["silent"])})
 
 
+def strict_faults(status: Mapping[str, Any]) -> list[str]:
+    """Return the reasons for the exit status 1 with `-strict`, which include all that is down."""
+    if "outages" in status:
+        down = {f"{kind}(s) down": len(_outages(status, kind)) for kind in _KINDS}
+    else:  # an agent before 0.6.0
+        down = {"failed member(s)": len(status["failed"]), _CRITICAL: _critical_count(status)}
+    down["other outage(s)"] = sum(map(_is_lesser_outage, status["problems"]))
+    return cluster_faults(status) + _counted(down) + _doubts(status)
+
+
 def cluster_text(status: Mapping[str, Any]) -> str:
     """Format the state of the whole cluster."""
     asked = status["answered"] + len(status["silent"]) + len(status["older"])
     rows = [("Cluster:", f"{_summary(status)}; {status['answered']} of {asked} members answered")]
+    if doubt := status.get("doubt"):
+        rows.append(("Unknown:", f"this node cannot tell what is down; {doubt}"))
+        rows.append(("", "ask again in a few seconds, or ask another member"))
+    rows += _outage_rows(status)
     for each in status["problems"]:
         heading = "Error:" if each["severity"] == "error" else "Warning:"
+        if _is_lesser_outage(each):
+            heading = "Down:"
         where = " or ".join(each["nodes"]) or (
             "each" if each["members"][1:] else each["members"][0]
         )
@@ -51,14 +87,55 @@ def cluster_text(status: Mapping[str, Any]) -> str:
 
 
 def _summary(status: Mapping[str, Any]) -> str:
-    warnings = sum(each["severity"] != "error" for each in status["problems"])
-    critical = sum(len(each["critical"]) for each in status["services"].values())
+    lesser = [each for each in status["problems"] if each["severity"] != "error"]
+    outages = sum(map(_is_lesser_outage, lesser))
     others = {
-        "warning(s)": warnings,
+        "service(s) down": len(_outages(status, "service")),
+        "outage(s)": outages,
+        "warning(s)": len(lesser) - outages,
         "failed member(s)": len(status["failed"]),
-        "critical instance(s)": critical,
+        _CRITICAL: _critical_count(status),
     }
-    return ", ".join(cluster_faults(status) + _counted(others)) or "no problems"
+    return ", ".join(cluster_faults(status) + _counted(others) or _doubts(status)) or "no problems"
+
+
+def _outages(status: Mapping[str, Any], kind: str) -> list[Mapping[str, Any]]:
+    return [each for each in status.get("outages", ()) if each["kind"] == kind]
+
+
+def _outage_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return cause and remedy of what is down. The row `Failed` stands for the failed members."""
+    told = [(each["cause"], each["remedy"]) for each in _outages(status, "service")]
+    overdue = [each["member"] for each in _outages(status, "member") if each["is_overdue"]]
+    if overdue:
+        cause = f"{_names(overdue)}: not back from a reboot or a deploy within return_timeout"
+        told.append((cause, _START_IT))
+    alike: dict[str, list[Mapping[str, Any]]] = {}
+    for each in _outages(status, "instance"):
+        if each["since"] is None:  # its member runs
+            alike.setdefault(each["service"], []).append(each)
+    for first, *others in alike.values():
+        places = _names([f"{each['instance']} on {each['member']}" for each in others])
+        told.append((first["cause"] + (f"; also {places}" if others else ""), first["remedy"]))
+    rows = [
+        row for cause, remedy in told[:OUTAGES_SHOWN] for row in (("Down:", cause), ("", remedy))
+    ]
+    if more := len(told[OUTAGES_SHOWN:]):
+        rows.append(("Down:", f"and {more} more, which -format json lists"))
+    return rows
+
+
+def _is_lesser_outage(problem: Mapping[str, Any]) -> bool:
+    """Whether a member reports that something is down, but not as an error of its own."""
+    return problem["severity"] != "error" and bool(problem.get("is_outage"))
+
+
+def _critical_count(status: Mapping[str, Any]) -> int:
+    return sum(len(each["critical"]) for each in status["services"].values())
+
+
+def _doubts(status: Mapping[str, Any]) -> list[str]:
+    return ["unknown what is down"] if status.get("doubt") else []
 
 
 def _counted(counts: Mapping[str, int]) -> list[str]:

@@ -465,11 +465,12 @@ COMMANDS = {
             "agent.status",
             "Shows the agent's state on one screen",
             about="Lists its problems with their remedies. Exits with 1 if one is an error.\n"
-            "With -all, lists those of every member, with maintenance and deploys under way;\n"
-            "then it also exits with 1 if a member is silent.",
+            "With -all, lists what is down, the problems of every member, maintenance and\n"
+            "deploys under way; then it also exits with 1 if a member is silent.",
             example="serfctl status",
             options=(
                 Option("all", help="ask every member of the cluster", flag=True),
+                Option("strict", help="with -all, also exit with 1 if anything is down", flag=True),
                 _FORMAT,
                 *AGENT_OPTIONS,
             ),

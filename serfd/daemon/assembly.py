@@ -90,6 +90,7 @@ class Daemon:
         self._surroundings = surroundings
         self._voter_file = VoterFile(agent, config.state_dir)
         agent.watches.serves_when_all_fail = config.serve_when_all_fail
+        agent.registry.return_timeout = config.return_timeout
         agent.plugins = self.host.stats
         agent.problem_list.is_starved = lambda: self.host.watchdog.is_starved
         agent.before_leave = self.host.prepare_leave
@@ -109,6 +110,7 @@ class Daemon:
         self._voter_file.resume()
         agent.history.start(config.state_dir if self._surroundings.stores_history else "")
         agent.registry.start(config.services, config.state_dir)
+        agent.remember_members(config.state_dir)
         self.host.attach(self.plugins)
 
     async def start(self) -> None:
@@ -142,6 +144,7 @@ class Daemon:
             self.config, self.plugins = config, plugins
             declare_services()
             agent.watches.serves_when_all_fail = config.serve_when_all_fail
+            agent.registry.return_timeout = config.return_timeout
             await self.host.reload(plugins)
             if changed or removed:
                 try:

@@ -11,6 +11,7 @@ from serfd.agent.answers import Answers
 from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.agent.drain.values import DrainState, MaintenanceChange
+from serfd.agent.outages.values import Outage
 from serfd.agent.overview.values import (
     ClusterDeploy,
     ClusterMaintenance,
@@ -156,6 +157,7 @@ __all__ = [
     "ClusterProblem",
     "ClusterMaintenance",
     "ClusterDeploy",
+    "Outage",
     "LastInstance",
     "MaintenanceChange",
     "is_printable",

@@ -16,6 +16,7 @@ from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic, ask
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
+from serfd.agent.outages.values import Outage
 from serfd.agent.problem_feed.values import MemberProblems
 from serfd.agent.services.check_output import CHECK_OUTPUT
 from serfd.agent.view.watches import Watch
@@ -23,7 +24,7 @@ from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.denials import permission_hint
 from serfd.errors import ConfigError
-from serfd.events import Event, Instance, ServiceEvent, Status
+from serfd.events import Event, Instance, Member, ServiceEvent, Status
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
 from serfd.host.plugin_ports import PluginPorts
@@ -138,6 +139,29 @@ class PluginAgent(ClusterAgent):
         Only the members whose problems have changed since the last call are asked.
         """
         return self._agent.problem_feed.read()
+
+    def outages(self) -> Sequence[Outage] | None:
+        """Return the members, services and instances that are down, without sending a packet.
+
+        The result is None while this node cannot tell: its list of members is not trusted, or it
+        is catching up after a pause. What members report about themselves is in `cluster_status`.
+        """
+        return self._agent.outages.current()
+
+    def follow_outages(self, listener: Callable[[], None]) -> Callable[[], None]:
+        """Call `listener` after each change of `outages`, until the result is called.
+
+        Only while somebody follows them are new instances known as such, and marked as pending.
+        """
+        return self._while_running(lambda: self._agent.outages.follow(listener))
+
+    def missing_members(self) -> Sequence[Member]:
+        """Return the members that have failed, or have left for a reboot and are expected back.
+
+        Unlike `members`, the list outlasts restarts of serfd. All have the status failed, and some
+        may be in maintenance.
+        """
+        return self._agent.outages.missing_members()
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
         """List this node's step in a deploy in `cluster_status`, until the result is called.

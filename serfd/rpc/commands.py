@@ -210,8 +210,13 @@ async def respond(session: Session, number: int, payload: bytes) -> None:
 
 
 def members(session: Session) -> Body:
-    """List all members."""
-    return session.all_members().body
+    """List all members; `Remembered` names the missing ones that Serf's list no longer has."""
+    agent, body = session.agent, session.all_members().body
+    remembered = [it.name for it in agent.outages.missing_members() if not agent.member(it.name)]
+    if not remembered:
+        return body
+    # Both are packed maps with one key, whose first byte is the header.
+    return b"".join((b"\x82", body[1:], pack({"Remembered": remembered})[1:]))
 
 
 async def members_filtered(session: Session, tags: dict[str, str], status: str, name: str) -> Body:

@@ -22,6 +22,7 @@ from serfd.metrics import Metrics
 from serfd.serf.deadlines import AskAgain, Due, HeardOver, PruneDue, QueryOver, SerfContext
 from serfd.serf.joins import Joined
 from serfd.serf.keys import KeyResult
+from serfd.serf.lamport import LEAP_MAX
 from serfd.serf.leaving import Stage
 from serfd.serf.membership import REAP_INTERVAL
 from serfd.serf.node_view import NodeView
@@ -86,6 +87,8 @@ class Node(NodeView):
         self._memberlist = layer.memberlist
         self._members = layer.members
         self._notify: Callable[[], None] | None = None
+        self._notify_missing: Callable[[], None] | None = None
+        self._missing_version = 0
         self._timers.set(Due.REAP, now + REAP_INTERVAL)
 
     # Inputs. `now` is monotonic seconds.
@@ -211,6 +214,7 @@ class Node(NodeView):
         command: Command[None] = Command(f"force-leave {name}")
         self.layer.finish_after_broadcast(command, error="timed out broadcasting node removal")
         others = self._memberlist.table.anyone_else
+        self.layer.missing.leave_intent(name, min(self.layer.membership.clock.time, LEAP_MAX))
         self.layer.membership.send_leave_intent(name, prune=prune, handle=command, is_sent=others)
         return command
 
@@ -379,9 +383,13 @@ class Node(NodeView):
         """Return the effects to carry out now, in order."""
         effects = self._effects.copy()
         self._effects.clear()
-        has_changed = self.layer.trust_rule.take_change() or self._members.changed
-        if has_changed and self._notify is not None:
+        has_other_trust = self.layer.trust_rule.take_change()
+        if (has_other_trust or self._members.changed) and self._notify is not None:
             effects.append(Notify(self._notify))
+        if has_other_trust or self.layer.missing.version != self._missing_version:
+            self._missing_version = self.layer.missing.version
+            if self._notify_missing is not None:
+                effects.append(Notify(self._notify_missing))
         if self.layer.snapshot is not None:
             note = self.layer.snapshot.note(
                 member=self.layer.membership.clock.time,
@@ -423,6 +431,10 @@ class Node(NodeView):
         self._notify = notify
         return changed or ()
 
+    def follow_missing(self, notify: Callable[[], None]) -> None:
+        """Let a `Notify` call `notify` after each change of the missing members or of the trust."""
+        self._notify_missing = notify
+
     @property
     def member_count(self) -> int:
         """The number of members in any status."""
@@ -457,6 +469,7 @@ class Node(NodeView):
         self._timers.set(Due.REAP, self._time.now + REAP_INTERVAL)
         self.layer.figures.measure()
         self._members.expire_leave_intents(self._time.now)
+        self.layer.missing.reap()
         for record in self.layer.membership.reap():
             if record.status is Status.FAILED:
                 self.layer.search.seek(record.peer.name, record.peer.address)

@@ -14,6 +14,7 @@ from serfd.serf.joins import Joins
 from serfd.serf.keyring_queries import KeyringQueries
 from serfd.serf.members import Members
 from serfd.serf.membership import Membership
+from serfd.serf.missing import MissingMembers
 from serfd.serf.query_receiver import QueryReceiver
 from serfd.serf.user_events import EventReceiver
 from serfd.wire.push_pull_state import (
@@ -40,6 +41,7 @@ class PushPullMerger:
         keyring_queries: KeyringQueries,
         joins: Joins,
         *,
+        missing: MissingMembers,
         drop: Callable[[str, Address, WireError], None],
         settled: Callable[[str], None],
     ) -> None:
@@ -54,6 +56,7 @@ class PushPullMerger:
         self._queries = queries
         self._keyring_queries = keyring_queries
         self._joins = joins
+        self._missing = missing
         self._drop = drop
         self._settled = settled
 
@@ -70,6 +73,7 @@ class PushPullMerger:
                 self._queries.clock.time,
                 handled if self._events.clock.time > 1 else b"",
                 self._queries.handled.encoded() if self._queries.clock.time > 1 else b"",
+                self._missing.encoded(),
             )
         )
 
@@ -112,6 +116,7 @@ class PushPullMerger:
             # A member that is alive here has come back since, which the peer may not know yet; if
             # this node believed the peer, nothing would ever correct that.
             record, ltime = self._members.get(name), remote.status_ltimes.get(name, 0)
+            self._missing.left_elsewhere(name, ltime, knows_shutdowns=bool(remote.missing))
             if record is None:
                 self._settled(name)
             elif record.status is Status.FAILED:
@@ -128,6 +133,11 @@ class PushPullMerger:
             record = self._members.get(name)
             if name not in left and (record is None or record.status_ltime < ltime):
                 take(self._membership.join_intent, JoinIntent(ltime, name))
+        if remote.missing:
+            try:
+                yield from self._missing.merge(remote.missing)
+            except WireError as error:
+                self._drop("part of a state", source, error)
         past, is_further = 0, self._joins.has_just_joined
         if self._joins.ignores_past_events(join=join):
             # Past events are those that the peer knows, and all before its knowledge begins.

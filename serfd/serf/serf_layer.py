@@ -26,6 +26,7 @@ from serfd.serf.keys import KEY_QUERIES
 from serfd.serf.leaving import LEAVE_PROPAGATE_DELAY, LeaveStep, Leaving, Stage
 from serfd.serf.members import Members, Record
 from serfd.serf.membership import Membership
+from serfd.serf.missing import MissingMembers
 from serfd.serf.name_conflict import NameConflicts
 from serfd.serf.other_keys import OtherKeys
 from serfd.serf.own_tags import OwnTags
@@ -117,6 +118,14 @@ class SerfLayer:
             listener=self,
             prune_wait=broadcast_timeout + LEAVE_PROPAGATE_DELAY,
         )
+        self.missing = MissingMembers(
+            context,
+            self.members,
+            self.membership.clock,
+            own_name=name,
+            timeout=config.reconnect_timeout,
+            contact=self.memberlist.contact,
+        )
         self.leaving = Leaving(
             context,
             name,
@@ -205,6 +214,7 @@ class SerfLayer:
             self.query_receiver,
             self.keyring_queries,
             self.joins,
+            missing=self.missing,
             drop=self.memberlist.drop,
             settled=self.member_settled,
         )
@@ -373,12 +383,14 @@ class SerfLayer:
         self.signs.follow(record)
         if self.snapshot is not None:
             self.snapshot.joined(record)
+        self.missing.member_is_back(record.peer.name)
         self.search.settled(record.peer.name)
         self.memberlist.contact.settled(record.peer.name)
 
     def member_is_gone(self, record: Record, kind: MemberEventKind) -> None:
         """A member failed or left."""
         name = record.peer.name
+        self.missing.member_is_gone(record)
         if kind is MemberEventKind.LEAVE:
             self.member_settled(name)
         else:
@@ -404,6 +416,7 @@ class SerfLayer:
         """A member is no longer listed."""
         self.services.forget(record.peer.name)
         self.signs.forget(record.peer.name)
+        self.missing.member_forgotten(record)
         if self.round_trips is not None:
             self.round_trips.forget(record.peer.name)
 
@@ -430,8 +443,9 @@ class SerfLayer:
         """Handle a message. If it is new and must be passed on, return its topic."""
         topic = None
         match message:
-            case LeaveIntent() if self.membership.leave_intent(message):
-                topic = Topic.INTENT
+            case LeaveIntent():
+                self.missing.leave_intent(message.node, message.ltime)
+                topic = Topic.INTENT if self.membership.leave_intent(message) else None
             case JoinIntent() if self.membership.join_intent(message):
                 topic = Topic.INTENT
             case UserEventMessage() | QueryMessage() if self.joins.ignores_gossip:

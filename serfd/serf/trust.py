@@ -13,7 +13,7 @@ LOG_INTERVAL = 600.0
 
 # Trust is decided after every input, and Python 3.11 is slow to look up the members of an enum.
 _ALIVE = Stage.ALIVE
-_JOINING, _CUT_OFF = Standing.JOINING, Standing.CUT_OFF
+_JOINING, _CUT_OFF, _BEHIND = Standing.JOINING, Standing.CUT_OFF, Standing.BEHIND
 _STILL_JOINING, _TRUSTED = Trust.JOINING, Trust.TRUSTED
 
 
@@ -44,6 +44,10 @@ class TrustRule:
         self._since: float | None = None
         self._awaited: set[str] = set()
         """Members whose services must arrive before the list is trusted."""
+        self.is_catching_up = False
+        """Whether this process was suspended, and has not learned yet all that it has missed."""
+        self._missed: set[str] = set()
+        """Members whose services have changed during the suspension, and are being fetched."""
         self._most = self._table.present
         """The most members that were present since the list was last trusted."""
         self._reported = self.trust
@@ -60,25 +64,33 @@ class TrustRule:
         may_be_stale = has_previous and self._reported is Trust.FETCHING
         if not (self._reported or may_be_stale):
             self._awaited.add(name)
+        if self._contact.standing is _BEHIND:
+            self._missed.add(name)
 
     def services_settled(self, name: str) -> None:
         """A member's services have arrived, or there is no point in waiting for them."""
         self._awaited.discard(name)
+        self._missed.discard(name)
 
     def catalog_full(self) -> None:
         """No further member's services fit, so there is no point in waiting for any."""
         self._awaited.clear()
+        self._missed.clear()
 
     def bootstrap(self) -> None:
         """This node is the first of a new cluster, unless it knows of other members."""
         self._is_meant_to_join = False
 
     def take_change(self) -> bool:
-        """Return whether the trust has changed since the last call."""
+        """Return whether the trust or `is_catching_up` has changed since the last call."""
         before, trust, present = self._reported, self._decide(), self._table.present
         self._most = present if trust is _TRUSTED else max(self._most, present)
+        was_catching_up, is_behind = self.is_catching_up, self._contact.standing is _BEHIND
+        if is_behind or was_catching_up:
+            is_open = is_behind or bool(self._missed) or self._disputes.about_present > 0
+            self.is_catching_up = is_open and self._table.anyone_else
         if trust is before:
-            return False
+            return self.is_catching_up is not was_catching_up
         self._reported = trust
         if trust is Trust.ISOLATED and self._table.anyone_else:
             self._context.log.warning("Nobody answers: the list of members is no longer trusted")

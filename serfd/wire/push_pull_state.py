@@ -55,6 +55,8 @@ class PushPullState(NamedTuple):
     handled_events: bytes = b""
     handled_queries: bytes = b""
     """Digests (`serfd.serf.handled`), in fields that real agents lack and skip."""
+    missing: bytes = b""
+    """The missing members (`serfd.wire.missing_messages`), in another such field."""
 
 
 def encode_state(state: PushPullState) -> bytes:
@@ -73,6 +75,7 @@ def encode_state(state: PushPullState) -> bytes:
             **{key: value for key, value in digests.items() if value},
             "LTime": state.ltime,
             "LeftMembers": state.left_members,
+            **({"Missing1": state.missing} if state.missing else {}),
             "QueryLTime": state.query_ltime,
             "StatusLTimes": state.status_ltimes,
         }
@@ -105,7 +108,7 @@ def _decode_in_steps(body: bytes) -> Generator[None, None, PushPullState]:
     # The lists can be long, so they are read element by element, each with a limit.
     parts = split(body, what)
     clocks = singles(parts, (b"LTime", b"EventLTime", b"QueryLTime"), what)
-    digests = singles(parts, (b"HandledEvents1", b"HandledQueries1"), what)
+    extras = singles(parts, (b"HandledEvents1", b"HandledQueries1", b"Missing1"), what)
     statuses: dict[str, int] = {}
     key = b"StatusLTimes"
     for name, ltime in scalar_pairs(parts.get(key, b""), what, limit=_MEMBERS_MAX):
@@ -126,8 +129,9 @@ def _decode_in_steps(body: bytes) -> Generator[None, None, PushPullState]:
         lamport_time(clocks, what, b"EventLTime"),
         events,
         lamport_time(clocks, what, b"QueryLTime"),
-        raw(digests, what, b"HandledEvents1"),
-        raw(digests, what, b"HandledQueries1"),
+        raw(extras, what, b"HandledEvents1"),
+        raw(extras, what, b"HandledQueries1"),
+        raw(extras, what, b"Missing1"),
     )
 
 

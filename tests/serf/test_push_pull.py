@@ -28,7 +28,7 @@ def test_a_state_names_all_members_and_the_recent_events() -> None:
     items = one.accept(encode_push_pull([node_state("n2")], encode(claiming_left()), join=True))
     (user,) = [item for item in items if isinstance(item, UserState)]
     state = decode(user.payload)
-    assert state._replace(handled_events=b"") == PushPullState(
+    assert state._replace(handled_events=b"", missing=b"") == PushPullState(
         7, {"n1": 0, "n2": 6, "n3": 0}, ["n3"], 4, [(3, [("deploy", b"v1")])], 1
     )
 

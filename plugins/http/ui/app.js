@@ -72,7 +72,8 @@ choose();
 
 /** Show this node's problems, and return its name. */
 async function readStatus() {
-  const { name, problems } = await get("v1/status");
+  const { name, problems, missing_instances: missing = [] } = await get("v1/status");
+  store.setMissingInstances(missing);
   const items = problems.map(({ severity, cause, remedy, nodes }) =>
     h("li", { class: severity === "error" ? "critical" : "warning" },
       h("strong", {}, `${severity}: ${cause}`), h("br"), `On ${nodes.join(" or ")}: ${remedy}`));

@@ -21,7 +21,10 @@ export class MemberDetails extends LinkedDialog {
   }
 
   content({ name, status, state, since, address, tags, only, instances }) {
-    if (!status) return [h("h2", {}, name), h("p", {}, "This node knows no member of that name.")];
+    if (!status) {
+      const had = instances.length > 0 && `It is missing, with its instances: ${instances.map(({ id }) => id).join(", ")}.`;
+      return [h("h2", {}, name), h("p", {}, had || "This node knows no member of that name.")];
+    }
     const path = `v1/members/${encodeURIComponent(name)}`;
     const rtt = h("span", {}, roundTrip(this.store.members.get(name).rtt_ms) || "unknown");
     // If it was forgotten meanwhile, what the list knows of it stays.

@@ -56,7 +56,8 @@ export class ClusterProblems extends HTMLElement {
       this.replaceChildren(h("p", { class: "empty" }, this.#error || "Asking the members …"));
       return;
     }
-    const faults = faultsOf(status, store);
+    const services = servicesOf(status, store);
+    const faults = faultsOf(status, services);
     // A URL that names no view opens this one only if something is wrong.
     if (!here().view) location.replace(faults.length ? "#problems" : "#members");
     const asked = status.answered + status.silent.length + status.older.length;
@@ -64,9 +65,10 @@ export class ClusterProblems extends HTMLElement {
       h("div", { class: "verdict" },
         h("h1", {}, dot(faults.length ? "critical" : "passing"), faults.join(", ") || "No problems"),
         h("span", {}, `${status.answered} of ${counted(asked, "member")} answered`)),
+      status.doubt && finding("warning", "This node cannot tell what is down", `${status.doubt}. Wait, or open another member.`),
       section("Problems", status.problems, problem),
-      section("Services", [...store.byService.values()].filter(([worst]) => worst.health === "critical"), service),
-      section("Failed members", status.failed, failed),
+      section("Services", services, service),
+      section("Failed members", status.failed, (name) => failed(name, status.outages)),
       section("Not heard", unheard(status), ([state, names, text]) => finding(state, [members(names), `: ${text}`])),
       section("In maintenance", status.maintenance, maintenance),
       section("Deploys under way", status.deploys, deploy),
@@ -78,13 +80,33 @@ export class ClusterProblems extends HTMLElement {
   }
 }
 
+/** Return the services with critical instances, those that are down first. The catalog is the more recent
+ * source, but it lists the instances of an overdue member as in maintenance. */
+function servicesOf({ outages }, { byService }) {
+  const overdue = outages.filter(({ kind, is_overdue: isOverdue }) => kind === "instance" && isOverdue);
+  const keys = new Set(overdue.map(({ member, instance }) => JSON.stringify([member, instance])));
+  const isCritical = ({ health, node, id }) => health === "critical" || (health === "maint" && keys.has(JSON.stringify([node, id])));
+  const down = new Set(outages.filter(({ kind }) => kind === "service").map(({ service }) => service));
+  return [...byService].map(([key, instances]) => {
+    const healthy = instances.filter(isHealthy).length;
+    const isDown = !healthy && down.has(key);
+    return { name: instances[0].name, total: instances.length, healthy, isDown, critical: instances.filter(isCritical) };
+  }).filter(({ critical }) => critical.length).sort((a, b) => b.isDown - a.isDown);
+}
+
 /** Return what is wrong, each kind with its count. */
-function faultsOf({ problems, silent, failed }, { instances }) {
+function faultsOf({ problems, silent, failed, outages: derived, doubt }, services) {
   const errors = problems.filter(({ severity }) => severity === "error").length;
-  return Object.entries({
-    error: errors, warning: problems.length - errors, "silent member": silent.length, "failed member": failed.length,
-    "critical instance": instances.filter(({ health }) => health === "critical").length,
+  const outages = problems.filter((each) => each.severity !== "error" && each.is_outage).length;
+  const down = services.filter(({ isDown }) => isDown).length;
+  const faults = Object.entries({
+    error: errors, outage: outages, warning: problems.length - errors - outages,
+    "silent member": silent.length, "failed member": failed.length,
+    "critical instance": services.reduce((sum, { critical }) => sum + critical.length, 0),
   }).filter(([, count]) => count).map(([noun, count]) => counted(count, noun));
+  if (down) faults.push(`${counted(down, "service")} down`);
+  if (!faults.length && derived.length) return [counted(derived.length, "outage")]; // the catalog may be behind
+  return faults.length || !doubt ? faults : ["Unknown what is down"];
 }
 
 const section = (title, items, draw) =>
@@ -97,24 +119,25 @@ const finding = (state, text, remedy, ...buttons) =>
 
 const members = (names) => some(names, (member) => link({ view: "problems", member }, member));
 
-function problem({ severity, cause, remedy, members: names, nodes }) {
+function problem({ severity, cause, remedy, members: names, nodes, is_outage: isOutage }) {
   const where = nodes.join(" or ") || (names.length > 1 ? "each" : names[0]);
-  return finding(severity === "error" ? "critical" : "warning", [members(names), `: ${cause}`], `On ${where}: ${remedy}`);
+  return finding(severity === "error" || isOutage ? "critical" : "warning", [members(names), `: ${cause}`], `On ${where}: ${remedy}`);
 }
 
-function service(instances) {
-  const [{ name }] = instances;
-  const critical = instances.filter(({ health }) => health === "critical");
+function service({ name, total, healthy, isDown, critical }) {
   const places = some(critical, ({ node, id }) =>
     link({ view: "problems", member: node, instance: id }, id === name ? node : `${id} on ${node}`));
   return finding("critical",
-    [link({ view: "services", name }, name), `: ${instances.filter(isHealthy).length} of ${instances.length} healthy`],
-    ["Critical: ", places]);
+    [link({ view: "services", name }, name), `: ${healthy} of ${total} healthy`],
+    [isDown && "It is down: repair an instance, or start another. ", "Critical: ", places]);
 }
 
-const failed = (name) =>
-  finding("failed", [members([name]), " has failed"], "Start serfd there. If it is gone for good, remove it.",
+function failed(name, outages) {
+  const cause = outages.find(({ kind, member }) => kind === "member" && member === name)?.cause;
+  const state = cause?.startsWith(name) ? cause.slice(name.length) : " has failed";
+  return finding("failed", [members([name]), state], "Start serfd there. If it is gone for good, remove it.",
     removeButton(name, { prune: false }), removeButton(name, { prune: true }));
+}
 
 const unheard = ({ silent, older, omitted }) => [
   ["critical", silent, "no answer; run serfctl doctor with the member's name"],

@@ -19,6 +19,9 @@ export class Store extends EventTarget {
   byNode = new Map();
   catalogProblem; // why the instances may be outdated; undefined until they can be read
   session; // the user and the right; undefined until they are read
+  #listed = []; // the instances in the catalog
+  #missing = []; // those of missing members that the catalog no longer has
+  #missingAsSent = "[]";
 
   get isAdmin() {
     return this.session?.right === "admin";
@@ -57,14 +60,22 @@ export class Store extends EventTarget {
 
   /** Take in the instances of these members, or of all if `nodes` is null. */
   setInstances(fresh, nodes) {
-    for (const each of fresh) {
-      const host = each.address.includes(":") ? `[${each.address}]` : each.address;
-      each.endpoint = each.port ? `${host}:${each.port}` : host;
-      each.status = each.health;
-      each.words = wordsOf(each.name, each.id, each.node, each.endpoint, each.health, each.tags, pairs(each.meta));
-    }
     const replaced = new Set(nodes);
-    const instances = (nodes ? this.instances.filter(({ node }) => !replaced.has(node)) : []).concat(fresh);
+    this.#listed = (nodes ? this.#listed.filter(({ node }) => !replaced.has(node)) : []).concat(fresh.map(described));
+    this.#group();
+  }
+
+  /** Take in the instances of missing members, so that a service that is down does not vanish. */
+  setMissingInstances(missing) {
+    if (JSON.stringify(missing) === this.#missingAsSent) return;
+    this.#missingAsSent = JSON.stringify(missing);
+    this.#missing = missing.map(described);
+    this.#group();
+  }
+
+  #group() {
+    const listed = new Set(this.#missing.length ? this.#listed.map(({ node }) => node) : []);
+    const instances = this.#listed.concat(this.#missing.filter(({ node }) => !listed.has(node)));
     this.instances = instances.sort((a, b) =>
       rank(a.health) - rank(b.health) || byName(a, b) || compare(a.node, b.node));
     this.byService = Map.groupBy(instances, ({ name }) => name.toLowerCase());
@@ -114,6 +125,14 @@ const pairs = (tags) => Object.entries(tags).map(([key, value]) => `${key}=${val
 
 /** Return the text that filters search. */
 const wordsOf = (...texts) => texts.flat().join("\n").toLowerCase();
+
+/** Add an instance's `endpoint`, its `status` and its `words`. */
+function described(instance) {
+  const { name, id, node, address, port, health, tags, meta } = instance;
+  const host = address.includes(":") ? `[${address}]` : address;
+  const endpoint = port ? `${host}:${port}` : host;
+  return { ...instance, endpoint, status: health, words: wordsOf(name, id, node, endpoint, health, tags, pairs(meta)) };
+}
 
 /** Add a member's `state`, which gives its colour, its `health` in words, and `words`. */
 function judged(member, instances = []) {

@@ -4,9 +4,10 @@ docs/spec/questions.md has the messages. Nothing is sent or kept while nobody as
 """
 
 from collections.abc import Callable, Sequence
-from typing import Annotated, Protocol
+from typing import TYPE_CHECKING, Annotated, Protocol
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from serfd.agent.overview.reports import DeployStep, MemberReport, conclude, own_report
 from serfd.agent.overview.values import ClusterStatus
@@ -17,6 +18,9 @@ from serfd.bounded import BoundedMap
 from serfd.events import Member, Status
 from serfd.problems import NodeProblem
 
+if TYPE_CHECKING:
+    from serfd.agent.outages.outages import Outages
+
 DEPLOYS_MAX = 1024
 """Steps of deploys that plugins may report at a time; one more pushes out the oldest."""
 
@@ -24,6 +28,8 @@ DEPLOYS_MAX = 1024
 class _Agent(Asker, Protocol):
     registry: Registry
 
+    @property
+    def outages(self) -> "Outages": ...
     def members(self) -> Sequence[Member]: ...
     def problems(self) -> list[NodeProblem]: ...
 
@@ -56,4 +62,10 @@ class Overview:
         agent, present = self._agent, (Status.ALIVE, Status.LEAVING)
         members = list(agent.members())
         asked = [it.name for it in members if it.status in present or it.name == agent.name]
-        return conclude(members, await self._topic.survey(asked, _Ask()))
+        status = conclude(members, await self._topic.survey(asked, _Ask()))
+        outages = list(agent.outages.current() or ())
+        # A member that has left for a reboot has not failed before it is overdue.
+        excused = {it.name for it in members if it.status is Status.LEFT}
+        excused -= {it.member for it in outages}
+        failed = [it.name for it in agent.outages.missing_members() if it.name not in excused]
+        return replace(status, failed=failed, outages=outages, doubt=agent.outages.doubt)

@@ -16,7 +16,7 @@ from serfd.agent.services.definitions import NODE
 from serfd.agent.services.node_health import TAG
 from serfd.agent.services.registry import Registry
 from serfd.agent.services.withdrawals import WHOLE_NODE
-from serfd.events import Member, Status
+from serfd.events import Member
 from serfd.problems import NodeProblem, printable, urgency, with_printable_text
 
 LISTED_MAX = 64
@@ -71,7 +71,7 @@ def own_report(
 def conclude(
     members: Sequence[Member], answers: Mapping[str, MemberReport | NoAnswer]
 ) -> ClusterStatus:
-    """Put together the answers of those members that were asked."""
+    """Put together the answers of those members that were asked. The caller adds the others."""
     reports = {name: it for name, it in sorted(answers.items()) if isinstance(it, MemberReport)}
     unanswered = sorted(answers.keys() - reports.keys())
     withdrawn = {name: report.withdrawn for name, report in reports.items()}
@@ -85,7 +85,7 @@ def conclude(
         answered=len(reports),
         silent=[name for name in unanswered if answers[name] is NoAnswer.SILENT],
         older=[name for name in unanswered if answers[name] is not NoAnswer.SILENT],
-        failed=sorted(each.name for each in members if each.status is Status.FAILED),
+        failed=[],
         omitted={name: report.omitted for name, report in reports.items() if report.omitted},
     )
 

@@ -2,6 +2,7 @@
 
 from msgspec import Struct
 
+from serfd.agent.outages.values import Outage
 from serfd.problems import Severity
 
 
@@ -63,6 +64,11 @@ class ClusterStatus(Struct, frozen=True):
     older: list[str]
     """Members that do not know the question: Serf, and older releases of serfd."""
     failed: list[str]
-    """Members that have failed, and were not asked."""
+    """Members that have failed, also before a restart of this node, and were not asked."""
     omitted: dict[str, int]
     """By member, how many of its problems and withdrawals were too many for its answer."""
+    outages: list[Outage] = []
+    """The members, services and instances that are down, as the node that was asked sees them.
+    Whatever else is down is among `problems`, with `is_outage`."""
+    doubt: str = ""
+    """Why that node cannot tell what is down, so that `outages` is empty; empty if it can."""

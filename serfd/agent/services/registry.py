@@ -47,6 +47,8 @@ class Registry:
 
     def __init__(self, node: RunningNode, record: Record) -> None:
         self._node = node
+        self.return_timeout = 600.0
+        """That setting, in seconds; the daemon sets it at the start and at each reload."""
         self._health = NodeHealth(node)
         self._registrations = Registrations(node, self._follow_definitions)
         self._maintenance = Maintenance(node, self._health, record, self._changed_by_hand)

@@ -14,7 +14,7 @@ from serfd.ctl.agent_output import (
 )
 from serfd.ctl.invocation import Failure, Misuse, connect, parse_tags, render, say, wants_json
 from serfd.ctl.output import json_text
-from serfd.ctl.service_output import instances_of, services_of
+from serfd.ctl.service_output import instances_of
 from serfd.text import escape_line
 
 TYPE_CHECKING = False
@@ -79,6 +79,8 @@ def status(given: Parsed) -> str:
     as_json = wants_json(given)
     if given.flag("all"):
         return _cluster_status(given, as_json=as_json)
+    if given.flag("strict"):
+        raise Misuse("-strict judges the whole cluster, so it needs -all.")
     with connect(given) as client:
         stats, members = client.stats(), client.members()
         report = render(lambda stats: report_of(client, stats), stats)
@@ -96,14 +98,14 @@ def status(given: Parsed) -> str:
 
 
 def _cluster_status(given: Parsed, *, as_json: bool) -> str:
-    from serfd.ctl.cluster_output import cluster_faults, cluster_text
+    from serfd.ctl.cluster_output import cluster_faults, cluster_text, strict_faults, with_services
 
     with connect(given, "the members to answer") as client:
         reply = client.call("cluster-status")
         instances = render(lambda stats: instances_of(client, stats), client.stats())
-    found = render(lambda body: {**body["Status"], "services": services_of(instances)}, reply)
+    found = render(lambda body: with_services(body["Status"], instances), reply)
     say(render(json_text if as_json else cluster_text, found))
-    if faults := render(cluster_faults, found):
+    if faults := render(strict_faults if given.flag("strict") else cluster_faults, found):
         raise Failure(f"serfctl status: {', '.join(faults)}")
     return ""
 

@@ -106,7 +106,7 @@ def force_leave(given: Parsed) -> str:
         raise Misuse("A node name must be specified to force leave.")
     name, prune = given.arguments[0], given.flag("prune")
     with connect(given, "the agent to spread the news (at most 5 s)") as client:
-        names = [str(member.get("Name")) for member in client.members()]
+        names = render(_known_names, client.call("members"))
         client.force_leave(name, prune=prune)
     if name not in names:
         # Agents accept any name, so the command has succeeded.
@@ -116,6 +116,12 @@ def force_leave(given: Parsed) -> str:
     if as_json:
         return json_text({"name": name, "prune": prune, "known": name in names})
     return ""
+
+
+def _known_names(reply: Mapping[str, Any]) -> list[str]:
+    """Return the members that the agent lists, and the missing ones that it only remembers."""
+    listed = [member.get("Name") for member in reply["Members"]]
+    return [str(name) for name in (*listed, *reply.get("Remembered", ()))]
 
 
 def reachability(given: Parsed) -> str:

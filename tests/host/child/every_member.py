@@ -77,6 +77,9 @@ USES = {
     "report_deploy cluster_status": lambda a: (
         a.report_deploy("r", "j", "s") and a.cluster_status().addCallback(lambda it: it.deploys)
     ),
+    "outages follow_outages missing_members": lambda a: (
+        a.follow_outages(lambda: None) and (a.outages() is None, list(a.missing_members()))
+    ),
     "install_key": lambda a: a.install_key(OTHER_KEY),
     "use_key": lambda a: a.use_key(OTHER_KEY),
     "remove_key": lambda a: a.remove_key(KEY),

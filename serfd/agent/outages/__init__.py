@@ -1,0 +1,1 @@
+"""What should run but does not, as this node can tell from its own view of the cluster."""

@@ -1,0 +1,109 @@
+"""`MembersFile`: lets a node tell after a restart who is missing, even after a power cut of all."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.running_node import RunningNode
+from serfd.agent.view.catalog import Catalog
+from serfd.agent.view.watches import Watches
+from serfd.events import UNATTENDED_TAG, Event, Member, MemberEvent, MemberEventKind, Trust
+from serfd.net.timer import Timer
+from serfd.serf.missing import Memory, is_expected_back
+from serfd.storage.state_file import StateFile
+
+if TYPE_CHECKING:
+    from serfd.serf.node import Node
+
+FILE = "members.json"
+WRITE_DELAY = 1.0
+"""Seconds from a change to the write, in a cluster of up to `MEMBERS_PER_DELAY` members."""
+MEMBERS_PER_DELAY = 50
+"""A larger cluster waits longer in proportion, so that writing takes the same share of the CPU."""
+RENEWAL_INTERVAL = 3600.0
+"""Seconds after which an unchanged file is written again. Its date tells the next start how long
+ago the members were last seen."""
+
+
+class Stored(Memory, frozen=True, omit_defaults=True):
+    """The content of the file."""
+
+    written: float = 0.0
+    """Seconds since 1970; the ages of the rows refer to this moment."""
+
+
+class MembersFile:
+    """Stores the other members with their instances, the missing members and the recent leaves."""
+
+    def __init__(self, agent: RunningNode, node: "Node", watches: Watches, state_dir: str) -> None:
+        """Give the node what was stored. Call this before the node's driver starts."""
+        self._agent = agent
+        self._node = node
+        self._missing = node.layer.missing
+        self._watches = watches
+        self._timer = Timer(agent.reactor, self._write)
+        self._file = StateFile(Path(state_dir) / FILE, self._stored, agent.in_thread, agent.reactor)
+        self._file.problem.connect(agent.report_problem)
+        self._is_in_use = False
+        """Whether there is a file, or something to store. A node that was always alone has none."""
+        self._is_due = False
+        if (stored := self._file.read(Stored)) is not None:
+            self._missing.restore(stored, max(0.0, agent.wall_clock() - stored.written))
+            self._is_in_use = True
+        self._version = self._missing.version
+        self._unsubscribe = agent.subscribe(self._happened)
+
+    def review(self) -> None:
+        """The missing members may have changed: write the file soon if they have."""
+        if self._version != self._missing.version:
+            self._version = self._missing.version
+            self._write_soon()
+
+    def stop(self) -> Deferred[str]:
+        """Write the file for the last time; fires when that is done."""
+        self._unsubscribe()
+        self._timer.cancel()
+        self._is_due = True  # so that nothing sets the timer again
+        if self._is_in_use:
+            self._file.save_soon()
+        return self._file.stop()
+
+    def _happened(self, event: Event) -> None:
+        if self._is_due or not isinstance(event, MemberEvent):
+            return
+        if event.kind is MemberEventKind.UPDATE:
+            catalog = Catalog(self._watches.rules)
+            pairs = zip(event.before, event.members, strict=False)
+            changed = [new for old, new in pairs if _gist(catalog, old) != _gist(catalog, new)]
+        else:
+            changed = list(event.members)
+        if any(each.name != self._node.name for each in changed):
+            self._write_soon()
+
+    def _write_soon(self) -> None:
+        if not self._is_due:
+            self._is_due = self._is_in_use = True
+            self._timer.set(WRITE_DELAY * max(1.0, self._node.member_count / MEMBERS_PER_DELAY))
+
+    def _write(self) -> None:
+        self._is_due = False
+        self._timer.set(RENEWAL_INTERVAL)
+        self._file.save_soon()
+
+    def _stored(self) -> Stored:
+        # A node that has left for good may join another cluster, and misses nobody there.
+        own = self._node.member(self._node.name)
+        stays = self._node.trust is not Trust.LEFT or (own is not None and is_expected_back(own))
+        memory = self._missing.memory(self._agent.reactor.seconds(), with_present=stays)
+        return Stored(memory.present, memory.missing, memory.left, self._agent.wall_clock())
+
+
+def _gist(catalog: Catalog, member: Member) -> object:
+    """Return what decides about the outages if this member goes missing; not its health."""
+    instances = [
+        (each.id, each.name, each.port, each.address, each.health == "maint")
+        for each in catalog.services_of(member)
+    ]
+    tags = member.tags
+    return member.addr, tags.get("health") == "maint", tags.get(UNATTENDED_TAG), instances

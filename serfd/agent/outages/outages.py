@@ -1,0 +1,161 @@
+"""`Outages`: the one list of what is down, as far as this node can tell without a packet.
+
+Every member derives the same list from its own view, so the list never travels. While nobody
+follows it, it costs nothing but one pass over the members for each read.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.task import deferLater
+
+from serfd.agent.outages.rules import GRACE, OutageRules, Verdict
+from serfd.agent.outages.values import Outage
+from serfd.agent.view.catalog import Catalog
+from serfd.agent.view.selection import Selection
+from serfd.agent.view.watches import Watch, Watches
+from serfd.events import Member, Status, Trust
+from serfd.gossip.memberlist import TIME_LOST
+from serfd.net.timer import Timer
+
+if TYPE_CHECKING:
+    from serfd.serf.node import Node
+
+_ALIVE = Selection(statuses=(Status.ALIVE,))
+_PAUSED = "catching up: this process was suspended, and is asking others what it has missed"
+
+
+class Outages:
+    """Decides when this node may judge, and tells its listeners when the list changes."""
+
+    def __init__(
+        self, node: "Node", watches: Watches, reactor: Any,
+        *, started_at: float, return_timeout: Callable[[], float],
+    ) -> None:  # fmt: skip
+        """`review` must be called after each change of the missing members or of the trust."""
+        self._node = node
+        self._missing = node.layer.missing
+        self._watches = watches
+        self._reactor = reactor
+        self._started_at = started_at
+        self._return_timeout = return_timeout
+        self._listeners: list[Callable[[], object]] = []
+        self._timer = Timer(reactor, self._announce)
+        self._followed: _Followed | None = None
+        self._announced: tuple[Outage, ...] | None = None
+        """What the listeners know; a read that finds this node in doubt resets it to None."""
+
+    @property
+    def doubt(self) -> str:
+        """Why this node cannot tell now what is down; empty if it can."""
+        node, now = self._node, self._reactor.seconds()
+        # A process that has just woken up may get here before its core has noticed the pause.
+        due = node.memberlist.next_wakeup()
+        if node.layer.trust_rule.is_catching_up or (due is not None and now - due >= TIME_LOST):
+            return _PAUSED
+        if node.is_survivor or (self._may_be_survivor and now >= self._started_at + GRACE):
+            return ""
+        return node.trust.reason
+
+    def current(self) -> tuple[Outage, ...] | None:
+        """Return what is down, sorted; None while there is a `doubt`."""
+        if self.doubt:
+            if self._announced is not None:
+                self._announced = None
+                self.review()
+            return None
+        now = self._reactor.seconds()
+        if self._followed is not None:
+            return self._followed.verdict(now, self._return_timeout()).outages
+        catalog = Catalog(self._watches.rules)
+        rules = OutageRules(catalog, grace=0.0)
+        rules.recount(catalog, filter(_ALIVE, self._node.members()), now)
+        return rules.verdict(self._missing.by_name.values(), now, self._return_timeout()).outages
+
+    def missing_members(self) -> list[Member]:
+        """Return the members that have failed or are expected back, sorted by their names."""
+        return [each.member for _, each in sorted(self._missing.by_name.items())]
+
+    def follow(self, listener: Callable[[], object]) -> Callable[[], None]:
+        """Call `listener` after each change of `current`, until the result is called."""
+
+        def end() -> None:
+            self._listeners.remove(listener)
+            if not self._listeners:
+                self.stop()
+
+        self._listeners.append(listener)
+        if self._followed is None:
+            self._followed = _Followed(self._node, self._watches, self._reactor, self._announce)
+            self._announced = self.current()
+        return end
+
+    def review(self) -> None:
+        """Something has changed that the list depends on: tell the listeners soon, if need be."""
+        if self._followed is not None:
+            self._timer.set_within(0.0)
+
+    def stop(self) -> None:
+        """Stop following the members."""
+        self._timer.cancel()
+        if self._followed is not None:
+            self._followed.watch.stop()
+        self._followed = self._announced = None
+
+    @property
+    def _may_be_survivor(self) -> bool:
+        """Whether this node has restarted, finds nobody, and had at most one member to lose."""
+        is_alone = not self._node.memberlist.table.anyone_else
+        return self._node.trust is Trust.JOINING and is_alone and self._missing.was_nearly_alone
+
+    def _announce(self) -> None:
+        if self._followed is None:
+            return
+        now, outages, due = self._reactor.seconds(), None, inf
+        if not self.doubt:
+            outages, due = self._followed.verdict(now, self._return_timeout())
+        elif self._node.trust and not self._node.layer.trust_rule.is_catching_up:
+            due = now + 1.0  # the core is about to wake up, and may find nothing to catch up on
+        elif self._may_be_survivor:
+            due = max(now + 1.0, self._started_at + GRACE)
+        self._timer.set_at(due)
+        if outages is not self._announced and outages != self._announced:
+            self._announced = outages
+            for listener in tuple(self._listeners):
+                listener()
+
+
+class _Followed:
+    """Keeps the verdict up to date, at a cost that depends only on what changes."""
+
+    def __init__(
+        self, node: "Node", watches: Watches, reactor: Any, changed: Callable[[], None]
+    ) -> None:
+        self._missing = node.layer.missing
+        self._watches = watches
+        self._service_rules = watches.rules
+        self._rules = OutageRules(Catalog(watches.rules), grace=GRACE)
+        self._verdict = Verdict((), -inf)
+        self._basis = 0, 0.0
+        """The version of the missing members and the `return_timeout` behind the verdict."""
+        self.watch = watch = Watch(watches, _ALIVE, trusted=False)
+
+        def look_if_due() -> None:
+            if watch.take_due():
+                changed()
+
+        watch.start(lambda: deferLater(reactor, 0, look_if_due))
+
+    def verdict(self, now: float, return_timeout: float) -> Verdict:
+        basis = self._missing.version, return_timeout
+        is_outdated = basis != self._basis or now >= self._verdict.valid_until
+        for old, new in self.watch.changes().values():
+            is_outdated |= self._rules.replace(old, new, now)
+        if self._service_rules != self._watches.rules:
+            self._service_rules, is_outdated = self._watches.rules, True
+            self._rules.recount(Catalog(self._service_rules), self.watch.by_name.values(), now)
+        if is_outdated:
+            missing = self._missing.by_name.values()
+            self._verdict, self._basis = self._rules.verdict(missing, now, return_timeout), basis
+        return self._verdict

@@ -1,0 +1,163 @@
+"""`OutageRules`: decides what is down. A pure class; all times are monotonic seconds."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from math import inf
+from operator import attrgetter
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from serfd.agent.outages.values import Outage
+from serfd.agent.view.catalog import Catalog
+from serfd.events import OVERDUE, UNATTENDED_TAG, Instance, Member
+from serfd.problems import printable
+from serfd.serf.missing import Missing, is_expected_back
+
+GRACE = 30.0
+"""Seconds that a new instance has to pass its checks, which begin as critical. A node that has
+restarted has as long to meet the members that it knew before."""
+
+_START_IT = "start serfd there; if it is gone for good, serfctl force-leave {}"
+_LOOK_THERE = "serfctl status on {} shows the check that fails"
+
+
+class _Critical(NamedTuple):
+    instance: Instance
+    pending_until: float
+
+
+class Verdict(NamedTuple):
+    """What is down at one moment."""
+
+    outages: tuple[Outage, ...]
+    """Sorted by their keys."""
+    valid_until: float
+    """When the passing of time alone will change the list; infinite if it will not."""
+
+
+class OutageRules:
+    """Counts the instances on living members, one change at a time, and adds the missing ones."""
+
+    def __init__(self, catalog: Catalog, *, grace: float) -> None:
+        """An instance that is critical when it first appears is pending for `grace` seconds."""
+        self._catalog = catalog
+        self._grace = grace
+        self._healthy: Counter[str] = Counter()
+        """The number of healthy instances of each service that has any."""
+        self._critical: dict[str, dict[tuple[str, str, str], _Critical]] = {}
+        """By member, its critical instances under their keys."""
+
+    def recount(self, catalog: Catalog, alive: Iterable[Member], now: float) -> None:
+        """Count all living members anew, because the rules by which tags imply services differ."""
+        self._catalog = catalog
+        self._healthy.clear()
+        for member in alive:
+            self.replace(None, member, now)
+
+    def replace(self, old: Member | None, new: Member | None, now: float) -> bool:
+        """Take the change of a member, which is None while it is not alive.
+
+        Return whether the change can affect the verdict.
+        """
+        member = new or old
+        assert member is not None
+        before, after = (self._catalog.instances([it] if it else []) for it in (old, new))
+        were, are = (Counter(it.key[1] for it in each if it.is_healthy) for each in (before, after))
+        is_relevant = False
+        for service in were.keys() | are.keys():
+            count = self._healthy.pop(service, 0)
+            if count_after := count + are[service] - were[service]:
+                self._healthy[service] = count_after
+            is_relevant |= bool(count) != bool(count_after)
+        was_critical = self._critical.pop(member.name, {})
+        if critical := [each for each in after if _is_down(each)]:
+            pending = dict.fromkeys((each.key for each in before), -inf)
+            pending |= {key: each.pending_until for key, each in was_critical.items()}
+            self._critical[member.name] = {
+                each.key: _Critical(each, pending.get(each.key, now + self._grace))
+                for each in critical
+            }
+        return is_relevant or bool(critical or was_critical)
+
+    def verdict(self, missing: Iterable[Missing], now: float, return_timeout: float) -> Verdict:
+        """Return what is down, given the members that are missing."""
+        found: list[Outage] = []
+        deadlines: list[float] = []
+        for instances in self._critical.values():
+            for instance, pending_until in instances.values():
+                found.append(_of_living(instance, is_pending=now < pending_until))
+                deadlines.append(pending_until)
+        for each in missing:
+            down_at = each.at + _time_to_return(each.member, return_timeout)
+            pending_until = each.at + GRACE if each.is_presumed else -inf
+            deadlines += (down_at, pending_until)
+            if now >= down_at:
+                found += self._of_missing(each, is_pending=now < pending_until)
+        is_pending: dict[str, bool] = {}
+        for outage in found:
+            if outage.service and outage.service not in self._healthy:
+                is_pending[outage.service] = (
+                    is_pending.get(outage.service, True) and outage.is_pending
+                )
+        found += [_of_service(name, is_pending=it) for name, it in is_pending.items()]
+        valid_until = min((each for each in deadlines if each > now), default=inf)
+        return Verdict(tuple(sorted(found, key=attrgetter("key"))), valid_until)
+
+    def _of_missing(self, missing: Missing, *, is_pending: bool) -> Iterator[Outage]:
+        """Yield the outage of a missing member, and those of its instances."""
+        member, is_overdue = missing.member, is_expected_back(missing.member)
+        if is_overdue:
+            state = "has not come back from its maintenance within return_timeout"
+        else:
+            state = "has not been seen since a restart" if missing.is_presumed else "has failed"
+        whole = Outage(
+            kind="member", member=member.name, cause=printable(f"{member.name} {state}"),
+            remedy=printable(_START_IT.format(member.name)), address=member.address,
+            since=member.since, is_pending=is_pending, is_overdue=is_overdue,
+        )  # fmt: skip
+        yield whole
+        for each in self._catalog.instances([member]):
+            if each.service.health != "maint":
+                yield replace(
+                    whole, kind="instance", service=each.key[1], instance=each.service.id,
+                    cause=printable(f"{each.service.id} is down, because {member.name} {state}"),
+                    address=each.address,
+                )  # fmt: skip
+
+
+def _time_to_return(member: Member, return_timeout: float) -> float:
+    """Return the seconds for which a member may be missing before it counts as down."""
+    if member.tags.get("health") != "maint" or _is_overdue(member):
+        return -inf
+    return return_timeout if is_expected_back(member) else inf
+
+
+def _is_overdue(member: Member) -> bool:
+    return is_expected_back(member) and member.tags[UNATTENDED_TAG] == OVERDUE
+
+
+def _is_down(instance: Instance) -> bool:
+    """Whether an instance on a living member is down, although no person has taken it out."""
+    if _is_overdue(instance.member):
+        return instance.service.health != "maint"
+    return instance.health == "critical"
+
+
+def _of_living(instance: Instance, *, is_pending: bool) -> Outage:
+    member, service, id_ = instance.key
+    is_overdue = _is_overdue(instance.member)
+    state = "has not returned within return_timeout" if is_overdue else "is critical"
+    return Outage(
+        kind="instance", member=member, service=service, instance=id_,
+        cause=printable(f"{id_} on {member} {state}"), remedy=printable(_LOOK_THERE.format(member)),
+        address=instance.address, is_pending=is_pending, is_overdue=is_overdue,
+    )  # fmt: skip
+
+
+def _of_service(name: str, *, is_pending: bool) -> Outage:
+    return Outage(
+        kind="service", service=name, cause=printable(f"{name} has no healthy instance"),
+        remedy="repair one of its instances, or start another",
+        is_pending=is_pending,
+    )  # fmt: skip

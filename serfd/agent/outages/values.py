@@ -1,0 +1,49 @@
+"""`Outage`: one entry of the list of what is down."""
+
+from typing import Literal, TypeAlias
+
+from msgspec import Struct
+
+from serfd.problems import NodeProblem
+
+OutageKind: TypeAlias = Literal["member", "service", "instance"]
+
+
+class Outage(Struct, frozen=True, kw_only=True):
+    """A member, a service or an instance that is down, although no person has taken it out."""
+
+    kind: OutageKind
+    """A `member` is missing, a `service` has no healthy instance, or an `instance` is critical."""
+    member: str = ""
+    """The name of the member; empty for a service."""
+    service: str = ""
+    """The name of the service in lower case; empty for a member."""
+    instance: str = ""
+    """The id of the instance; empty for a member and for a service."""
+    cause: str
+    remedy: str
+    address: str = ""
+    """The host and port of the member or of the instance; empty for a service."""
+    since: float | None = None
+    """When the member went missing, in seconds since 1970; None if it runs, and for a service."""
+    is_pending: bool = False
+    """Whether it is too early to alert anybody: a new instance has 30 s to pass its checks, and a
+    node that restarts has as long to meet the members again. An alert that fires should go on."""
+    is_overdue: bool = False
+    """Whether the member has not returned within `return_timeout` from a reboot or a deploy."""
+
+    @property
+    def key(self) -> tuple[str, str, str, str]:
+        """Identifies the outage on every member: its kind, member, service and instance."""
+        return self.kind, self.member, self.service, self.instance
+
+    @property
+    def problem(self) -> NodeProblem:
+        """The outage as a problem of the same kind, whose `subject` names what is down."""
+        subject = self.member or self.service
+        if self.kind == "instance":
+            subject = f"{self.service}/{self.instance} on {self.member}"
+        nodes = (self.member,) if self.member else ()
+        return NodeProblem(
+            self.kind, self.cause, self.remedy, nodes=nodes, subject=subject, is_outage=True
+        )

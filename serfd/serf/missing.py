@@ -1,0 +1,320 @@
+"""`MissingMembers`: the members that should be in the cluster, but are not (spec/membership).
+
+Serf lists a failed member only on the nodes that saw it fail, and only until they restart. This
+list is kept beside Serf's and changes nothing in it. It travels in state exchanges, so a node that
+restarts or joins later learns it without a further packet. The agent also stores it.
+
+Leaves are remembered and passed on as well. Otherwise a node that was down during a `force-leave`
+would bring the member back to all others. Lamport times decide between the two: a leave ends the
+life in which the member went missing, but not a later one.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from serfd.bounded import BoundedMap
+from serfd.events import UNATTENDED_TAG, Member, Service, Status
+from serfd.gossip.contact import Contact
+from serfd.serf.deadlines import SerfContext
+from serfd.serf.lamport import LEAP_MAX, LamportClock
+from serfd.serf.members import Members, Record, tags_of
+from serfd.text import is_printable
+from serfd.wire.gomsgpack import as_bytes
+from serfd.wire.missing_messages import (
+    InstanceRow,
+    LeaveRow,
+    MemberRow,
+    decode_missing,
+    encode_missing,
+)
+from serfd.wire.swim_messages import name_fault
+
+MISSING_MAX = 8192
+"""Missing members that a node remembers; of more, it forgets those that it noted first."""
+LEAVES_MAX = 2048
+"""Leaves that a node remembers; of more, it forgets the oldest."""
+INSTANCES_MAX = 16_384
+"""Instances that a node stores, or takes from other nodes; further members come without theirs."""
+STEP_ROWS = 200
+"""Rows of a peer's state that are merged at a time, in a few milliseconds."""
+
+
+class Missing(NamedTuple):
+    """One missing member."""
+
+    member: Member
+    """The member as it was last seen, with the status failed."""
+    meta: bytes
+    ltime: int
+    """The lowest Lamport time of a leave that ends this life of the member."""
+    at: float
+    """When the member went missing, in monotonic seconds."""
+    is_presumed: bool = False
+    """Whether nobody saw it fail: a node knew it before a restart, and has not met it since."""
+
+
+class Memory(Struct, frozen=True, omit_defaults=True):
+    """What a node must know after a restart in order to tell who is missing."""
+
+    present: list[MemberRow] = []
+    """The other members that were alive, or whose failure the node doubted."""
+    missing: list[MemberRow] = []
+    left: list[LeaveRow] = []
+
+
+class _Leave(NamedTuple):
+    ltime: int
+    at: float
+
+
+def is_expected_back(member: Member) -> bool:
+    """Whether a member is in maintenance that no person has begun, as for a reboot."""
+    return UNATTENDED_TAG in member.tags and member.tags.get("health") == "maint"
+
+
+class MissingMembers:
+    """Follows the membership, and merges what other nodes and the node's own file remember."""
+
+    def __init__(
+        self, context: SerfContext, members: Members, clock: LamportClock,
+        *, own_name: str, timeout: float, contact: Contact,
+    ) -> None:  # fmt: skip
+        """Missing members and leaves are forgotten after `timeout` seconds."""
+        self._time = context.time
+        self._members = members
+        self._clock = clock
+        self._own_name = own_name
+        self._timeout = timeout
+        self._contact = contact
+        mapping = context.sizes.mapping
+        self.by_name: BoundedMap[str, Missing] = mapping("missing members", MISSING_MAX)
+        self._leaves: BoundedMap[str, _Leave] = mapping("remembered leaves", LEAVES_MAX)
+        self._given_up: BoundedMap[str, int] = mapping("members given up", MISSING_MAX)
+        """The `ltime` of members whose timeout is over; a peer may have noticed them later."""
+        self._present_before: int | None = None
+        """How many other members were present when the file was written; None without a file."""
+        self.version = 0
+        """Grows with every change of the missing members or of the leaves."""
+
+    @property
+    def was_nearly_alone(self) -> bool:
+        """Whether at most one other member was present before this node's restart."""
+        return self._present_before is not None and self._present_before <= 1
+
+    # What the membership reports.
+
+    def member_is_back(self, name: str) -> None:
+        """A member is alive. Its last leave stays, because its next life must count as later."""
+        self._given_up.pop(name, None)
+        if self.by_name.pop(name, None) is not None:
+            self.version += 1
+
+    def member_is_gone(self, record: Record) -> None:
+        """A member has failed or left. One that leaves for a shutdown is expected back."""
+        peer, ltime = record.peer, self._life_of(record)
+        if peer.name == self._own_name:
+            return
+        member = replace(record.snapshot(), status=Status.FAILED)
+        if record.status is Status.FAILED or is_expected_back(member):
+            self._add(Missing(member, peer.meta, ltime, self._time.now))
+        else:
+            self._end(peer.name, ltime, self._time.now)
+
+    def member_forgotten(self, record: Record) -> None:
+        """Serf no longer lists a member: its time is over, or it was pruned."""
+        if record.status is Status.FAILED:
+            self._give_up(record.peer.name)
+        elif record.status is Status.LEAVING:
+            self._end(record.peer.name, self._life_of(record), self._time.now)
+
+    def leave_intent(self, name: str, ltime: int) -> None:
+        """An intent says that a member leaves; for a missing member, that is a `force-leave`."""
+        if name in self.by_name and self.by_name[name].ltime <= ltime <= LEAP_MAX:
+            self._end(name, ltime, self._time.now)
+
+    def left_elsewhere(self, name: str, ltime: int, *, knows_shutdowns: bool) -> None:
+        """A peer's state lists a member as left, with its last intent at `ltime`.
+
+        A member that has left for a shutdown is listed in the same way. A peer that
+        `knows_shutdowns` says in its own list of missing members whether it still expects it.
+        """
+        if (missing := self.by_name.get(name)) is None:
+            return
+        if is_expected_back(missing.member):
+            has_ended = ltime >= missing.ltime and not knows_shutdowns
+        else:
+            has_ended = ltime + 1 >= missing.ltime  # the peer may have missed the intent itself
+        if has_ended:
+            self._end(name, missing.ltime, self._time.now)
+
+    def reap(self) -> None:
+        """Forget the missing members and the leaves that are older than the timeout."""
+        oldest = self._time.now - self._timeout
+        for name in [name for name, each in self.by_name.items() if each.at < oldest]:
+            self._give_up(name)
+        for name in [name for name, each in self._leaves.items() if each.at < oldest]:
+            del self._leaves[name]
+            self.version += 1
+
+    # State exchanges.
+
+    def encoded(self) -> bytes:
+        """Return the missing members that this node is sure of, and the leaves; latest first."""
+        now = self._time.now
+        certain = filter(self._is_certain, reversed(self.by_name.values()))
+        missing = (_row(it, now - it.at, with_instances=True) for it in certain)
+        return encode_missing(missing, reversed(self._leave_rows(now)))
+
+    def merge(self, encoded: bytes) -> Iterator[None]:
+        """Merge what a peer's `encoded` has returned, step by step. Raises WireError."""
+        missing, left = decode_missing(encoded)
+        # The peer's clock has been witnessed, and no valid row is ahead of that clock.
+        latest = self._clock.time
+        yield from self._take(
+            [row for row in reversed(missing) if row.ltime <= latest],
+            [row for row in reversed(left) if row.ltime <= latest],
+        )
+
+    # The file.
+
+    def memory(self, now: float, *, with_present: bool) -> Memory:
+        """Return what is to be stored at the monotonic time `now`."""
+        alive = [
+            Missing(it.snapshot(), it.peer.meta, self._life_of(it), now)
+            for it in (self._members if with_present else ())
+            if it.status in (Status.ALIVE, Status.LEAVING) and it.peer.name != self._own_name
+        ]
+        alive = [
+            it for it in alive if it.member.status is Status.ALIVE or is_expected_back(it.member)
+        ]
+        memory, room = Memory([], [], self._leave_rows(now)), INSTANCES_MAX
+        for each in (*self.by_name.values(), *alive[:MISSING_MAX]):
+            room -= len(each.member.services)
+            if each.member.status is Status.FAILED and self._is_certain(each):
+                memory.missing.append(_row(each, now - each.at, with_instances=room >= 0))
+            elif with_present:
+                memory.present.append(_row(each, 0.0, with_instances=room >= 0))
+        return memory
+
+    def restore(self, memory: Memory, elapsed: float) -> None:
+        """Continue with what was stored `elapsed` seconds ago.
+
+        Those who were present count as missing from now until they are met, because after a power
+        cut of the whole cluster nobody has seen them fail.
+        """
+        present = memory.present if elapsed <= self._timeout else []
+        self._present_before = len(memory.present)
+        missing = [replace(row, age=row.age + elapsed) for row in memory.missing]
+        missing += [replace(row, age=0.0, is_presumed=True) for row in present]
+        left = [replace(row, age=row.age + elapsed) for row in memory.left]
+        for _ in self._take(missing, left):
+            pass
+
+    # Steps.
+
+    def _take(self, missing: Sequence[MemberRow], left: Iterable[LeaveRow]) -> Iterator[None]:
+        for count, leave in enumerate(left, 1):
+            if name := self._name_in(leave):
+                self._end(name, leave.ltime, self._time.now - leave.age)
+            if not count % STEP_ROWS:
+                yield
+        held = self.by_name.values() if missing else ()
+        room = INSTANCES_MAX - sum(len(each.member.services) for each in held)
+        for count, row in enumerate(missing, 1):
+            if (name := self._name_in(row)) and self._is_news(name, row):
+                room -= len(row.instances)
+                self._add(self._from_row(name, row if room >= 0 else replace(row, instances=())))
+            if not count % STEP_ROWS:
+                yield
+
+    def _name_in(self, row: MemberRow | LeaveRow) -> str:
+        """Return the name of the row's member; empty if the row is too old or invalid."""
+        name = row.name.decode("utf-8", "surrogateescape")
+        return name if row.age <= self._timeout and name_fault(name) is None else ""
+
+    def _is_news(self, name: str, row: MemberRow) -> bool:
+        record, leave = self._members.get(name), self._leaves.get(name)
+        is_present = record is not None and record.status in (Status.ALIVE, Status.LEAVING)
+        ended = max(leave.ltime if leave else 0, self._given_up.get(name, 0))
+        if is_present or name == self._own_name or row.ltime <= ended:
+            return False
+        if (held := self.by_name.get(name)) is None:
+            return True
+        if held.is_presumed != row.is_presumed:
+            return held.is_presumed
+        if row.ltime != held.ltime:
+            return row.ltime > held.ltime
+        # n3 fails in maintenance, and n1 stops. n3 returns without a join intent, ends its
+        # maintenance and crashes. When n1 is back, only the age tells it that its tags are old.
+        return row.meta != held.meta and self._time.now - row.age > held.at
+
+    def _from_row(self, name: str, row: MemberRow) -> Missing:
+        services = tuple(
+            Service(
+                id=it.id, name=it.name, port=it.port, address=it.address,
+                health="maint" if it.is_withdrawn else "critical",
+            )
+            for it in row.instances
+            if it.id and it.name and is_printable(it.id + it.name + it.address)
+        )  # fmt: skip
+        since = self._time.date() - row.age
+        tags = tags_of(row.meta)
+        member = Member(name, row.addr, row.port, tags, Status.FAILED, bytes(6), since, services)
+        return Missing(member, row.meta, row.ltime, self._time.now - row.age, row.is_presumed)
+
+    def _is_certain(self, missing: Missing) -> bool:
+        """Whether other members were in reach when this node concluded that one is missing."""
+        if missing.is_presumed:
+            return self._contact.standing.has_met
+        return missing.member.name not in self._contact.doubtful
+
+    def _leave_rows(self, now: float) -> list[LeaveRow]:
+        leaves = self._leaves.items()
+        return [LeaveRow(as_bytes(name), it.ltime, max(0.0, now - it.at)) for name, it in leaves]
+
+    def _life_of(self, record: Record) -> int:
+        """Return the lowest Lamport time of a leave that ends a member's present life."""
+        leave = self._leaves.get(record.peer.name)
+        return min(max(record.status_ltime, leave.ltime if leave else 0) + 1, LEAP_MAX)
+
+    def _add(self, missing: Missing) -> None:
+        self._clock.witness(missing.ltime - 1)  # so that a later `force-leave` has a time to end it
+        self.by_name.renew(missing.member.name, missing)
+        self.version += 1
+
+    def _end(self, name: str, ltime: int, at: float) -> None:
+        """Note a leave, and end the absence of the member unless that began in a later life."""
+        ltime = min(ltime, LEAP_MAX)
+        if name in self.by_name and self.by_name[name].ltime <= ltime:
+            del self.by_name[name]
+            self.version += 1
+        if (known := self._leaves.get(name)) is None and self._leaves.is_full:
+            # A peer may still have the leaves that this node has pushed out. They must not come
+            # back and push out newer ones.
+            is_news = at >= next(iter(self._leaves.values())).at
+        else:
+            is_news = known is None or known.ltime < ltime
+        if is_news:
+            self._clock.witness(ltime - 1)
+            self._leaves.renew(name, _Leave(ltime, at))
+            self.version += 1
+
+    def _give_up(self, name: str) -> None:
+        if (missing := self.by_name.pop(name, None)) is not None:
+            self._given_up.renew(name, missing.ltime)
+            self.version += 1
+
+
+def _row(missing: Missing, age: float, *, with_instances: bool) -> MemberRow:
+    member = missing.member
+    instances = tuple(
+        InstanceRow(it.id, it.name, it.port, it.address, is_withdrawn=it.health == "maint")
+        for it in (member.services if with_instances else ())
+    )
+    return MemberRow(
+        as_bytes(member.name), missing.ltime, member.addr, member.port, missing.meta, instances,
+        max(0.0, age), missing.is_presumed,
+    )  # fmt: skip

@@ -1,0 +1,159 @@
+"""What a member concludes from its own view, and what `serfctl status -all` makes of it."""
+
+import pytest
+
+from serfd.agent.outages.rules import GRACE
+from serfd.ctl.cluster_output import strict_faults
+from serfd.hooks import NodeProblem
+from tests.agent.outages.conftest import REBOOTING, SHOP_ON_N3
+
+pytestmark = pytest.mark.slow
+
+CRITICAL_SHOP = {("instance", "n3", "shop", "shop"), ("service", "", "shop", "")}
+
+
+def test_a_cluster_that_is_well_has_no_outage_and_tells_no_follower(shop):
+    shop = shop()
+    shop.cluster.set_service("n2", "shop", "warning", port=8080)
+    shop.cluster.update_tags("n2", load="3")
+    assert (shop.down(), shop.follower("n1").lists) == (set(), [])
+    lines, _, strict = shop.status()
+    assert (lines[0], strict) == ("Cluster: no problems; 4 of 4 members answered", [])
+
+
+def test_a_service_is_down_while_no_instance_is_healthy_and_one_is_critical(shop):
+    shop = shop()
+    shop.cluster.set_service("n3", "shop", "critical")
+    assert shop.follower("n1").ever_alerted() == CRITICAL_SHOP
+    shop.cluster.set_service("n2", "shop", port=8080)
+    assert shop.down() == {("instance", "n3", "shop", "shop")}
+    shop.cluster.set_service("n2", "shop", "maint")
+    assert shop.down() == CRITICAL_SHOP
+    shop.cluster.set_service("n3", "shop", "maint")
+    assert shop.follower("n1").lists[-1] == ()
+
+
+def test_a_new_instance_is_pending_until_its_grace_is_over(shop):
+    shop = shop()
+    shop.cluster.set_service("n2", "cart", "critical", port=81)
+    shop.cluster.run(GRACE / 2)
+    shop.cluster.update_tags("n2", load="3")
+    assert (len(shop.down()), shop.follower("n1").ever_alerted()) == (2, set())
+    shop.cluster.run(GRACE / 2)
+    assert shop.follower("n1").ever_alerted() == shop.down()
+
+
+def test_a_node_that_nobody_follows_gives_the_same_list(shop):
+    shop = shop()
+    shop.cluster.update_tags("n4", role="web", health="critical")
+    shop.cluster.fail("n3")
+    shop.cluster.run(GRACE)
+    shop.cluster.unload("follower", on="n2")
+    outages = shop.cluster._hosts.node("n2").daemon.agent.outages.current()
+    assert {it.key for it in outages} == shop.down() > SHOP_ON_N3
+    assert ("service", "", "web", "") in shop.down()
+
+
+def test_status_names_cause_and_remedy_and_only_strict_fails(shop):
+    shop = shop()
+    shop.cluster.update_tags("n2", role="web", health="critical")
+    shop.cluster.update_tags("n4", role="web")
+    shop.cluster.fail("n3")
+    lines, faults, strict = shop.status()
+    assert lines == [
+        "Cluster: 1 service(s) down, 1 failed member(s), 2 critical instance(s); "
+        "3 of 3 members answered",
+        "Down: shop has no healthy instance",
+        "repair one of its instances, or start another",
+        "Down: web on n2 is critical",
+        "serfctl status on n2 shows the check that fails",
+        "Failed: n3: start serfd there; if it is gone for good, serfctl force-leave MEMBER",
+        "Services: shop: 0 of 1 healthy; critical: n3",
+        "web: 1 of 2 healthy; critical: n2",
+    ]  # fmt: skip
+    assert (faults, strict) == ([], ["1 service(s) down", "1 member(s) down", "2 instance(s) down"])
+
+
+def test_an_outage_that_a_member_reports_fails_strict_and_a_warning_does_not(shop):
+    shop = shop()
+    shop.agent("n2").report_problem(NodeProblem("file", "the disk is full", "free it"))
+    assert shop.status()[1:] == ([], [])
+    shop.agent("n2").report_problem(NodeProblem("job", "backup failed", "run it", is_outage=True))
+    lines, faults, strict = shop.status()
+    assert lines[:2] == [
+        "Cluster: 1 outage(s), 1 warning(s); 4 of 4 members answered",
+        "Down: n2: backup failed",
+    ]
+    assert (faults, strict) == ([], ["1 other outage(s)"])
+
+
+def test_strict_judges_the_answer_of_an_older_agent_by_its_failed_members():
+    status = {"problems": [], "silent": [], "failed": ["n3"], "services": {}}
+    assert strict_faults(status) == ["1 failed member(s)"]
+
+
+def test_a_member_that_a_person_has_taken_out_may_stay_away(shop):
+    shop = shop(return_timeout="20s")
+    shop.agent("n3").registry.set_maintenance("", enable=True)
+    shop.cluster.run(2)
+    shop.cluster.fail("n3")
+    shop.cluster.run(60)
+    assert [each.name for each in shop.agent("n1").missing_members()] == ["n3"]
+    assert (shop.follower("n1").ever_alerted(), shop.status()[2]) == (set(), [])
+
+
+@pytest.mark.parametrize("end", ["fail", "leave"])
+def test_a_host_that_does_not_return_from_its_reboot_is_down_after_return_timeout(shop, end):
+    shop = shop(return_timeout="60s")
+    shop.cluster.update_tags("n3", **REBOOTING)
+    getattr(shop.cluster, end)("n3")
+    shop.cluster.run(40)
+    shop.cluster.restart("n2")  # which learns how long n3 has been away
+    assert (shop.down(), shop.status()[2]) == (set(), [])
+    shop.cluster.run(22)
+    assert shop.follower("n1").ever_alerted() == shop.down("n2") == SHOP_ON_N3
+    lines, faults, _ = shop.status()
+    assert "Down: n3: not back from a reboot or a deploy within return_timeout" in lines
+    assert (lines[-1], faults) == ("Services: shop: 0 of 1 healthy; critical: n3", [])
+    shop.agent("n4").force_leave("n3")
+    shop.cluster.run(2)
+    assert shop.down("n1") == shop.down("n2") == shop.down("n4") == set()
+
+
+def test_a_node_that_is_cut_off_judges_nothing(shop):
+    shop = shop()
+    with shop.cluster.partition("n1"):
+        assert shop.down() is None
+        lines, _, strict = shop.status()
+        assert lines[1].startswith("Unknown: this node cannot tell what is down; isolated")
+        assert "unknown what is down" in strict
+    shop.cluster.run(10)
+    assert (shop.down(), shop.follower("n1").ever_alerted()) == (set(), set())
+    assert shop.follower("n1").lists[0] is None
+
+
+def test_a_node_that_wakes_from_a_pause_judges_nothing_from_its_old_view(shop):
+    shop = shop()
+    shop.cluster.set_service("n3", "shop", "critical")
+    seen, agent = [], shop.agent("n1")
+    agent.every(0.05, lambda: seen.append(agent.outages()))
+    shop.cluster.simulation.pause("n1", 120)
+    shop.cluster.run(90)
+    shop.agent("n3").registry.register("shop", {"port": 8081})  # n1 must also fetch this
+    seen.clear()
+    shop.cluster.run(45)
+    assert (seen[0], seen[-1], set(seen)) == (None, (), {None, ()})
+    assert shop.follower("n1").lists[-1] == ()
+
+
+def test_the_survivor_of_two_misses_the_other_also_after_its_own_restart(shop):
+    shop = shop(2, owner="n2", retry_join=["192.0.2.1"])
+    shop.cluster.fail("n2")
+    before = shop.down()
+    assert ("service", "", "shop", "") in before
+    shop.cluster.run(2)
+    shop.crash("n1")
+    shop.boot("n1")
+    assert shop.down() is None
+    shop.cluster.run(GRACE + 2)
+    assert shop.follower("n1").ever_alerted() == before

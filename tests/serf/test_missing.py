@@ -1,0 +1,81 @@
+"""The missing members in a state exchange: what a peer sends, and what it cannot do."""
+
+import msgspec
+import pytest
+
+from serfd.errors import WireError
+from serfd.serf.missing import INSTANCES_MAX, LEAVES_MAX
+from serfd.sim.cluster import Cluster
+from serfd.wire.missing_messages import (
+    SIZE_MAX,
+    InstanceRow,
+    LeaveRow,
+    MemberRow,
+    decode_missing,
+    encode_missing,
+)
+
+
+@pytest.fixture
+def missing():
+    cluster = Cluster(2, seed=1)
+    layer = cluster.processes["n0"].node.layer
+    layer.membership.clock.witness(100)
+    return layer.missing
+
+
+def row(name, ltime=5, **fields):
+    return MemberRow(name, ltime, bytes([10, 0, 0, 9]), 7946, **fields)
+
+
+def merge(missing, rows=(), leaves=()):
+    list(missing.merge(encode_missing(rows, leaves)))
+    return list(missing.by_name)
+
+
+def test_a_cluster_that_misses_nobody_adds_nothing_to_a_state(missing):
+    assert missing.encoded() == b""
+
+
+def test_living_members_old_rows_and_times_ahead_of_the_clock_are_ignored(missing):
+    rows = [row(b"n0"), row(b"n1"), row(b"old", age=1e6), row(b"x", 999), row(b"y" * 999)]
+    assert merge(missing, [*rows, row(b"\xffgone")]) == ["\udcffgone"]
+
+
+@pytest.mark.parametrize(("left_at", "names"), [(4, ["gone"]), (5, []), (6, [])])
+@pytest.mark.parametrize("leave_is_first", [False, True])
+def test_a_leave_ends_only_the_lives_up_to_its_time(missing, left_at, names, leave_is_first):
+    steps = [{"rows": [row(b"gone", 5)]}, {"leaves": [LeaveRow(b"gone", left_at, 0.0)]}]
+    for step in reversed(steps) if leave_is_first else steps:
+        found = merge(missing, **step)
+    assert found == names
+
+
+def test_of_two_rows_about_one_life_the_younger_has_the_right_tags(missing):
+    for meta, age in ((b"old", 90.0), (b"new", 10.0), (b"old", 90.0)):
+        merge(missing, [row(b"gone", meta=meta, age=age)])
+    assert missing.by_name["gone"].member.tags == {"role": "new"}
+
+
+def test_an_invalid_row_or_an_unknown_field_costs_no_other_row():
+    newer = {**msgspec.to_builtins(row(b"a"), builtin_types=(bytes,)), "colour": "red"}
+    data = msgspec.msgpack.encode({"missing": [{"name": 7}, newer], "left": [[]], "more": 1})
+    assert decode_missing(data) == ([row(b"a")], [])
+    for wrong in (b"\xc1", b"\x90", bytes(3 * SIZE_MAX)):
+        with pytest.raises(WireError):
+            decode_missing(wrong)
+
+
+@pytest.mark.slow
+def test_what_peers_send_stays_within_the_limits(missing):
+    instances = tuple(InstanceRow(str(number), "web") for number in range(200))
+    for number in range(100):
+        merge(missing, [row(b"m%d" % number, instances=instances)])
+    assert len(missing.by_name) == 100
+    assert sum(len(it.member.services) for it in missing.by_name.values()) <= INSTANCES_MAX
+    assert SIZE_MAX / 2 < len(missing.encoded()) <= SIZE_MAX + 64
+    leaves = [LeaveRow(b"l%d" % number, 5, float(number)) for number in range(LEAVES_MAX + 50)]
+    merge(missing, leaves=leaves)
+    version = missing.version
+    merge(missing, leaves=leaves[1:])
+    assert missing.version == version
