@@ -26,15 +26,15 @@ class PluginStats(Struct, frozen=True):
     waiting: int
     """Events in the mailbox now."""
     seconds: float
-    """Time in which the plugin blocked the daemon."""
+    """The seconds for which the plugin's code has run in the daemon, or has made it wait."""
     last_error: str
-    """Empty if there was no error."""
+    """The text of the plugin's last error; empty if it has had none."""
     stalls: int = 0
     """How often the plugin blocked the daemon for more than 100 ms."""
     stalled_hook: str = ""
     """The hook or function that did so last."""
     is_stalling: bool = False
-    """Whether that was within the last five minutes."""
+    """Whether the plugin's last stall was within the last five minutes."""
     own_process: bool = False
     pid: int = 0
     """The plugin's own process; 0 if none is running."""

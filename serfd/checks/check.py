@@ -31,7 +31,7 @@ OUTPUT_MAX = 4096
 """Bytes of a command's output to keep, counted from its end."""
 
 TlsContexts: TypeAlias = "dict[tuple[str, bool, bool], _SharedContext]"
-"""By `ca_file`, `verify`, and whether they are for gRPC."""
+"""The TLS contexts that checks share, by `ca_file`, `verify`, and whether they are for gRPC."""
 
 
 class CheckOwner(Protocol):
@@ -106,7 +106,12 @@ class Check:
         return Finding(health, one_line(note))
 
     async def _run(self, unfinished: list[Response]) -> Finding:
-        """Without `complete_body`, `unfinished` gets a response whose body outlasts the time."""
+        """Run the check without a time limit.
+
+        If an HTTP check without `complete_body` is cancelled while it reads the body, the
+        response's status and headers are appended to `unfinished`, so that the caller can still
+        judge them.
+        """
         settings, reactor = self._settings, self._agent.reactor
         if settings.http:
             return await self._http(unfinished)

@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.checks.check import CheckOwner
 from serfd.checks.verdict import Finding, Health
+from serfd.net.timer import Timer
 from serfd.storage.state_file import StateFile
 from serfd.subprocesses.pid_file import boot_id
 
@@ -26,11 +27,11 @@ class Report(NamedTuple):
 
     finding: Finding
     received_at: float
-    """On the reactor's clock."""
+    """When the report arrived, in seconds on the reactor's clock."""
 
 
 class _StoredReport(Struct, frozen=True):
-    """serfd 0.3.0 writes and reads only the first three fields."""
+    """A report in the file. serfd 0.3.0 writes and reads only the first three fields."""
 
     health: Health
     note: str
@@ -49,7 +50,7 @@ class Reports:
         self._boot = boot_id()
         self._file = StateFile(file, self._as_stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
-        self._cancel_save: Callable[[], None] | None = None
+        self._planned_save = Timer.in_plugin(agent, self._save)
         stored = self._file.read(dict[str, _StoredReport]) or {}
         self._latest = {
             name: Report(Finding(each.health, each.note), self._received_at(each))
@@ -63,12 +64,12 @@ class Reports:
         return self._latest.get(name)
 
     def add(self, name: str, finding: Finding, *, is_news: bool) -> None:
-        """Take a report. One that `is_news` is stored at once, others after `SAVE_DELAY`."""
+        """Keep a report. Store it at once if it changes the status, or else after `SAVE_DELAY`."""
         self._latest[name] = Report(finding, self._agent.reactor.seconds())
         if is_news:
             self._save()
-        elif self._cancel_save is None:
-            self._cancel_save = self._agent.later(SAVE_DELAY, self._save)
+        else:
+            self._planned_save.set_within(SAVE_DELAY)
 
     def keep_only(self, is_wanted: Callable[[str], bool]) -> None:
         """Forget the reports of checks that are gone."""
@@ -79,7 +80,7 @@ class Reports:
 
     def stop(self) -> Deferred[str]:
         """Store the reports for the last time, with dates by the clock as it is set now."""
-        self._drop_planned_save()
+        self._planned_save.cancel()
         stopped = self._file.stop()
         return self._file.save() if self._latest else stopped
 
@@ -99,10 +100,5 @@ class Reports:
         }
 
     def _save(self) -> None:
-        self._drop_planned_save()
+        self._planned_save.cancel()
         self._file.save_soon()
-
-    def _drop_planned_save(self) -> None:
-        cancel, self._cancel_save = self._cancel_save, None
-        if cancel is not None:
-            cancel()

@@ -65,7 +65,7 @@ _serf_log = logging.getLogger("serfd.serf")
 
 
 class _Phase(IntEnum):
-    """What the daemon does. The phase never goes back."""
+    """How far the daemon has got towards its exit. It never returns to an earlier phase."""
 
     RUNNING = auto()
     LEAVING = auto()
@@ -92,7 +92,7 @@ class Service:
         self._phase = _Phase.RUNNING
         self._status = EXIT_DONE
         self._threads_until = 0.0
-        """When a stop abandons the threads that are still working, on the reactor's clock."""
+        """The reactor's time at which a stop abandons the threads that are still working."""
         self._failure: SerfdError | None = None
         """Why the daemon could not start or continue."""
         self._reactor = install()
@@ -111,7 +111,7 @@ class Service:
         self._rpc_host: str | None = None
         self._tls: ServerTls | None = None
         self._work = DeferredLock()
-        """Held by the start and by each reload."""
+        """The lock that the start and each reload hold, so that they run one after the other."""
         # What runs in the background; kept here because each Deferred must have an owner.
         self._starting: Deferred[None]
         self._ending: Deferred[None]
@@ -262,7 +262,7 @@ class Service:
         self._stop(EXIT_CANNOT)
 
     def _give_up(self, reason: str) -> None:
-        """The node cannot continue: stop as if the start had failed."""
+        """Stop the daemon as if its start had failed, because the node cannot continue."""
         _log.error("stopping: %s", reason)
         self._failure = self._failure or SerfdError(reason)
         self._stop(EXIT_CANNOT)
@@ -371,7 +371,7 @@ class Service:
         _ = self._reload_with_outcome()
 
     def _reload_with_outcome(self) -> Deferred[Reloaded]:
-        """Fires when the reload is over, and never fails."""
+        """Reload the configuration; fires with the outcome when that is over, and never fails."""
         if self._is_ending():
             return succeed(_ENDING)
         # A Deferred of its own, so that a client that disconnects does not stop the reload halfway.
@@ -382,7 +382,7 @@ class Service:
         return outcome
 
     def _reload_failed(self, failure: Any) -> Reloaded:
-        """Log a bug. systemd must learn that the reload is over, or it waits for its timeout."""
+        """Report a reload that has raised, also to systemd, which would wait for its timeout."""
         _log.error("Reload failed", extra={"details": failure})
         error = "internal error, see the log"
         self._refused_reload.failed(error)

@@ -7,10 +7,9 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any
 
-from twisted.internet.interfaces import IDelayedCall
-
 from serfd.agent.agent import Agent
 from serfd.events import Event, MemberEvent
+from serfd.net.timer import Timer
 
 WAIT_MAX = 1.0
 """Seconds to wait for room in systemd's queue, which holds ten messages and fills while systemd is
@@ -50,7 +49,7 @@ def _to_systemd() -> socket.socket:
 
 
 def feed_watchdog() -> None:
-    """Report that this process lives."""
+    """Tell systemd's watchdog that this process still works."""
     notify("WATCHDOG=1", wait=0)
 
 
@@ -80,11 +79,10 @@ class StatusReport:
     """Keeps the status that `systemctl status` shows up to date with the members."""
 
     def __init__(self, agent: Agent, reactor: Any, *, is_ending: Callable[[], bool]) -> None:
-        """`is_ending`: whether the daemon leaves or stops, and reports no more changes."""
+        """`is_ending` tells whether the daemon is leaving or stopping; then nothing is reported."""
         self._agent = agent
-        self._reactor = reactor
         self._is_ending = is_ending
-        self._call: IDelayedCall | None = None
+        self._timer = Timer(reactor, self._report)
 
     def follow(self) -> None:
         """Report each change of members from now on."""
@@ -99,13 +97,9 @@ class StatusReport:
         )
 
     def _changed(self, event: Event) -> None:
-        if isinstance(event, MemberEvent) and self._call is None:
-            self._call = self._reactor.callLater(STATUS_WITHIN, self._report)
+        if isinstance(event, MemberEvent):
+            self._timer.set_within(STATUS_WITHIN)
 
     def _report(self) -> None:
-        self._call = None
-        if self._is_ending():
-            return
-        if notify(self.line(), wait=0):
-            # systemd's queue is full: try again.
-            self._call = self._reactor.callLater(STATUS_WITHIN, self._report)
+        if not self._is_ending() and notify(self.line(), wait=0):
+            self._timer.set(STATUS_WITHIN)  # systemd's queue is full

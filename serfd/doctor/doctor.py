@@ -31,24 +31,26 @@ from serfd.text import shown
 T = TypeVar("T")
 
 SAMPLE = 4
-"""Members that one examination visits."""
+"""The most members that one examination tests."""
 DRAWN = 32
-"""Members of a large cluster among which it chooses them."""
+"""In a large cluster, an examination chooses its members among this many random ones."""
 SEEDS_MAX = 32
-"""Addresses of seeds that it tries."""
+"""The most addresses of seeds that one examination tries."""
 RESOLVE_TIMEOUT = 4.0
 RUNNING_MAX = 4
-"""Examinations that clients may run at the same time."""
+"""The most examinations that clients may run at the same time."""
 TICK, CALM_TICK = 5.0, 15.0
-"""Seconds between two looks at the symptoms; the second after an examination found nothing."""
+"""Seconds between two decisions on whether the node should examine itself: the first normally, the
+second after an examination that has found nothing."""
 ROUTINE_INTERVAL, TROUBLE_INTERVAL = 600.0, 30.0
-"""Seconds between the node's own examinations; the second after a finding or a symptom."""
+"""Seconds between two examinations that the node begins by itself: the first normally, the second
+after a finding or a new symptom."""
 
 _log = logging.getLogger("serfd.agent")
 
 
 class Doctor:
-    """Puts its findings about this node on the list of problems."""
+    """Tests this node's network with other members, and lists what it finds as problems."""
 
     def __init__(self, agent: Agent, gossip: GossipConfig, join: ClusterJoin, rng: Random) -> None:
         self._agent = agent
@@ -130,7 +132,7 @@ class Doctor:
         self._keep(found)
 
     def _own(self, found: Iterable[NodeProblem]) -> list[NodeProblem]:
-        """Members that do not answer at all are the business of failure detection."""
+        """Return the findings that concern this node, except those of members that are down."""
         return [it for it in found if self._agent.name in it.nodes and it.kind != "unreachable"]
 
     def _keep(self, found: Iterable[NodeProblem]) -> None:
@@ -226,7 +228,7 @@ async def _all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
 
 
 def _timed_out(result: object, timeout: float) -> list[Address]:
-    """Whatever the cancelled lookup has made of it."""
+    """Raise TimeoutError for a lookup that took too long, whatever its cancellation has raised."""
     raise TimeoutError
 
 

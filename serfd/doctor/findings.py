@@ -16,7 +16,7 @@ from serfd.effects import Address
 from serfd.problems import NodeProblem
 
 CLOCK_DIFFERENCE_MAX = 2.0
-"""Seconds."""
+"""The most seconds by which the clocks of two members may differ without a finding."""
 
 
 class Here(NamedTuple):
@@ -31,7 +31,8 @@ class Here(NamedTuple):
 
 
 _Test = Callable[[Here, Visit], NodeProblem | bool]
-"""Returns the fault, with `_THEM` for the member; True if the test passed, False if not made."""
+"""Judges one visit. It returns True if the test has passed, False if it could not be made, or the
+problem, in whose cause `_THEM` stands for the visited member's name."""
 _THEM = "\0"
 
 

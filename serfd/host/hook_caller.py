@@ -42,7 +42,7 @@ class Runtime(NamedTuple):
     loop: GuestLoop
     opener: Opener
     watchdog: Watchdog | None
-    """None in a plugin's own process, which it may block."""
+    """The watchdog of the daemon; None in a plugin's own process, which the plugin may block."""
 
 
 class HookCaller:
@@ -109,7 +109,10 @@ class HookCaller:
             next(iter(self._under_way.values()))()
 
     def release(self, limit: float, *, for_good: bool) -> Deferred[None]:
-        """End the plugin's tasks and close its ports: for good, or after a failed start."""
+        """End the plugin's tasks within `limit` seconds, and close its ports.
+
+        `for_good` is true if the plugin has stopped, and false if its start has failed.
+        """
 
         def ended(_: None) -> Deferred[None]:
             self._tasks.has_stopped |= for_good
@@ -180,7 +183,7 @@ class HookCaller:
         return True
 
     def _callback_failed(self, call: HookCall, error: BaseException) -> None:
-        """A stranger can cause such errors, so they are logged at a limited rate."""
+        """Count a callback's error, and log it at a limited rate, since any client can cause it."""
         self._count(call, error)
         self._limited_log(
             logging.ERROR, call.hook, self.clock.seconds(),
@@ -248,7 +251,7 @@ class HookCaller:
     async def _ended(
         self, awaitable: Awaitable[object], call: HookCall, result: Deferred[HookResult]
     ) -> HookResult:
-        """Await the end. An exception after `result` has fired is not an error any more."""
+        """Await a hook's end. An exception after its `result` has fired is not counted."""
         try:
             return _done(call, await awaitable)
         except _ERRORS as error:

@@ -11,17 +11,18 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from serfd.agent.mailbox import Changes, Journal, Pending
 from serfd.formats import unknown_in_file
 from serfd.host.journal_file import JournalFile
+from serfd.net.timer import Timer
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.open_files import LOOK_INTERVAL
 from serfd.storage.writer import InThread, Writer
 
 FILE = "mailbox.sqlite"
-"""In the plugin's `state_dir`."""
+"""The name of the journal's file in the plugin's `state_dir`."""
 RETRY = 10.0
 """Seconds until a write that failed is tried again."""
 
@@ -41,7 +42,6 @@ class SqliteJournal(Journal):
         or faulty disk is only logged.
         """
         self._path = path
-        self._clock = clock
         self._in_thread = in_thread
         self._file = JournalFile(path)
         self._writer = Writer(self._write, self._report, clock, retry=RETRY)
@@ -51,11 +51,11 @@ class SqliteJournal(Journal):
         """The changes that a thread is writing."""
         self._behind: dict[int, Pending | None] = {}
         """By key, the events still to be written; None for those still to be removed."""
-        self._next_look: IDelayedCall | None = None
+        self._next_look = Timer(clock, self._writer.write_soon)
         self._is_closed = False
         self.problem = ProblemSlot()
         self.unknown = ProblemSlot()
-        """That the file has events which this release cannot read."""
+        """The problem that the file has events which this release cannot read."""
         if fault := self._file.open():
             self._writer.note(fault)
 
@@ -78,7 +78,10 @@ class SqliteJournal(Journal):
             self._writer.write_soon()
 
     def catching_up(self) -> Deferred[str] | None:
-        """Return what fires when the changes so far are written, have failed or hang."""
+        """Return a Deferred that fires when the changes so far are written, have failed or hang.
+
+        Return None if there is nothing to wait for.
+        """
         is_under_way = (self._writing or self._behind) and not self._writer.failure
         return self._writer.answered() if is_under_way else None
 
@@ -89,8 +92,7 @@ class SqliteJournal(Journal):
         self._is_closed = True
         self.unknown.set(None)
         self._writer.stop()
-        if self._next_look is not None and self._next_look.active():
-            self._next_look.cancel()
+        self._next_look.cancel()
         closed = self._writer.written().addCallback(lambda _: self._in_thread(self._file.close))
         return closed.addCallback(lambda _: self.problem.set(None))
 
@@ -117,14 +119,9 @@ class SqliteJournal(Journal):
         return failure
 
     def _look_later(self) -> None:
-        """While events wait, notice a deleted file even if nothing changes."""
-
-        def look() -> None:
-            self._next_look = None
-            self._writer.write_soon()
-
-        if self._rows and self._next_look is None and not self._is_closed:
-            self._next_look = self._clock.callLater(LOOK_INTERVAL, look)
+        """While events wait, plan a write, which restores the file if it has been deleted."""
+        if self._rows and not self._is_closed:
+            self._next_look.set_within(LOOK_INTERVAL)
 
     def _report(self, failure: str) -> None:
         if failure and not self.problem.current:

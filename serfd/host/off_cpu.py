@@ -12,9 +12,6 @@ from contextlib import suppress
 from functools import cache
 from typing import NamedTuple
 
-READING_AGE_MAX = 0.01
-"""Seconds for which a reading is used again, since each costs three system calls."""
-
 
 class Reading(NamedTuple):
     """The main thread's counters at one moment. Times are in seconds."""
@@ -34,16 +31,20 @@ class OffCpu:
 
     _continuations = 0
 
-    def __init__(self) -> None:
-        """Count SIGCONT from now on, unless other code handles that signal."""
+    def __init__(self, precision: float) -> None:
+        """Count SIGCONT from now on, unless other code handles that signal.
+
+        A reading is used again for `precision` seconds, since each costs three system calls.
+        """
+        self._precision = precision
         if not signal.getsignal(signal.SIGCONT):
             signal.signal(signal.SIGCONT, OffCpu._continued)
             signal.siginterrupt(signal.SIGCONT, False)  # noqa: FBT003 - positional only
         self._latest = self._read()
 
     def reading(self, now: float) -> Reading:
-        """Return a reading that is at most `READING_AGE_MAX` older than the monotonic `now`."""
-        if now - self._latest.at > READING_AGE_MAX:
+        """Return a reading that is at most `precision` seconds older than the monotonic `now`."""
+        if now - self._latest.at > self._precision:
             self._latest = self._read()
         return self._latest
 

@@ -10,7 +10,6 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall
 
 from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox, Pending
 from serfd.agent.plugin_stats import PluginStats
@@ -34,17 +33,19 @@ from serfd.host.set_aside import set_aside
 from serfd.host.watchdog import STALL_SHOWN
 from serfd.limits import Backoff
 from serfd.metrics import Metrics
+from serfd.net.timer import Timer
 
 if TYPE_CHECKING:  # imported only by a daemon that has such plugins
     from serfd.host.child.caller import ChildCaller
 
 AHEAD_MAX = 63
-"""The most events that a child gets in advance, which saves it a round trip for each."""
+"""The most events that are sent to a plugin's own process while it still handles an earlier one.
+That saves a round trip for each."""
 
 FAILURES_MAX = 3
 """After this many failed calls in a row, a plugin rests before the next call."""
 START_FAILURES_MAX = 1
-"""The same for `start`."""
+"""After this many failed calls of `start` in a row, a plugin rests before the next attempt."""
 CRASHES_MAX = 3
 """An event is set aside when the plugin's process has ended this often while handling it."""
 
@@ -58,20 +59,20 @@ class PluginState(Enum):
     """A plugin's state, from `start` to `stop`; `PluginRunner` holds and changes it."""
 
     LOADED = auto()
-    """It is built; events wait until `start` is called."""
+    """The plugin is built; events wait until `start` is called."""
     STARTING = auto()
     """`start` is under way."""
     START_FAILED = auto()
     """`start` failed, or the plugin's process has ended; `start` will be called again."""
     RUNNING = auto()
     MISCONFIGURED = auto()
-    """It runs, but `reload` failed: it may use old settings, or a mixture."""
+    """The plugin runs, but its hook `reload` has failed: it may use old settings, or a mixture."""
     STOPPING_EARLY = auto()
-    """It is to stop, but `start` is still under way."""
+    """The plugin has been told to stop, but its `start` is still under way."""
     DRAINING = auto()
-    """It is to stop, and handles the events that still wait."""
+    """The plugin has been told to stop, and handles the events that still wait."""
     DRAINED = auto()
-    """All its calls have ended, and `stop` may be called."""
+    """All the plugin's calls have ended, and `stop` may be called."""
     STOPPING = auto()
     """`stop` is under way."""
     STOPPED = auto()
@@ -116,7 +117,7 @@ SHOWN: Mapping[PluginState, str] = {
 
 
 class FailureStreak:
-    """The number of calls in a row that failed, and the rest that follows from it."""
+    """Counts the calls in a row that have failed, and computes the pause before the next one."""
 
     def __init__(self, failures_max: int) -> None:
         """After `failures_max` failures in a row there is a rest before the next call."""
@@ -134,7 +135,7 @@ class SettingsChange(NamedTuple):
 
     plugin: LoadedPlugin
     taken: Deferred[None]
-    """Fires when the hook `reload` has ended, or does not end soon."""
+    """Fires when the hook `reload` has ended, or when the plugin turns out not to be running."""
 
     def end(self) -> None:
         """Fire `taken`, unless it has fired."""
@@ -168,18 +169,18 @@ class PluginRunner:
         self._lost_since_empty = 0
         self._dropped = 0
         """The number of events that were still waiting when the plugin stopped."""
-        self._next: IDelayedCall | None = None
-        """The next delivery, or the next try to start."""
+        self._next = Timer(self.clock, self._work)
+        """Set for the next delivery, or for the next attempt to start."""
         self._change: SettingsChange | None = None
-        """New settings; they come before the next event."""
+        """New settings, which the plugin gets before its next event."""
         self._handling: Delivery | SettingsChange | None = None
         """What the plugin is handling; the next event waits for its end."""
         self._ahead: deque[Delivery] = deque()
-        """The events that a child may handle right after that one."""
+        """The events that were sent to the plugin's own process in advance, to be handled next."""
         self._postponed_until = 0.0
-        """When the first event is due again, if its hook has raised `RetryLater`."""
+        """The reactor's time at which an event is due again whose hook has raised `RetryLater`."""
         self._advances = 0
-        """How many of them it got to last time."""
+        """How many of the events that were last sent in advance the plugin's process has begun."""
         self._starts = FailureStreak(START_FAILURES_MAX)
         self._events = FailureStreak(FAILURES_MAX)
         self._queries = FailureStreak(FAILURES_MAX)
@@ -204,14 +205,14 @@ class PluginRunner:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a hook is under way or is called next."""
-        is_due = self._next is not None and self._state in DELIVERING
+        """Whether one of the plugin's hooks is under way, or is about to be called."""
+        is_due = self._next.is_set and self._state in DELIVERING
         is_postponed = self._postponed_until > self.clock.seconds()
         return (is_due and not is_postponed) or self._caller.is_busy
 
     @property
     def has_failed(self) -> bool:
-        """Whether it needs to be replaced: its hook `start` or `reload` has failed."""
+        """Whether a reload must replace the plugin, because its `start` or `reload` has failed."""
         return self._state in (PluginState.START_FAILED, PluginState.MISCONFIGURED)
 
     def stats(self) -> PluginStats:
@@ -290,7 +291,7 @@ class PluginRunner:
         return self._call(call, limit).addCallback(answered)
 
     def request(self, call: HookCall) -> Deferred[HookResult]:
-        """Pass an HTTP request to the plugin; it has failed if the plugin does not run."""
+        """Pass an HTTP request to the plugin. The result is `FAILED` if the plugin does not run."""
         if self._state not in RUNNING:
             return succeed(HookResult(Outcome.FAILED))
 
@@ -307,7 +308,7 @@ class PluginRunner:
     # The plugin's life.
 
     def start(self) -> Deferred[None]:
-        """Call `start`; fires when it has ended. Then events are delivered, or it is retried."""
+        """Call the hook `start`; fires when it has ended. If it has failed, it is called again."""
         self._enter(PluginState.STARTING)
         return self._call(START, self._hook_timeout).addCallback(self._started)
 
@@ -322,7 +323,7 @@ class PluginRunner:
         if self._state is PluginState.START_FAILED:
             change.end()
         elif self._postponed_until > self.clock.seconds():
-            self._cancel_next()  # new settings do not wait for a postponed event
+            self._next.cancel()  # new settings do not wait for a postponed event
         self._schedule()
         return change.taken
 
@@ -332,7 +333,7 @@ class PluginRunner:
         With `target`, which has another journal, the events move there. An event that the plugin is
         handling stays with it, and returns to the successor's mailbox if its hook is cancelled.
         """
-        self._cancel_next()
+        self._next.cancel()
         own, self._mailbox = self._mailbox, Mailbox()
         if target is None:
             return own
@@ -363,15 +364,11 @@ class PluginRunner:
                 self._enter(PluginState.STOPPED)
                 self._give_up()
                 return drained
-        timer = self.clock.callLater(limit, self._give_up)
+        deadline = Timer(self.clock, self._give_up)
+        deadline.set(limit)
         self._schedule()
         self._check_drained()
-
-        def cancel_timer(result: None) -> None:
-            if timer.active():
-                timer.cancel()
-
-        return drained.addCallback(cancel_timer)
+        return drained.addCallback(lambda _: deadline.cancel())
 
     def stop(self, limit: float) -> Deferred[None]:
         """Call `stop` on a drained plugin, but only if its `start` succeeded."""
@@ -424,7 +421,7 @@ class PluginRunner:
         elif self._state in RUNNING:
             if self.clock.seconds() - self._started_at > REST.longest + self._hook_timeout:
                 self._crashes.length = 0
-            self._cancel_next()
+            self._next.cancel()
             self._why_down = "its process has ended"
             self._start_later(self._crashes, "starting a new process")
 
@@ -432,17 +429,13 @@ class PluginRunner:
         self._enter(PluginState.START_FAILED)
         streak.length += 1
         log.error("plugin %s: %s in %g s", self.plugin.name, what, streak.rest)
-        self._next = self.clock.callLater(streak.rest, self._start_again)
+        self._next.set(streak.rest)
         if self._change is not None:
             self._change.end()
 
-    def _start_again(self) -> None:
-        self._next = None
-        _ = self.start()
-
     def _schedule(self) -> None:
         """Plan the next delivery, if there is something to deliver and nothing else is planned."""
-        if self._next is not None or self._handling is not None or self._state not in DELIVERING:
+        if self._next.is_set or self._handling is not None or self._state not in DELIVERING:
             return
         if self._change is not None or self._mailbox:
             # Neither a plugin that is to stop nor new settings wait for a rest.
@@ -450,16 +443,12 @@ class PluginRunner:
             rest = 0.0 if is_urgent else self._events.rest
             if self._change is None:
                 rest = max(rest, self._postponed_until - self.clock.seconds())
-            self._next = self.clock.callLater(rest, self._work)
-
-    def _cancel_next(self) -> None:
-        if self._next is not None:
-            self._next.cancel()
-            self._next = None
+            self._next.set(rest)
 
     def _work(self) -> None:
-        self._next = None
-        if self._change is not None:
+        if self._state is PluginState.START_FAILED:
+            _ = self.start()
+        elif self._change is not None:
             self._handling, self._change = self._change, None
             self._reload(self._handling)
         elif self._deliver():
@@ -519,7 +508,7 @@ class PluginRunner:
         return caller.begin(call, self._hook_timeout, ahead, self._advance)
 
     def _advance(self) -> HookCall:
-        """The child has handled an event, and begins the next one."""
+        """Note that the plugin's process has handled an event; return the call that it begins."""
         self._record(self._events, HookResult(Outcome.DONE))
         self._crashes_in_event = 0
         self._advances += 1
@@ -595,7 +584,7 @@ class PluginRunner:
         one, or stays in a durable mailbox, or is counted with the others.
         """
         drained, self._drained = self._drained, None
-        self._cancel_next()
+        self._next.cancel()
         self._take_back()
         if isinstance(self._handling, Delivery):
             self._handling.put_back()

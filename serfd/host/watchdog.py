@@ -39,20 +39,21 @@ STALL_SHOWN = Seconds(300.0)
 STARVED_STEPS = 3
 """The machine counts as overloaded if it has held up this many steps within `STALL_SHOWN`."""
 LOAD_TIME = Seconds(30.0)
-"""The least that `load_time` returns without a `load_timeout`."""
+"""The fewest seconds that a plugin gets for its import or `__init__`, without a `load_timeout`."""
 LOAD_ADVICE = "raise load_timeout if it needs longer"
 STUCK = Seconds(5.0)
-"""A step that takes longer than this is logged while it goes on, and again at growing intervals."""
-LOOK_INTERVAL = Seconds(0.05)
+"""Seconds after which a step that is still running is logged, and again at growing intervals."""
+LOOK_INTERVAL = Seconds(BLOCKING_MAX / 2)
 """Seconds between two looks for an unannounced step; also the precision of its duration."""
 FRAMES_MAX = 8
 """The most calls of a stack that are reported, the innermost ones."""
 _HOST = os.path.dirname(__file__) + os.sep
 
 _RETRY, _CLEANUP_TIME = 0.0005, 1.0
-"""Seconds until the next try to interrupt a step: if it was in serfd's code, and if it was not."""
+"""Seconds until the watchdog tries again to interrupt a step: the first if it had to spare serfd's
+own code, the second if it has raised an exception, which the plugin may be handling."""
 _NOT_INTERRUPTED = ("serfd", "twisted", "logging", "bdb")
-"""Packages whose state the daemon needs, and the debugger."""
+"""The packages whose code is never interrupted: the debugger, and those whose state serfd needs."""
 _CALLERS = frozenset(
     f"serfd.host.{name}"
     for name in (
@@ -81,17 +82,17 @@ class Step:
     """One run of a plugin's code, during which the reactor does nothing else."""
 
     place = ""
-    """Its stack at the moment when it became a stall."""
+    """The stack at the moment when the step became a stall."""
     last_place = ""
-    """Its stack when it was interrupted; empty if it was not."""
+    """The stack when the step was interrupted; empty if it was not."""
     reading: Reading | None = None
-    """The thread's counters at its beginning, or when `excused` was last raised."""
+    """The thread's counters when the step began, or when `excused` was last raised."""
     excused = 0.0
-    """Seconds for which it was kept off the CPU before that reading."""
+    """Seconds for which the machine kept the step off the CPU before that reading."""
     next_report = 0.0
     report_level = logging.ERROR
     advice = "set own_process = true"
-    """What the user can do if it is interrupted."""
+    """What the user can do about it if the step is interrupted."""
 
     def __init__(self, plugin: str, call: HookCall, time_max: float, began: float) -> None:
         self.plugin = plugin
@@ -103,7 +104,10 @@ class Step:
 
 
 class _Unannounced(Step):
-    """A step that was found on the stack. On average it began halfway since the look before."""
+    """A plugin's code that serfd has not called itself, but has found by a look at the stack.
+
+    The step counts as having begun halfway between that look and the one before.
+    """
 
     def __init__(self, entry: FrameType, author: Author, now: float) -> None:
         super().__init__(author.name, call_of(entry), author.time_max, now - LOOK_INTERVAL / 2)
@@ -114,10 +118,10 @@ class _Unannounced(Step):
 
 
 class Watchdog:
-    """Measures steps. One step may run inside another; then the outer one's limit holds."""
+    """Measures how long steps take. If one step runs inside another, the outer limit holds."""
 
     _ringing: "ClassVar[Watchdog | None]" = None
-    """The one that has set the process's timer."""
+    """The watchdog that has last set the process's timer, and that SIGALRM is therefore for."""
 
     def __init__(
         self,
@@ -139,16 +143,17 @@ class Watchdog:
         self._unannounced: _Unannounced | None = None
         self._to_report: list[_Unannounced] = []
         self._iteration_began: float | None = None
-        """None while the reactor waits, or if it does not report its iterations."""
+        """When the reactor's iteration began; None while it waits, or if it reports no
+        iterations."""
         self._timer = math.inf
-        """The seconds to which the timer was set, unless it has rung or is off."""
+        """The seconds to which the process's timer was set; infinite if it has rung or is off."""
         self._feed: Callable[[], None] = lambda: None
         self._feed_interval = math.inf
         self._thread = threading.current_thread()
         is_main = self._thread is threading.main_thread()
         if is_main and not signal.getsignal(signal.SIGALRM):
             signal.signal(signal.SIGALRM, _rung)
-        self._off_cpu = OffCpu() if is_main and seconds is time.monotonic else None
+        self._off_cpu = OffCpu(blocking_max / 10) if is_main and seconds is time.monotonic else None
         self._starved_at: deque[float] = deque(maxlen=STARVED_STEPS)
         """When the latest steps ended that took too long only because of the machine."""
 
@@ -180,7 +185,7 @@ class Watchdog:
 
     @contextmanager
     def loading(self, plugin: str, what: str, hook_timeout: float) -> Iterator[None]:
-        """Run code that imports or builds a plugin. Raises UnavailableError after its time."""
+        """Run code that imports or builds a plugin; raise UnavailableError after `load_timeout`."""
         step = self.begin(plugin, HookCall(what), self._load_timeout or math.inf)
         step.report_level = logging.WARNING  # a slow start is no failure
         step.advice = LOAD_ADVICE
@@ -222,7 +227,10 @@ class Watchdog:
         self._set_idle_timer()
 
     def iteration_ended(self, *, will_wait: bool) -> None:
-        """Report the unannounced steps that were stalls. A process that waits is not woken."""
+        """Report the unannounced steps of this iteration of the reactor that were stalls.
+
+        If the reactor `will_wait`, switch the timer off, so that it does not wake an idle process.
+        """
         self._iteration_began = None
         if will_wait:
             self._set_idle_timer()
@@ -260,7 +268,7 @@ class Watchdog:
     # The timer.
 
     def _set_idle_timer(self) -> None:
-        """Set the timer as it must be outside of announced steps."""
+        """Set the timer for the next look at the stack; switch it off if the reactor waits."""
         if self._iteration_began is None:
             self._set_timer(math.inf)
         elif self._timer > LOOK_INTERVAL:
@@ -273,7 +281,7 @@ class Watchdog:
             signal.setitimer(signal.ITIMER_REAL, 0 if seconds == math.inf else seconds)
 
     def _ring(self, frame: FrameType | None) -> None:
-        """Runs inside the signal's handler, and raises there to interrupt the step."""
+        """Handle SIGALRM: note a stall, and raise an exception into a step that is out of time."""
         self._timer = math.inf
         now = self._seconds()
         if self._step is None and self._iteration_began is not None:
@@ -328,7 +336,11 @@ class Watchdog:
             self._to_report.append(step)
 
     def _safe_error(self, step: Step, frame: FrameType | None) -> type[BaseException] | None:
-        """Return an exception that reaches serfd only where it has called the plugin, or None."""
+        """Return the exception with which to interrupt the code at `frame`.
+
+        Return None if an exception raised there would pass through serfd's own code, other than at
+        a place where serfd has called the plugin and expects errors.
+        """
         is_foreign = is_plugin = False
         callee = ""
         for each in callers(frame):

@@ -27,7 +27,7 @@ REDIRECTS_MAX = 10
 
 @dataclass(frozen=True)
 class Request:
-    """What to send where."""
+    """An HTTP request: its URL, method, headers and body."""
 
     url: Url
     method: str = "GET"

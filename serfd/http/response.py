@@ -12,9 +12,9 @@ from collections.abc import Generator, Mapping
 from typing import NamedTuple, TypeAlias, TypeVar
 
 HEAD_MAX = 307_200
-"""Bytes of a response's status line and headers, as in curl; also of all lines between chunks."""
+"""The most bytes of a response's status line, headers and lines between chunks, as in curl."""
 LINES_MAX = 5000
-"""Lines of a response's headers, with those of interim responses and trailers."""
+"""The most lines of a response's headers, including those of interim responses and trailers."""
 CHUNKS_MAX = 2048
 """The most chunks of a body that are parsed; a body with more ends there."""
 
@@ -38,7 +38,7 @@ class Response(NamedTuple):
     status: int
     reason: str
     headers: Mapping[str, str]
-    """By name in lower case."""
+    """The response's headers, by their names in lower case."""
     body: bytes
 
 

@@ -28,12 +28,13 @@ DOCKER = Engine("/run/docker.sock")
 
 _OWN = (STATE_DIR, "/run/serfd")
 _HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc", "/sys")
-"""The unit hides these directories, or gives serfd its own."""
+"""The directories that serfd's systemd unit hides, or replaces with private ones."""
 _SHARED = (
     "/", "/etc", "/etc/default", "/etc/serfd", "/opt", "/srv", "/usr", "/usr/local",
     "/usr/local/etc", "/var", "/var/cache", "/var/lib", "/var/log", "/var/spool", "/mnt",
 )  # fmt: skip
-"""Directories with the files of many programs, or with serfd's settings. It gets none of them."""
+"""The directories that are never given to serfd's user, because they have the files of many
+programs, or serfd's settings."""
 _RUN_BY_ROOT = (
     "/etc/haproxy", "/etc/nginx", "/etc/keepalived", "/etc/apache2", "/etc/dnsmasq.d",
     "/etc/systemd", "/etc/cron.d", "/etc/crontab", "/etc/sudoers.d", "/etc/polkit-1", "/etc/passwd",
@@ -41,7 +42,7 @@ _RUN_BY_ROOT = (
     "/usr/libexec", "/usr/local/lib", "/bin", "/sbin", "/lib", "/boot", "/var/spool/cron",
     "/var/lib/dpkg", "/opt/serfd/bin", "/opt/serfd/lib", "/opt/serfd/pyvenv.cfg",
 )  # fmt: skip
-"""Root runs what is there. The owner of a directory above one of them can replace it."""
+"""The paths from which root runs code. Whoever owns a directory above one can replace it."""
 _ROOT_GROUPS = ("root", "docker", "lxd", "incus-admin", "libvirt", "disk", "shadow")
 _ROOT_CAPABILITIES = (
     "CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_DAC_READ_SEARCH", "CAP_FOWNER", "CAP_MKNOD",

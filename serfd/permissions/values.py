@@ -81,7 +81,7 @@ class UnitVerb(Struct, frozen=True):
     """Something to do to a systemd unit."""
 
     verb: str
-    """As polkit knows it."""
+    """The action, such as `reload`, by the name that systemd passes to polkit."""
     name: tuple[str | Pattern, ...]
     """The parts of the unit's name."""
 

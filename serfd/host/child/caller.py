@@ -18,9 +18,11 @@ from serfd.host.hook_calls import START, HookCall, HookResult, Outcome, Tally
 from serfd.host.plugin_tasks import CLEANUP_TIME
 from serfd.http.messages import HttpStream
 from serfd.net.ports import Bound, Place, PortOpener
+from serfd.subprocesses.process import KILL_AFTER
 
-EXIT_TIME = 5.0
-"""Seconds that a process may take to exit after its plugin has stopped."""
+EXIT_TIME = KILL_AFTER
+"""Seconds that a process may take to exit after its plugin has stopped. The deadline of the
+daemon's own stop allows this long for any process."""
 _AWAITED = frozenset({"query", "query_heard", "http_request", "leaving", "stop"})
 """Others wait for these hooks, so their results come in time even if the child blocks. The rest
 end when the child says so or is killed, because an event must then be delivered again."""
@@ -39,7 +41,7 @@ class ChildCaller:
         changed: Callable[[], None],
         crashed: Callable[[], None],
     ) -> None:
-        """`crashed` is called when the process has ended by surprise, before its calls end."""
+        """`crashed` is called when the process has ended unexpectedly, before its calls fail."""
         assert isinstance(plugin.child, Child)
         self._plugin = plugin
         self._child = plugin.child
@@ -60,7 +62,7 @@ class ChildCaller:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a call is under way, or may be."""
+        """Whether a call is under way in the plugin's process, or a timer may have begun one."""
         return bool(self._under_way) or self._child_is_busy or self._is_unsure
 
     def begin(
@@ -121,7 +123,7 @@ class ChildCaller:
             self._finish(result, HookResult(Outcome.TIMED_OUT))
 
     def release(self, limit: float, *, for_good: bool) -> Deferred[None]:
-        """End the plugin's tasks and close its ports; `for_good`, end its process too."""
+        """End the plugin's tasks and close its ports. With `for_good`, end its process too."""
         if not self._is_attached:
             self._child.discard()
         if not (for_good and self._child.is_alive):
@@ -140,14 +142,14 @@ class ChildCaller:
     # For the child, as are `failed` and `ask_plugin`.
 
     def report(self, calls: int, *, is_busy: bool) -> None:
-        """Count calls that did not come from here."""
+        """Count the calls that the plugin's process has made by itself, such as those of timers."""
         self._tally.called(calls)
         self._child.heard()
         self._child_is_busy = is_busy
         self._changed()
 
     def advanced(self) -> None:
-        """Note that the next of the events ahead begins."""
+        """Note that the plugin's process begins the next of the events that it got in advance."""
         result, advance = self._series
         if result in self._under_way:
             self._under_way[result] = call = advance()

@@ -1,4 +1,4 @@
-"""`Child`: starts the process of one plugin, again if need be, and kills it when it misbehaves."""
+"""`Child`: starts and restarts the process of one plugin, and kills it if it blocks or grows."""
 
 import logging
 from collections.abc import Callable, Mapping
@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 
 from serfd.agent.agent import Agent
 from serfd.errors import UnavailableError
@@ -18,15 +17,17 @@ from serfd.host.child.replica import MemberFeed, Update
 from serfd.host.finding import Found, PluginFile
 from serfd.host.plugin_agent import PluginMetrics
 from serfd.host.watchdog import LOAD_ADVICE, STUCK
+from serfd.net.timer import Timer
 
 LOOK_INTERVAL, MEMORY_INTERVAL = 1.0, 0.25
-"""The most seconds between two looks at a child: without a memory limit, and with one."""
+"""The most seconds between two looks at a plugin's process: the first without a `memory_limit`, the
+second with one."""
 
 log = logging.getLogger("serfd.hooks.child")
 
 
 class Child:
-    """One plugin's process, and those that follow it."""
+    """The process of one plugin with `own_process`, and each process that replaces it."""
 
     def __init__(
         self,
@@ -58,10 +59,10 @@ class Child:
         """The step of loading that is under way, if any."""
         self.ended: Callable[[str], None] = lambda why: None
         self.doing: Callable[[], str] = str
-        """Returns ` during HOOK`, if a call is under way."""
+        """Returns the words ` during HOOK` for the log if a hook is running, and otherwise none."""
         self._services: _Services
         self._silence: float | None = None
-        self._next_look: IDelayedCall | None = None
+        self._next_look = Timer(node.reactor, self._look)
 
     async def prepare(self, *, blocking: bool) -> None:
         """Start a process, which imports and checks the plugin. Raises ConfigError."""
@@ -72,7 +73,7 @@ class Child:
         except OSError as error:
             raise UnavailableError(f"plugin {found.name!r}: no process: {error}") from None
         self.is_alive, self.may_end, self._silence = True, False, None
-        self._look(0)
+        self._look()
         file = found if isinstance(found, PluginFile) else None
         arguments = found.name, file, self.table, self.host_keys
         self.setting_names = await self._load(
@@ -81,7 +82,7 @@ class Child:
 
     @property
     def pid(self) -> int:
-        """That of the process; 0 while there is none."""
+        """The id of the plugin's process; 0 while there is none."""
         return self.process.pid if self.is_alive else 0
 
     def build(self, *, blocking: bool) -> "Deferred[Any]":
@@ -89,7 +90,7 @@ class Child:
         return self._load("__init__", "build", self._state_root, blocking=blocking)
 
     def first_tags(self, *, blocking: bool) -> "Deferred[Any]":
-        """Fires with the result of the hook of this name."""
+        """Call the hook `first_tags` in the plugin's process; fires with its result."""
         return self._load("first_tags", "first_tags", blocking=blocking)
 
     def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
@@ -112,7 +113,7 @@ class Child:
         self.process.bridge.tell(self.process.bridge.other, method, *args, **kwargs)
 
     def heard(self, _: object = None) -> None:
-        """Note that the child's reactor has run."""
+        """Note that the plugin's process has answered, so it is not blocked."""
         self._silence = None
 
     def kill(self, why: str) -> None:
@@ -124,7 +125,7 @@ class Child:
             self.process.end()
 
     def discard(self) -> None:
-        """End the process without a word."""
+        """End the process without logging that as a failure."""
         if self.is_alive:
             self.may_end = True
             self.process.end()
@@ -151,13 +152,17 @@ class Child:
         where = f" in {self._loading}; {LOAD_ADVICE}" if self._loading else ""
         self.kill(f"blocked for {self._limit:g} s{where}")
 
-    def _look(self, waited: float) -> None:
-        """Looks are counted rather than timed, so that a stall of the daemon kills no child."""
+    def _look(self) -> None:
+        """Ping the process, and kill it if it has blocked for too long or uses too much memory.
+
+        The planned pauses between the looks are added up, and their sum is what counts, in place
+        of the real time, so that a stall of the daemon itself does not count against the plugin.
+        """
         if not isinstance(self.process, ChildProcess):
             return
         limit = self.host_keys.memory_limit
         wait = min(self.block_max / 4, MEMORY_INTERVAL if limit else LOOK_INTERVAL)
-        self._next_look = self._node.reactor.callLater(wait, self._look, wait)
+        self._next_look.set(wait)
         if (memory := self.process.memory()) is None:
             self._node.reactor.callLater(STACK_TIME, self.process.end)  # after its last messages
         elif 0 < limit < memory:
@@ -166,14 +171,13 @@ class Child:
             self._silence = 0.0
             _ = self.ask("ping").addBoth(self.heard)
         else:
-            self._silence += waited
+            self._silence += wait
             if self._silence >= self._limit:
                 self._kill_as_blocked()
 
     def _process_ended(self, how: str, stack: str) -> None:
         self.is_alive = False
-        if self._next_look is not None and self._next_look.active():
-            self._next_look.cancel()
+        self._next_look.cancel()
         self._services.stop()
         name, why, bridge = (
             self.found.name,
@@ -187,7 +191,7 @@ class Child:
 
 
 class _Services:
-    """The root of the daemon's end of the bridge."""
+    """What a plugin's own process can reach in the daemon, through the `Bridge`."""
 
     def __init__(self, agent: Agent) -> None:
         self.agent = agent
