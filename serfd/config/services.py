@@ -19,7 +19,7 @@ class ServiceCheck(CheckSettings, frozen=True, kw_only=True, omit_defaults=True)
     """A check of an instance."""
 
     id: str = ""
-    """Unique on this node; empty: `service:ID`, and `service:ID:NAME` for one of several."""
+    """Unique on this node. The default is `service:ID`, or `service:ID:NAME` for one of several."""
 
     name: str = ""
     """A title, for people."""
@@ -45,7 +45,7 @@ class ServiceSettings(
     """An instance of a service."""
 
     name: str = ""
-    """The service; empty: the instance's id."""
+    """The name of the service; by default the instance's id."""
 
     check: ServiceCheck | None = None
 

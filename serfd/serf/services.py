@@ -30,7 +30,7 @@ from serfd.wire.service_messages import Announcement
 from serfd.wire.service_transfers import decode_request, encode_answer
 
 SLICE = 32
-"""Members that get their fetched services in one iteration of the reactor."""
+"""The most members whose records get their fetched services in one iteration of the reactor."""
 WAIT_MAX = 5.0
 """Seconds for which a node waits for a member's definitions before it does without them."""
 
@@ -38,7 +38,10 @@ _TAG_BYTES = SERVICES_TAG.encode()
 
 
 class Services:
-    """Publishes this node's services. Another member keeps its old ones until the new arrive."""
+    """Publishes this node's services, and fetches the services of other members.
+
+    The record of a member keeps its old services until the new definitions have arrived.
+    """
 
     def __init__(
         self,
@@ -64,11 +67,11 @@ class Services:
         self._shown: dict[str, bytes] = {}
         """By member, the digest of the services in its record."""
         self.lacking: dict[str, Announcement] = {}
-        """By member, what is being fetched."""
+        """By member, the announcement whose definitions this node is still fetching."""
         self._deadlines: Timers[str] = Timers()
-        """When the definitions of each of these members are overdue; missing once they are."""
+        """By member in `lacking`, when its definitions become overdue. Then the entry goes."""
         self._previous: dict[str, tuple[Service, ...]] = {}
-        """The services that such a member keeps meanwhile, with their last certain health."""
+        """By member in `lacking`, its services and their health from before the change."""
         self._to_review: dict[str, None] = {}
         self._unknown: dict[str, Sequence[str]] = {}
         """By member, the parts of its services that this release cannot read."""
@@ -84,7 +87,10 @@ class Services:
     # This node's services.
 
     def check(self, services: Sequence[Service]) -> OwnDefinitions:
-        """Return the definitions of these services. Raises CommandError."""
+        """Return the encoded definitions of services that this node wants to publish.
+
+        Raises CommandError if they are invalid, too large, or leave their tag no room.
+        """
         own = self._checked = self._own.changed_to(services, self._checked)
         if services:
             self._tags.check_announcement(wire.encode_tag(bytes(wire.DIGEST_SIZE), services))
@@ -107,13 +113,16 @@ class Services:
                 self._memberlist.update_meta(None)
 
     def answer(self, request: bytes) -> bytes:
-        """Answer a peer's fetch. Raises WireError."""
+        """Return the answer to a member's request for definitions. Raises WireError."""
         self._context.metrics.count("services.fetches.served")
         asked = decode_request(request)
         return encode_answer(asked, self._store.encoded((*asked.bases, *asked.bases.values())))
 
     def withheld(self) -> tuple[list[str], list[str]]:
-        """Return this node's instances that older members do not get, and those members."""
+        """Return the ids of this node's instances that members before 0.5.0 do not get.
+
+        The second list has the names of those members.
+        """
         if not (count := wire.left_out_of_excerpt(self._own.for_older)):
             return [], []
         others = (peer for peer in self._memberlist.table if peer is not self._memberlist.local)
@@ -121,7 +130,10 @@ class Services:
         return [each.id for each in self._own.services[-count:]], sorted(older)
 
     def format_problems(self) -> Iterator[NodeProblem]:
-        """Yield what this node cannot read of other members' services, or tell of its own."""
+        """Yield a problem if this node cannot read all of other members' services.
+
+        Yield another if its tags leave no room to announce the later fields of its own instances.
+        """
         peers = (record.peer for record in map(self._members.get, self._unknown) if record)
         present = {peer.name: self._unknown[peer.name] for peer in peers if peer.is_present}
         if problem := unknown_from_members("services", present):
@@ -134,7 +146,10 @@ class Services:
     # Changes of members.
 
     def follow(self, record: Record) -> None:
-        """A member is new or has changed: give it its services, or fetch them."""
+        """Give a new or changed member's record the services that its tag announces.
+
+        If this node lacks their definitions, begin to fetch them.
+        """
         name, meta = record.peer.name, record.peer.meta
         has_tag = _TAG_BYTES in meta
         if not (has_tag or name in self._shown or name in self.lacking or name in self._unknown):
@@ -170,21 +185,24 @@ class Services:
             self._do_without(record, announced)
 
     def start_over(self) -> None:
-        """This node is back in touch. The fault was probably its own, so it waits once more."""
+        """Restart all fetches and their deadlines, because this node is in touch again.
+
+        The fetches have probably failed through this node's own isolation.
+        """
         for name in self.fetches.start_over():
             self._trust_rule.services_lacking(name, has_previous=name in self._shown)
             self._deadlines.set(name, self._context.time.now + WAIT_MAX)
         self._set_timer()
 
     def give_up(self, name: str) -> None:
-        """Fetch nothing more for a member."""
+        """Stop fetching a member's definitions, and stop waiting for them."""
         self._cancel(name)
         self._deadlines.cancel(name)
         self._previous.pop(name, None)
         self._trust_rule.services_settled(name)
 
     def forget(self, name: str) -> None:
-        """A member is no longer listed."""
+        """Drop all that is kept about the services of a member that is no longer listed."""
         self.give_up(name)
         self._unknown.pop(name, None)
         if (digest := self._shown.pop(name, None)) is not None:
@@ -198,7 +216,7 @@ class Services:
         return None if digest is None else (digest, self._store.encoded([digest])[digest])
 
     def definitions_arrived(self, digest: bytes, data: bytes, owner: str) -> bool:
-        """Keep definitions; return False if there is no room."""
+        """Store the fetched definitions of the member `owner`; return False if memory is full."""
         if not self._store.has_room(is_change=owner in self._shown):
             line = "No room for the services of %s: the catalog has reached its limit of %d MiB"
             self._context.log.error_limited("catalog", line, shown(owner), MEMORY_MAX >> 20)
@@ -213,14 +231,14 @@ class Services:
         return True
 
     def try_over(self, names: Iterable[str]) -> None:
-        """Look at these members again."""
+        """Schedule a `review` of these members, because an attempt to fetch has ended."""
         for name in names:
             self._to_review[name] = None
         if Due.SERVICES not in self._context.timers:
             self._context.timers.set(Due.SERVICES, self._context.time.now)
 
     def overdue(self) -> None:
-        """The deadline for the definitions of some members has passed."""
+        """Warn of each member whose definitions have not come in time, and schedule its review."""
         while (name := self._deadlines.pop_due(self._context.time.now)) is not None:
             record = self._members.get(name)
             assert record is not None
@@ -231,7 +249,7 @@ class Services:
         self._set_timer()
 
     def review(self) -> None:
-        """Give a slice of members the services that have arrived."""
+        """Put the services that have arrived into the records of up to `SLICE` waiting members."""
         for name in list(islice(self._to_review, SLICE)):
             del self._to_review[name]
             record, lacked = self._members.get(name), self.lacking[name]
@@ -251,7 +269,10 @@ class Services:
             self._context.timers.set(Due.DEFINITIONS, due)
 
     def _do_without(self, record: Record, announced: Announcement) -> None:
-        """A member's definitions are overdue: let neither its health nor trust wait for them."""
+        """Stop waiting for a member's overdue definitions.
+
+        Its old instances get the announced health, and this node may trust its view without them.
+        """
         name = record.peer.name
         self._lower_health(record, announced)
         # If several members were asked and none has answered, the fault is probably on this node,
@@ -261,7 +282,10 @@ class Services:
             self._trust_rule.services_settled(name)
 
     def _lower_health(self, record: Record, announced: Announcement) -> None:
-        """Give each previous instance the worst announced health, since any may be the one."""
+        """Lower the health of a member's old instances to the worst that its tag announces.
+
+        Without the new definitions, this node cannot tell which instance that health belongs to.
+        """
         worst = max(_healths(announced), default=0)
         services = tuple(
             replace(each, health=HEALTHS[worst]) if HEALTHS.index(each.health) < worst else each

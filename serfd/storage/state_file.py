@@ -70,7 +70,7 @@ class StateFile:
         self._calls: list[Any] | None = []
         """The delayed calls that `stop` cancels; None after it."""
         self.problem = ProblemSlot()
-        """That the file cannot be written, was set aside, or has parts that are unknown."""
+        """Has a problem while the file is unwritable, set aside, or partly unknown."""
 
     def read(self, kind: type[T], *, sets_aside: bool = True) -> T | None:
         """Return the stored value as a type that msgspec can convert to; None without a file.
@@ -121,14 +121,17 @@ class StateFile:
         return self._writer.answered().addCallback(self._with_path)
 
     def commit(self) -> Deferred[None]:
-        """Write the current value, for a command whose change holds already.
+        """Write the current value for a command whose change is already in effect.
 
         Fails with NotStored if the write fails or hangs. Writing continues in either case.
         """
         return self.save_in_time().addCallback(_raise_unless_stored)
 
     def stop(self) -> Deferred[str]:
-        """Finish writing, and retry a failure for the last time: a successor may take the file."""
+        """Finish the pending write, and repeat a failed one for the last time.
+
+        No retry follows, because the next daemon or plugin may already be using the file.
+        """
         calls, self._calls = self._calls or [], None
         for call in calls:
             if call.active():

@@ -1,4 +1,4 @@
-"""`OwnDefinitions`: this node's instances with their encoding, which a change keeps if it can."""
+"""`OwnDefinitions`: this node's instances, encoded. A change encodes only those that differ."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -15,34 +15,34 @@ from serfd.wire.service_messages import DEFINITIONS_MAX, EXCERPT_ROWS_MAX, INSTA
 
 class _Row(NamedTuple):
     given: Service
-    """As the caller has it, but passing; a caller that passes the same object saves comparing."""
+    """The caller's instance with the health `passing`. The same object needs no comparison."""
     decoded: Service
     encoded: bytes
 
 
 class OwnDefinitions:
-    """Immutable, valid, and within the limits."""
+    """The encoded instances of this node. They are immutable, valid, and within the limits."""
 
     def __init__(self, rows: Sequence[_Row] = ()) -> None:
         self._given = [row.given for row in rows]
         self._rows = {row.given.id: row for row in rows}
         self.services = [row.decoded for row in rows]
-        """As peers will read them, and all as passing."""
+        """The instances as other members will decode them, each with the health `passing`."""
         self.encoded = wire.joined([row.encoded for row in rows])
 
     @cached_property
     def digest(self) -> bytes:
-        """The name under which they are fetched."""
+        """The digest by which other members ask for these definitions."""
         return wire.digest_of(self.encoded)
 
     @cached_property
     def for_older(self) -> bytes:
-        """Their encoding for releases up to 0.5.0, which lacks the later fields."""
+        """The definitions for releases up to 0.5.0: without the fields that are newer."""
         return wire.without_later_fields(self.encoded)
 
     @cached_property
     def older_digest(self) -> bytes:
-        """The name under which releases up to 0.5.0 fetch them."""
+        """The digest by which releases up to 0.5.0 ask for these definitions."""
         return self.digest if self.for_older is self.encoded else wire.digest_of(self.for_older)
 
     def changed_to(

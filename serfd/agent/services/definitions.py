@@ -20,14 +20,14 @@ NODE = ""
 NAME_MAX = 255
 """Characters of a service's name, and of the id of an instance or a check."""
 CHECKS_MAX = 1024
-"""Checks of all instances."""
+"""The most checks that the instances of one node may have together."""
 CHECK_SIZE_MAX = 4096
-"""Bytes of a registered check, as JSON."""
+"""The most bytes that a registered check may take as JSON."""
 RATE_MAX = 256.0
-"""Checks that may start per second."""
+"""The most checks of instances that one node may start per second."""
 
 _LOCAL_KEYS = ("command", "systemd", "ca_file")
-"""Keys of a check that run a program or read a file."""
+"""Keys of a check that run a program or read a file, so only the configuration may set them."""
 
 
 NewCheck: TypeAlias = tuple[str, str, ServiceCheck]
@@ -43,17 +43,20 @@ class DefinedCheck(NamedTuple):
 
 
 class Definitions(NamedTuple):
-    """Methods return a changed copy; they raise ValueError for what is invalid."""
+    """A set of instances and their checks.
+
+    The methods return a changed copy, and raise ValueError for an invalid instance or check.
+    """
 
     instances: Mapping[str, ServiceSettings] = {}
-    """By id, with a name and without their checks."""
+    """The instances by id. Each has its `name` filled in; its checks are in `checks`."""
     checks: Mapping[str, DefinedCheck] = {}
     is_configured: bool = False
-    """Whether they come from the configuration, and not from the network."""
+    """Whether the instances come from the configuration, and not from a program or a plugin."""
 
     @classmethod
     def configured(cls, tables: Mapping[str, ServiceSettings]) -> Self:
-        """Return those of the configuration."""
+        """Return the instances and checks that the tables [services.ID] declare."""
         instances: dict[str, ServiceSettings] = {}
         checks: dict[str, DefinedCheck] = {}
         found = cls(instances, checks, is_configured=True)
@@ -73,7 +76,10 @@ class Definitions(NamedTuple):
         keep_checks: bool = False,
         take_ids: bool = False,
     ) -> Self:
-        """Add or replace an instance; with `keep_checks`, its other checks stay."""
+        """Add or replace an instance with its checks.
+
+        With `keep_checks`, the instance also keeps those of its old checks that `settings` lacks.
+        """
         instances = {**self.instances, instance: _without_checks(instance, settings)}
         kept = {k: v for k, v in self.checks.items() if keep_checks or v.instance != instance}
         found = self._replace(instances=instances, checks=kept)
@@ -93,7 +99,10 @@ class Definitions(NamedTuple):
         return self._replace(checks=checks)
 
     def beside(self, configured: "Definitions") -> Self:
-        """Drop what the configuration replaces, and what belongs to an instance that is gone."""
+        """Return these definitions without the instances and checks that `configured` also has.
+
+        The checks of an instance that no longer exists are dropped as well.
+        """
         instances = {k: v for k, v in self.instances.items() if k not in configured.instances}
         replaced = self.instances.keys() - instances.keys()
         checked = {NODE, *instances, *configured.instances} - replaced
@@ -107,7 +116,10 @@ class Definitions(NamedTuple):
         )
 
     def together_with(self, *others: "Definitions") -> Self:
-        """Return all. Raises CommandError if their checks are too many or too frequent."""
+        """Return these definitions merged with the `others`.
+
+        Raises CommandError if together they have too many checks, or start them too often.
+        """
         instances, checks = dict(self.instances), dict(self.checks)
         for other in others:
             instances |= other.instances
@@ -161,7 +173,7 @@ def changed_keys(before: Mapping[str, object], after: Mapping[str, object]) -> l
 
 
 def duration_text(seconds: float) -> str:
-    """Return a duration as a table has it."""
+    """Return seconds as the text that a configuration would have, such as "1.500000s"."""
     return f"{seconds:.6f}s"
 
 

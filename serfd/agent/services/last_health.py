@@ -57,7 +57,7 @@ class LastResults(Generic[T]):
         self._earlier = self._trusted(self._file.read(stored_type[result_type]))
         self._file.expire_unknown(self.expires_at - node.reactor.seconds())
         self._current: Mapping[str, T] | None = None if self._earlier else {}
-        """None while the file still has the results of the run before."""
+        """The results to store; None while the file still has those of serfd's previous run."""
 
     def earlier(self) -> Mapping[str, T]:
         """Return the results of the run before; none after a reboot, or past `expires_at`."""
@@ -91,7 +91,10 @@ class LastResults(Generic[T]):
 
 
 class LastHealth:
-    """Stores the statuses that are not critical, by check; `NODE` stands for those of plugins."""
+    """Stores the status of each check that is not critical, for serfd's next run.
+
+    The status that the checks of plugins give the node is stored under the name `NODE`.
+    """
 
     def __init__(self, node: RunningNode, path: Path | None) -> None:
         """Read the file."""
@@ -109,17 +112,17 @@ class LastHealth:
         return earlier[check]
 
     def note_checks(self, statuses: Mapping[str, Health]) -> None:
-        """Take the statuses of the registry's checks."""
+        """Store the current statuses of the registry's checks."""
         self._of_checks = _healthy(statuses)
         self._results.keep({**self._of_checks, **self._of_node})
 
     def note_node(self, status: Health) -> None:
-        """Take the status that the checks of plugins give the node."""
+        """Store the status that the checks of plugins now give the node."""
         self._of_node = _healthy({NODE: status})
         self._results.keep({**self._of_checks, **self._of_node})
 
     def stop(self) -> Deferred[str]:
-        """Store the time; fires when that is done."""
+        """Store the time of the stop; the result fires when the file is written."""
         return self._results.stop()
 
 
