@@ -330,6 +330,30 @@ def test_it_opens_with_the_problems_of_all_members_if_there_are_any(
     expect(page.locator("h1")).to_have_text("No problems")
 
 
+@pytest.mark.long
+def test_a_service_that_is_down_does_not_vanish_when_the_daemon_restarts(
+    dashboard: Dashboard, agents: Agents
+) -> None:
+    peer = agents.start("serfd", "web2", LOCAL)
+    other = agents.start("serfd", HOSTILE, LOCAL, config={"services": {"shop": {"port": 80}}})
+    for each in (peer, other):
+        dashboard.agent.join(each)
+    with connect(peer.rpc_addr) as client:
+        until("web2 has the service", lambda: client.services("shop", stale=True))
+    other.kill()
+    until("web2 sees the failure", lambda: peer.statuses()[HOSTILE] == "failed")
+    dashboard.agent.kill()
+    dashboard.agent.restart()
+    dashboard.agent.join(peer)
+    assert HOSTILE not in dashboard.agent.statuses()
+    page = dashboard.open()
+    expect(page.locator("h1")).to_contain_text("1 service down")
+    expect(page.get_by_role("region", name="Services")).to_contain_text("shop: 0 of 1 healthy")
+    expect(page.get_by_role("region", name="Failed members")).to_contain_text(HOSTILE)
+    page.get_by_role("link", name="shop").click()
+    expect(page.locator("service-list .row .state")).to_have_text(["critical"])
+
+
 def test_members_services_and_their_events_have_links(dashboard: Dashboard, agents: Agents) -> None:
     name = "a?b=%#c"
     dashboard.agent.join(agents.start("serfd", name, LOCAL, config={"services": {"shop": {}}}))

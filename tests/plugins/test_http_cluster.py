@@ -29,6 +29,27 @@ def test_the_status_has_the_problems_of_other_members(web):
     assert (problem["cause"], problem["members"]) == ("the disk is full", ["n2"])
 
 
+def test_a_service_of_a_member_that_is_only_remembered_is_down_until_it_is_given_up(web):
+    web.register("n2", "shop")
+    web.cluster.fail("n2")
+    assert "missing_instances" not in ask(web.cluster, "GET", "/v1/status").json
+    web.cluster.restart("n1")
+    client = Client(web.cluster)
+    client.send("GET", "/v1/cluster")
+    web.cluster.run(2)
+    status = client.reply().json
+    down = [each["service"] for each in status["outages"] if each["kind"] == "service"]
+    assert (status["failed"], down) == (["n2"], ["shop"])
+    missing = ask(web.cluster, "GET", "/v1/status").json["missing_instances"]
+    assert [(it["id"], it["health"]) for it in missing] == [
+        ("shop", "critical"),
+        ("web", "critical"),
+    ]
+    client.send("POST", "/v1/members/n2/force-leave", {}, token="admin")
+    web.cluster.run(3)
+    assert (client.reply().status, web.agent("n1").outages()) == (200, ())
+
+
 def act(web, verb, seconds=5, **body):
     """Return the records of a drain or a return, each as its kind and its data."""
     client = Client(web.cluster)

@@ -70,3 +70,33 @@ def test_problems_and_the_history_hold_no_secret_of_the_settings(agents, serfctl
     for command in ("status", "history", "doctor", "plugins"):
         assert "sesame" not in serfctl(agent, command, "-format=json")
     assert "sesame" not in agent.log()
+
+
+@pytest.mark.long
+def test_strict_fails_for_a_member_that_is_only_remembered_until_it_is_given_up(
+    agents, capsys, tmp_path
+):
+    def run(*words):
+        return main([*words, f"-rpc-addr={first.rpc_addr}"]), *capsys.readouterr()
+
+    first = agents.start("serfd", "a", LOCAL, config={"state_dir": str(tmp_path / "state")})
+    other = agents.start("serfd", "b", LOCAL, config={"services": {"shop": {"port": 80}}})
+    first.join(other)
+    stored = tmp_path / "state/members.json"
+    until_is("the file", lambda: stored.exists() and "shop" in stored.read_text(), True)
+    assert run("status", "-all", "-strict")[0] == 0
+    assert "needs -all" in run("status", "-strict")[2]
+    first.kill()
+    other.kill()
+    first.restart()
+    code, out, err = run("status", "-all", "-strict")
+    assert (code, "shop has no healthy instance" in out, "1 member(s) down" in err) == (
+        1,
+        True,
+        True,
+    )
+    assert (run("status", "-all")[0], list(first.statuses())) == (0, ["a"])
+    assert run("force-leave", "b") == (0, "", "")
+    assert run("status", "-all", "-strict")[:2] == (
+        0, "Cluster:  no problems; 1 of 1 members answered\n",
+    )  # fmt: skip

@@ -1,6 +1,5 @@
 """`OutageRules`: decides what is down. A pure class; all times are monotonic seconds."""
 
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from math import inf
 from operator import attrgetter
@@ -43,7 +42,7 @@ class OutageRules:
         """An instance that is critical when it first appears is pending for `grace` seconds."""
         self._catalog = catalog
         self._grace = grace
-        self._healthy: Counter[str] = Counter()
+        self._healthy: dict[str, int] = {}
         """The number of healthy instances of each service that has any."""
         self._critical: dict[str, dict[tuple[str, str, str], _Critical]] = {}
         """By member, its critical instances under their keys."""
@@ -62,16 +61,20 @@ class OutageRules:
         """
         member = new or old
         assert member is not None
-        before, after = (self._catalog.instances([it] if it else []) for it in (old, new))
-        were, are = (Counter(it.key[1] for it in each if it.is_healthy) for each in (before, after))
-        is_relevant = False
-        for service in were.keys() | are.keys():
-            count = self._healthy.pop(service, 0)
-            if count_after := count + are[service] - were[service]:
-                self._healthy[service] = count_after
-            is_relevant |= bool(count) != bool(count_after)
+        before = self._catalog.instances([old]) if old else []
+        after = self._catalog.instances([new]) if new else []
+        is_relevant, critical = False, []
+        # Adding comes first, so that no count touches 0 for an instance that stays healthy.
+        for each in after:
+            if each.is_healthy:
+                is_relevant |= self._count(each, 1)
+            elif _is_down(each):
+                critical.append(each)
+        for each in before:
+            if each.is_healthy:
+                is_relevant |= self._count(each, -1)
         was_critical = self._critical.pop(member.name, {})
-        if critical := [each for each in after if _is_down(each)]:
+        if critical:
             pending = dict.fromkeys((each.key for each in before), -inf)
             pending |= {key: each.pending_until for key, each in was_critical.items()}
             self._critical[member.name] = {
@@ -103,6 +106,14 @@ class OutageRules:
         found += [_of_service(name, is_pending=it) for name, it in is_pending.items()]
         valid_until = min((each for each in deadlines if each > now), default=inf)
         return Verdict(tuple(sorted(found, key=attrgetter("key"))), valid_until)
+
+    def _count(self, healthy: Instance, step: int) -> bool:
+        """Count a healthy instance; return whether it is the first or the last of its service."""
+        service = healthy.service.name.lower()
+        before = self._healthy.pop(service, 0)
+        if after := before + step:
+            self._healthy[service] = after
+        return not (before and after)
 
     def _of_missing(self, missing: Missing, *, is_pending: bool) -> Iterator[Outage]:
         """Yield the outage of a missing member, and those of its instances."""
