@@ -16,7 +16,7 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
 REPORTED_MAX = 1024
 """Problems that components and plugins may report at a time; further ones are ignored."""
 HEALTH_SCORE_FINE = 2
-"""The highest score of a healthy node: other members that fail raise it for a moment."""
+"""The highest health score that is no problem: a member that fails raises it for a moment."""
 
 _LOOPBACK_PREFIXES = (b"\x7f", bytes(10) + b"\xff\xff\x7f")
 
@@ -36,7 +36,8 @@ _STREAM_ERRORS = {
     "reset by peer": _CLOSED,
     "failed to resolve": ("seed", "has no address", "correct the join list, or the name in DNS"),
 }
-"""Kind, cause and remedy by a part of the error, which may come from another kind of agent."""
+"""The kind, cause and remedy of a failed TCP exchange, by a part of the error's text. That text may
+come from another kind of agent, such as Serf."""
 
 
 class Retraction:
@@ -134,7 +135,8 @@ class ProblemList:
             yield NodeProblem("udp", "no UDP arrives, although TCP works", remedy, "error")
         if accusers := self.symptoms.accusers:
             cause = f"this node keeps being suspected, lately by {', '.join(accusers)}"
-            yield NodeProblem("suspected", cause, f"look for stalls in serfctl history; {_DOCTOR}")
+            remedy = f"look for stalls in serfctl history; {_DOCTOR}"
+            yield NodeProblem("suspected", cause, remedy, subject="suspicions")
         if name := self._node.layer.other_keys.recent:
             nodes = (name,) if self._node.trust else (self._node.name, name)
             cause = f"{name} and this node have no key in common"
@@ -197,10 +199,12 @@ class ProblemList:
         score = self._node.memberlist.health_score
         if score > HEALTH_SCORE_FINE and not is_slowness_explained:
             cause = f"health score {score}: it is slow, or its network loses packets"
-            yield NodeProblem("slow", cause, f"check the machine's load; {_DOCTOR}", "error")
+            remedy = f"check the machine's load; {_DOCTOR}"
+            yield NodeProblem("slow", cause, remedy, "error", subject="health score")
         if count := self._internal_errors():
             cause = f"{count} internal errors: see its log"
-            yield NodeProblem("bug", cause, "report the traceback, and restart serfd", "error")
+            remedy = "report the traceback, and restart serfd"
+            yield NodeProblem("bug", cause, remedy, "error", subject="serfd", may_pass=False)
 
 
 def stream_problem(peer: str, error: str) -> NodeProblem:
@@ -218,6 +222,7 @@ def shared_address_problem(members: Iterable[str], address: Address) -> NodeProb
         "on each host, set advertise or bind to an address that only that host has, and restart; "
         "serfctl force-leave removes a former name of this host",
         "error",
+        subject=str(address),
     )
 
 
