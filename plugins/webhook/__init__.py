@@ -1,8 +1,8 @@
-"""Post events to a web address: as JSON, as Slack's messages, as alerts, or from a template.
+"""Post problems and events to a web address: as JSON, for Slack, as alerts, or from a template.
 
     [plugins.webhook]
     url = "https://alerts.example.org/serf"
-    events = ["member-failed", "member-join", "user:deploy"]
+    events = ["problems", "user:deploy"]
     secret = "..."
 
 The plugin retries a post for as long as the hook may take, and the hook does not finish before:
@@ -29,13 +29,15 @@ from serfd.hooks import (
 )
 
 from . import alerts
+from .duty import Duty, SharedDuty
+from .findings import Findings
 from .formats import Format
 from .once import Once
 from .posting import Poster
-from .reports import SERVICE_CHANGED, Report, Subject, name_of, new_id
-from .service_alerts import ServiceAlerts
+from .reports import PROBLEMS, SERVICE_CHANGED, Report, Subject, name_of, new_id
+from .rounds import Rounds
 from .slack import Slack
-from .template import ContentType, Template
+from .template import TEXT_MAX, ContentType, Template
 
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
 
@@ -56,8 +58,8 @@ class Plugin:
         """The address, `https://` or `http://`, to post to; it may contain a user and password."""
 
         events: tuple[str, ...] = MEMBER_EVENTS
-        """What is posted: `member-join` and so on, `user`, `user:NAME`, `*` for all of these;
-        `service-changed`."""
+        """What is posted: `problems`; `member-join` and so on, `user`, `user:NAME`, `*` for these
+        events; `service-changed`."""
 
         format: Literal["json", "slack", "alertmanager"] = "json"
         """What the receiver expects: serfd's own `"json"`, `"slack"` or `"alertmanager"`."""
@@ -67,6 +69,9 @@ class Plugin:
 
         content_type: ContentType = "application/json"
         """The type of `body`; also `application/x-www-form-urlencoded` or `text/plain`."""
+
+        text_max: Annotated[int, Meta(ge=100)] = TEXT_MAX
+        """`$summary` and `$markdown` keep their text in `body` within this many characters."""
 
         labels: Mapping[str, str] = {}
         """For Alertmanager: more labels of each alert, the same on all members."""
@@ -101,7 +106,7 @@ class Plugin:
         def __post_init__(self) -> None:
             """Check the values that types cannot describe."""
             for item in self.events:
-                names = (*MEMBER_EVENTS, SERVICE_CHANGED, "user")
+                names = (*MEMBER_EVENTS, SERVICE_CHANGED, PROBLEMS, "user")
                 if item not in (*names, "*") and not item.startswith("user:"):
                     known = ", ".join((*names, "user:NAME"))
                     raise ValueError(f"events contains {item!r}, expected {known} or *")
@@ -137,35 +142,49 @@ class Plugin:
         """The report whose event has gone back into the mailbox."""
         self._posted: dict[tuple[str, str], Subject] = {}
         """The subjects of that event that have had their own posts, by event and name."""
-        self._service_alerts: ServiceAlerts | None = None
-        if SERVICE_CHANGED not in settings.events:
+        self._rounds: Rounds | None = None
+        if SERVICE_CHANGED not in settings.events or self._alerts is not None:
             vars(self)["service_changed"] = None  # so that serfd need not look for changes
 
     @hookimpl
     def start(self) -> None:
         """Begin to repeat alerts, and to agree with the other members on who posts what."""
         settings = self._settings
-        ledger, raised, of_services = self._agent.take_over() or (None, None, None)
+        ledger, raised, told = self._agent.take_over() or (None, None, None)
         if self._alerts is not None:
             self._alerts.start(self._poster.repeat, raised)
-            if SERVICE_CHANGED in settings.events:
-                self._service_alerts = ServiceAlerts(
-                    self._agent, self._poster.repeat, settings.labels,
-                    settings.once_tags if settings.once else None, of_services,
-                )  # fmt: skip
         if settings.once:
             tags = settings.once_tags
             self._once = Once(self._agent, self._poster, tags, self._is_wanted, ledger)
-            if SERVICE_CHANGED in settings.events:
+            if SERVICE_CHANGED in settings.events and self._alerts is None:
                 self._once.follow_services()
+        self._start_rounds(told)
+
+    def _start_rounds(self, kept: object) -> None:
+        agent, events, once = self._agent, self._settings.events, self._once
+        as_alerts = self._alerts is not None
+        surveys_resources = as_alerts and SERVICE_CHANGED in events
+        if PROBLEMS in events or surveys_resources:
+            duty = Duty(agent)
+            if once is not None:
+                duty = SharedDuty(
+                    agent, self._poster, once.reporters, once.yielding,
+                    follows_problems=PROBLEMS in events,
+                )  # fmt: skip
+            findings = Findings(agent, events, self._settings.labels, as_alerts=as_alerts)
+            self._rounds = Rounds(
+                agent, self._poster, findings, duty, surveys_resources=surveys_resources, kept=kept
+            )
 
     @hookimpl
     async def stop(self) -> None:
         """Leave what may still have to be posted to a successor."""
         ledger = None if self._once is None else self._once.close()
         raised = None if self._alerts is None else self._alerts.kept()
-        of_services = None if self._service_alerts is None else self._service_alerts.kept()
-        self._agent.hand_over((ledger, raised, of_services))
+        told = None if self._rounds is None else self._rounds.told.kept()
+        self._agent.hand_over((ledger, raised, told))
+        if self._rounds is not None:
+            await self._rounds.told.stop()
         if self._alerts is not None:
             await self._alerts.stop()
 
@@ -196,9 +215,7 @@ class Plugin:
 
     @hookimpl
     async def service_changed(self, changes: Sequence[ServiceChange]) -> None:
-        """Post changes of instances, or bring their alerts up to date."""
-        if self._service_alerts is not None:
-            self._service_alerts.changed()
+        """Post changes of instances."""
         await self._happened(SERVICE_CHANGED, changes)
 
     @hookimpl
@@ -222,7 +239,7 @@ class Plugin:
             await self._post(event, subjects)
 
     async def _post_each(self, event: str, subjects: Sequence[Subject]) -> None:
-        """Post one subject, and get the event again for the next: each has a whole hook's time."""
+        """Post the next subject, and ask for the event again, so that each gets `hook_timeout`."""
         left = [each for each in subjects if self._posted.get((event, name_of(each))) != each]
         if left:
             await self._post(event, left[:1])
@@ -249,6 +266,8 @@ class Plugin:
             is_news = not (subject.is_initial and self._settings.once)
             return event in self._settings.events and is_news and self._alerts is None
         if self._alerts is not None and isinstance(subject, Member):
+            if PROBLEMS in self._settings.events:
+                return False  # the rounds raise the same alerts, from the list of problems
             # Whoever wants alerts wants them resolved.
             is_raised = not {"*", "member-failed"}.isdisjoint(self._settings.events)
             return is_raised and event in alerts.EVENTS and self._alerts.is_news(event, subject)
@@ -267,7 +286,7 @@ def format_of(agent: Agent, settings: Plugin.Settings) -> Format:
                 spares_drained=SERVICE_CHANGED in settings.events,
             )  # fmt: skip
         case "json" if settings.body:
-            return Template(agent.name, settings.body, settings.content_type)
+            return Template(agent.name, settings.body, settings.content_type, settings.text_max)
         case "json":
             return Format(agent.name)
 

@@ -1,17 +1,15 @@
-"""`Alerts`: a failed member as an alert in Prometheus's Alertmanager.
+"""`Alerts`: events and notices as alerts in Prometheus's Alertmanager.
 
 Alertmanager knows an alert by its labels. The member that reports a return may be another than the
 one that reported the failure, and the tags may have changed in between. So the labels are only the
 member's name and those of the settings, and the rest is in annotations.
 
-Alertmanager keeps alerts only in memory. So a node repeats those that it has raised, until it has
-resolved them itself. Each also lasts long without that, because a node that restarts no longer
-lists the members that have failed.
+Alertmanager keeps alerts only in memory. So a node repeats those that it has raised for an event,
+until it has resolved them itself. Each also lasts long without that, because its reporter may end.
+`Rounds` repeats the alerts of notices.
 """
 
-import math
 import re
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
@@ -20,6 +18,7 @@ from msgspec import convert, to_builtins
 
 from serfd.hooks import (
     Agent,
+    BoundedMap,
     ConfigError,
     Member,
     MemberEvent,
@@ -27,36 +26,41 @@ from serfd.hooks import (
     StateFile,
     Status,
     Struct,
+    Timer,
     UserEvent,
     readable,
 )
 
+from .false_alarms import RETURN_TIME
 from .formats import Format, encode, text_of, timestamp
-from .ledger import renew
-from .reports import SERVICE_CHANGED, Report
-from .sentences import lines_of, plain, tags_of
+from .notices import MEMBER, Notice
+from .reports import PROBLEMS, SERVICE_CHANGED, Report
+from .sentences import lines_of, names_of, plain, tags_of
 
 EVENTS = ("member-failed", "member-join", "member-leave", "member-reap")
 """The first raises an alert, and the others resolve it."""
 REPEAT_INTERVAL = 60.0
 """Seconds between two repetitions of this node's alerts."""
-CHANGE_DELAY = 5.0
-"""Seconds until the next repetition after the start, or after one of these members has changed."""
-RESOLVED_TIME = 300.0
+LIFETIME = 5 * REPEAT_INTERVAL
+"""Seconds after which the alert of a notice ends unless it is repeated. `alert_timeout` must be at
+least as long: an alert must outlast some lost repetitions."""
+CHANGE_DELAY = RETURN_TIME
+"""Seconds until the next repetition after the start, or after a member with an alert has changed.
+By then, a node whose network has returned has met the other members."""
+RESOLVED_TIME = LIFETIME
 """Seconds for which a resolved alert is repeated, as Prometheus does."""
 BACKDATING = 5.0
 """Seconds by which times are set back: an end in Alertmanager's future does not resolve."""
 ALERTS_MAX = 4096
 """Alerts that a node repeats; further ones are posted only when they begin and end."""
-TIMEOUT_MIN = 300.0
-"""Seconds that `alert_timeout` must at least be: an alert must outlast some lost repetitions."""
 TIMEOUT_MAX = 365 * 86_400.0
-"""Seconds that `alert_timeout` may be."""
+"""The longest `alert_timeout`, in seconds."""
 
 _HexName = Annotated[str, Meta(pattern=r"\A([0-9a-f]{2})*\Z")]
 _LABEL_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OWN_LABELS = ("alertname", "member", "event", "ltime")
 _SERVICE_LABELS = ("service", "instance", "plugin", "resource")
+_PROBLEM_LABELS = (*_SERVICE_LABELS, "kind", "subject")
 
 
 class Raised(Struct, kw_only=True):
@@ -66,7 +70,7 @@ class Raised(Struct, kw_only=True):
     expires: float
     ended: float | None = None
     is_listed: bool = False
-    """Whether this run of serfd has listed the member: if it no longer does, it has reaped it."""
+    """Whether this node has known the member since its start; if so, an unknown one is gone."""
 
 
 class Alerts(Format):
@@ -88,12 +92,10 @@ class Alerts(Format):
         """By the name of the member, as it is gossiped."""
         self._failed: set[str] = set()
         """The members whose failure this node knows of, whoever has reported it."""
-        self._ends: OrderedDict[tuple[str, float | None], None] = OrderedDict()
+        self._ends: BoundedMap[tuple[str, float | None], None] = BoundedMap(2 * ALERTS_MAX)
         """The name and `since` of the members that have returned or left after such a failure."""
         self._file = StateFile(None, self._stored, agent.in_thread, agent.reactor)
-        self._due = math.inf
-        """When the next repetition begins."""
-        self._cancel_timer: Callable[[], None] = lambda: None
+        self._timer = Timer.in_plugin(agent, self._repeat)
         self._is_posting = False
 
     def start(self, post: Callable[[bytes], Awaitable[bool]], kept: object) -> None:
@@ -116,7 +118,7 @@ class Alerts(Format):
         failed = agent.members(status=Status.FAILED)
         self._failed = {each.name for each in failed if self._is_watched(each)}
         agent.follow(self._arrived)
-        self._repeat_after(CHANGE_DELAY)
+        self._timer.set_within(CHANGE_DELAY)
 
     def kept(self) -> object:
         """Return the alerts for the plugin that replaces this one."""
@@ -150,6 +152,26 @@ class Alerts(Format):
             self._file.save_soon()
         return encode(alerts)
 
+    def of_notices(self, notices: Sequence[Notice], *, with_remedies: bool) -> bytes:
+        """Return the alerts of notices that have begun, go on or have ended."""
+        now, alerts = self._agent.wall_clock(), []
+        for notice in notices:
+            annotations = {"summary": notice.cause, **notice.details, "reporter": self.node}
+            if with_remedies:
+                annotations |= {"cause": notice.cause, "remedy": notice.remedy}
+                annotations |= {"members": names_of(notice.members)} if notice.members else {}
+            lifetime = self._timeout if notice.is_direct and notice.name == MEMBER else LIFETIME
+            ends = now + lifetime if notice.ended is None else notice.ended - BACKDATING
+            alerts.append(
+                {
+                    "labels": notice.labels,
+                    "annotations": annotations,
+                    "startsAt": timestamp(min(notice.began - BACKDATING, ends)),
+                    "endsAt": timestamp(ends),
+                }
+            )
+        return encode(alerts)
+
     # Alerts.
 
     def _is_watched(self, member: Member) -> bool:
@@ -171,7 +193,7 @@ class Alerts(Format):
         }
 
     def _resolved(self, name: str, member: Member | None, time: float) -> dict[str, Any]:
-        """An alert of this node's has the labels with which it was raised, even after a reload."""
+        """Return the end of an alert, with the labels that raised it, even after a reload."""
         labels = self._labels_of(name)
         if (alert := self._raised.get(name)) is not None:
             labels, alert.ended = alert.labels, time
@@ -183,22 +205,17 @@ class Alerts(Format):
         }
 
     def _of_user_event(self, report: Report, event: UserEvent) -> dict[str, Any]:
-        """It has no end, so it lasts for Alertmanager's `resolve_timeout`."""
+        """Return an alert without an end, which lasts for Alertmanager's `resolve_timeout`."""
         own = {"alertname": "SerfUserEvent", "event": event.name, "ltime": str(event.ltime)}
         (summary,) = lines_of(report, plain)
         annotations = {"summary": summary, "text": text_of(event) or "", "reporter": self.node}
         return {"labels": {**self._labels, **own}, "annotations": annotations}
 
     def _labels_of(self, name: str) -> dict[str, str]:
-        return {**self._labels, "alertname": "SerfMemberFailed", "member": readable(name)}
+        return {**self._labels, "alertname": MEMBER, "member": readable(name)}
 
     def _annotations(self, name: str, member: Member | None, verb: str) -> dict[str, str]:
-        annotations = {"summary": f"{plain(name)} {verb}", "reporter": self.node}
-        if member is not None:
-            annotations |= {"address": member.address, "tags": tags_of(member)}
-            named = {f"tag_{tag}": value for tag, value in member.tags.items()}
-            annotations |= {key: it for key, it in named.items() if _LABEL_NAME.fullmatch(key)}
-        return annotations
+        return {**annotations_of(name, member, verb), "reporter": self.node}
 
     # Repetitions.
 
@@ -211,28 +228,25 @@ class Alerts(Format):
                     self._failed.add(member.name)
             elif event.name in EVENTS and member.name in self._failed:
                 self._failed.remove(member.name)
-                renew(self._ends, (member.name, member.since), None)
+                self._ends.renew((member.name, member.since), None)
         if any(member.name in self._raised for member in event.members):
-            self._repeat_after(CHANGE_DELAY)
-
-    def _repeat_after(self, delay: float) -> None:
-        """Set the timer, unless it is due earlier."""
-        due = self._agent.reactor.seconds() + delay
-        if due < self._due:
-            self._cancel_timer()
-            self._due, self._cancel_timer = due, self._agent.later(delay, self._repeat)
+            self._timer.set_within(CHANGE_DELAY)
 
     async def _repeat(self) -> None:
         """Post each alert as the list of members has it now, so that no lost post has an effect."""
-        self._due = math.inf
-        self._repeat_after(REPEAT_INTERVAL)
+        self._timer.set(REPEAT_INTERVAL)
         if self._is_posting or not self._raised:
             return
+        if is_stale(self._agent):
+            self._timer.set(CHANGE_DELAY)
+            return
+        missing = {each.name: each for each in self._agent.missing_members()}
         now, alerts, finished = self._agent.wall_clock(), [], {}
         for name, alert in list(self._raised.items()):
-            member = self._agent.member(name)
+            member = self._agent.member(name) or missing.get(name)
             if member is not None and member.status is Status.FAILED and self._is_watched(member):
                 alerts.append(self._firing(member, member.since or now))
+                self._raised[name].is_listed = True
             elif now >= alert.expires:
                 del self._raised[name]
             elif member is not None or alert.is_listed or alert.ended is not None:
@@ -260,11 +274,26 @@ class Alerts(Format):
             return None
 
     def _stored(self) -> dict[str, Any]:
-        """Names are in hexadecimal digits, because they need not be UTF-8."""
+        """Return the file's content. Names are hexadecimal there, as they need not be UTF-8."""
         return {
             name.encode("utf-8", "surrogateescape").hex(): to_builtins(alert)
             for name, alert in self._raised.items()
         }
+
+
+def annotations_of(name: str, member: Member | None, verb: str) -> dict[str, str]:
+    """Return the annotations of an alert about a member, which this node may no longer know."""
+    annotations = {"summary": f"{plain(name)} {verb}"}
+    if member is not None:
+        annotations |= {"address": member.address, "tags": tags_of(member)}
+        named = {f"tag_{tag}": value for tag, value in member.tags.items()}
+        annotations |= {key: it for key, it in named.items() if _LABEL_NAME.fullmatch(key)}
+    return {key: readable(value) for key, value in annotations.items()}
+
+
+def is_stale(agent: Agent) -> bool:
+    """Whether this process has just woken from a pause, and still has the view of before it."""
+    return bool(agent.trust) and agent.outages() is None
 
 
 def is_withdrawn(member: Member) -> bool:
@@ -274,15 +303,16 @@ def is_withdrawn(member: Member) -> bool:
 
 def check(events: Sequence[str], labels: Mapping[str, str], timeout: float) -> None:
     """Raise ValueError for settings with which Alertmanager would get no valid alerts."""
-    raising = ("*", "member-failed", "user", SERVICE_CHANGED)
+    raising = ("*", "member-failed", "user", SERVICE_CHANGED, PROBLEMS)
     if events and not any(each.partition(":")[0] in raising for each in events):
         raise ValueError("events has nothing that raises an alert: add member-failed")
     for name in labels:
-        if name in _OWN_LABELS or (name in _SERVICE_LABELS and SERVICE_CHANGED in events):
+        is_own = name in _OWN_LABELS or (name in _PROBLEM_LABELS and PROBLEMS in events)
+        if is_own or (name in _SERVICE_LABELS and SERVICE_CHANGED in events):
             raise ValueError(f"labels: serfd itself sets {name!r}")
         if not _LABEL_NAME.fullmatch(name):
             raise ValueError(f"labels: {name!r} is not a name of letters, digits and underscores")
-    if not TIMEOUT_MIN <= timeout <= TIMEOUT_MAX:
+    if not LIFETIME <= timeout <= TIMEOUT_MAX:
         raise ValueError(f"alert_timeout is {timeout:g} s, expected 5 minutes to a year")
 
 

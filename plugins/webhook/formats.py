@@ -7,6 +7,7 @@ from typing import Any
 
 from serfd.hooks import Instance, Member, UserEvent, readable
 
+from .notices import Notice, severity_of
 from .reports import Report
 
 
@@ -15,6 +16,8 @@ class Format:
 
     is_per_member = False
     """Whether members that change together need a post each."""
+    is_per_problem = False
+    """Whether problems that begin or end together need a post each."""
 
     def __init__(self, node: str) -> None:
         self.node = node
@@ -38,12 +41,29 @@ def fields_of(report: Report, node: str) -> dict[str, Any]:
         payload = {"payload": b64encode(event.payload).decode(), "text": text_of(event)}
         return {**fields, "name": event.name, "ltime": event.ltime, **payload}
     fields["members"] = [_member(member) for member in report.what]
+    if report.notices:
+        fields["problems"] = [_problem(each) for each in report.notices]
     if report.changes:
         fields["changes"] = [
             {**each.as_json(), "output": report.outputs.get(each.instance.key, "")}
             for each in report.changes
         ]
     return fields
+
+
+def _problem(notice: Notice) -> dict[str, Any]:
+    return {
+        "key": notice.key,
+        "state": "firing" if notice.ended is None else "resolved",
+        "severity": severity_of(is_outage=notice.is_outage),
+        "kind": notice.kind,
+        "subject": notice.subject,
+        "cause": notice.cause,
+        "remedy": notice.remedy,
+        "members": notice.members,
+        "output": notice.details.get("output", ""),
+        "since": timestamp(notice.began),
+    }
 
 
 def _member(member: Member) -> dict[str, Any]:

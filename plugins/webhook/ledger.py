@@ -1,17 +1,16 @@
 """`Ledger`: the events that this node knows, and how far each has got."""
 
 import math
-from collections import OrderedDict
 from enum import Enum, auto
 from hashlib import sha256
 from typing import Any
 
-from serfd.hooks import Member, ServiceChange, Struct, UserEvent
+from serfd.hooks import BoundedMap, Member, ServiceChange, Struct, UserEvent
 
-from .reports import Subject, name_of
+from .reports import Round, Subject, name_of
 
 ENTRIES_MAX = 8192
-"""Events that are remembered, and as many joins: of more, the oldest are forgotten."""
+"""A ledger remembers this many joins, and this many other events. It forgets the oldest first."""
 DIGEST_SIZE = 12
 
 
@@ -21,7 +20,7 @@ class Stage(Enum):
     WAITING = auto()
     """Another member may post it, and is asked until it has."""
     CLAIMING = auto()
-    """No member before this node will post it. Some others are asked whether they have."""
+    """No member before this node will post it, so this node asks whether a later one has."""
     OWN = auto()
     """This node will post it, or is posting it."""
     DONE = auto()
@@ -42,15 +41,21 @@ class Entry(Struct, eq=False, kw_only=True):
     """Sorts the entries in the order of the mailbox."""
     stage: Stage = Stage.WAITING
     not_before: float = -math.inf
-    """What a reporter got before this time was an earlier event with the same digest."""
+    """If a reporter got an event with this digest before this time, that was an earlier event."""
     posted: float = -math.inf
-    """When its post ended."""
+    """When the post of this event ended, on this node or on its reporter."""
     overtaken: float = -math.inf
-    """When this node posted an earlier change of the same member, although it had this one."""
+    """When this node finished posting an older change of the same member.
+
+    If this entry was posted before that time, the receiver has the outdated change as its last
+    word, so this entry is posted again.
+    """
     is_replayed: bool = False
-    """Whether only the mailbox had it, for example because it is from before a restart."""
+    """Whether this node did not see the event arrive, as with one stored before a restart."""
     is_doubtful: bool = False
     """Whether it is a failure that may only mean that this node was cut off."""
+    has_yielded: bool = False
+    """Whether this node has left the event to another member, because it could not connect."""
 
     @property
     def about(self) -> str:
@@ -77,7 +82,7 @@ def key_of(event: str, subject: Subject) -> bytes:
     """Return the key that ranks the members for an event; all releases must agree on it."""
     if isinstance(subject, UserEvent):
         return _bytes(f"user\0{subject.ltime}\0{subject.name}\0") + subject.payload
-    if isinstance(subject, ServiceChange):
+    if isinstance(subject, ServiceChange | Round):
         return _bytes(event)  # one reporter for all, so that a dead rack is one post
     return _bytes(f"{event}\0{subject.name}")
 
@@ -98,9 +103,9 @@ class Ledger:
 
     def __init__(self) -> None:
         # Joins are kept apart: a node that starts asks about those of all members, however old.
-        self._joins: OrderedDict[bytes, Entry] = OrderedDict()
-        self._others: OrderedDict[bytes, Entry] = OrderedDict()
-        self._by_member: OrderedDict[str, Entry] = OrderedDict()
+        self._joins: BoundedMap[bytes, Entry] = BoundedMap(ENTRIES_MAX)
+        self._others: BoundedMap[bytes, Entry] = BoundedMap(ENTRIES_MAX)
+        self._by_member: BoundedMap[str, Entry] = BoundedMap(ENTRIES_MAX)
 
     def entries(self) -> list[Entry]:
         """Return all entries."""
@@ -117,18 +122,10 @@ class Ledger:
     def add(self, entry: Entry) -> None:
         """Remember an entry."""
         table = self._joins if entry.event == "member-join" else self._others
-        renew(table, digest_of(entry.event, entry.subject), entry)
+        table.renew(digest_of(entry.event, entry.subject), entry)
         latest = self.latest_about(entry.about)
         if entry.about and (latest is None or latest.place < entry.place):
-            renew(self._by_member, entry.about, entry)
-
-
-def renew(table: OrderedDict[Any, Any], key: object, value: object) -> None:
-    """Make this the newest item of a table, and forget the oldest beyond `ENTRIES_MAX`."""
-    table[key] = value
-    table.move_to_end(key)
-    if len(table) > ENTRIES_MAX:
-        table.popitem(last=False)
+            self._by_member.renew(entry.about, entry)
 
 
 def _bytes(text: str) -> bytes:

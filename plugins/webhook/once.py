@@ -26,24 +26,27 @@ from serfd.hooks import (
     ServiceChange,
     ServiceEvent,
     Status,
+    Timer,
     Trust,
     UserEvent,
 )
 
+from .alerts import is_stale
 from .false_alarms import RETURN_TIME, FalseAlarms
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of
-from .posting import Poster
-from .reporters import CLAIM_TIME, Reporters
+from .posting import Poster, Yielded
+from .reporters import CLAIM_TIME, UNAWARE_MAX, Reporters
 from .reports import SERVICE_CHANGED, Report, Subject, new_id
+from .yielding import Yielding
 
 LAG = 30.0
-"""Seconds by which a reporter may have learned of a member's change before this node could."""
+"""Another member may learn of a member's change up to this many seconds before this node."""
 MEMBERS_MAX = 64
 """Members in one post."""
 CHANGES_MAX = 1024
 """Changes of instances in one post."""
 BEFORE_START = (0, 0)
-"""The place of the joins of the members that were there when the plugin started."""
+"""The `Entry.place` of the join of each member that was there when the plugin started."""
 
 
 class Once:
@@ -64,7 +67,8 @@ class Once:
         self._started = agent.reactor.seconds()
         self._ledger = Ledger()
         self._backlog = Backlog(agent, self._backlog_answered)
-        self._reporters = Reporters(agent, self._ledger, tags, self._backlog, self._decided)
+        self.reporters = Reporters(agent, self._ledger, tags, self._backlog, self._decided)
+        self.yielding = Yielding(agent, poster)
         self._false_alarms = FalseAlarms(agent, self._backlog)
         self._numbers = count(1)
         self._reached = 0
@@ -74,7 +78,7 @@ class Once:
         self._unfinished: tuple[list[Entry], Report] | None = None
         """The post that is under way, or was interrupted."""
         self._posting = DeferredLock()
-        self._cancel_timer: Callable[[], None] = lambda: None
+        self._timer = Timer.in_plugin(agent, self._post_on_time)
         self._resume(kept)
         agent.follow(self._arrived)
 
@@ -84,14 +88,17 @@ class Once:
 
     def close(self) -> object:
         """Stop, and return the ledger for the plugin that replaces this one."""
-        self._reporters.close()
+        self.reporters.close()
         self._backlog.close()
-        entries = {*self._ledger.entries(), *self._reporters.entries(), *self._own}
+        entries = {*self._ledger.entries(), *self.reporters.entries(), *self._own}
         kept = [each.plain() for each in sorted(entries, key=attrgetter("place"))]
         return self._reached, kept
 
     async def delivered(self, event: str, subjects: Sequence[Subject]) -> None:
-        """The mailbox has got to an event. Raises RetryLater while it must keep the event."""
+        """Post an event that the mailbox delivers, if this node is its reporter.
+
+        Raises RetryLater for as long as the mailbox must keep the event.
+        """
         deadline = self._poster.deadline()
         entries = [self._entry_of(event, subject) for subject in subjects]
         last = max(each.place[0] for each in entries)
@@ -99,7 +106,7 @@ class Once:
             self._reached = max(self._reached, last)
         # The first answers take a round trip; others take too long for a hook.
         patience = min(2 * CLAIM_TIME, self._agent.hook_timeout / 4)
-        if not await self._reporters.changes.until(
+        if not await self.reporters.changes.until(
             lambda: not any(map(self._is_undecided, entries)), patience
         ):
             raise RetryLater(CLAIM_TIME)
@@ -122,7 +129,7 @@ class Once:
             self._numbers = count(max(next(self._numbers), max(entry.place) + 1))
             self._ledger.add(entry)
             if entry.is_open:
-                self._reporters.inquire(entry)
+                self.reporters.inquire(entry)
         for member in self._agent.members(status=Status.ALIVE):
             if self._ledger.get(digest_of("member-join", member)) is None:
                 entry = self._new_entry("member-join", member, place=BEFORE_START)
@@ -172,15 +179,18 @@ class Once:
             entry.not_before = min(self._started, entry.arrived) - LAG
         if self._repeats_latest(entry) and same is not None:
             return
-        is_mine = entry.about != self._agent.name and self._reporters.ranking.includes_me
+        is_mine = entry.about != self._agent.name and self.reporters.ranking.includes_me
         if is_mine and not self._repeats_latest(entry):
-            self._reporters.inquire(entry, delay=delay)
+            self.reporters.inquire(entry, delay=delay)
         else:
             entry.stage = Stage.IGNORED
         self._ledger.add(entry)
 
     def _repeats_latest(self, entry: Entry) -> bool:
-        """Whether an update changes nothing that is posted: only some members get such a one."""
+        """Whether an update would post the same as the last change of its member.
+
+        Only some members get such an update, for example when a member's services arrive late.
+        """
         latest = self._ledger.latest_about(entry.about)
         if entry.event != "member-update" or latest is None or entry.is_replayed:
             return False
@@ -189,15 +199,15 @@ class Once:
     def _is_undecided(self, entry: Entry) -> bool:
         """Whether the mailbox must keep an event because it may be this node's alone."""
         if entry.stage is Stage.WAITING:
-            return self._reporters.is_unexplored(entry)
+            return self.reporters.is_unexplored(entry)
         return entry.stage is Stage.CLAIMING
 
     def _backlog_answered(self, member: str, intact: float, is_idle: bool) -> None:  # noqa: FBT001
-        self._reporters.backlog_answered(member, intact, is_idle=is_idle)
+        self.reporters.backlog_answered(member, intact, is_idle=is_idle)
         self._false_alarms.backlog_answered(member, intact)
 
     def _decided(self, entry: Entry) -> None:
-        """Queue an entry that is this node's, or whose post is no longer the last word."""
+        """Queue an entry if this node must post it, or post it again after an older change."""
         if entry.stage is Stage.DONE and entry.posted < entry.overtaken:
             entry.stage = Stage.OWN
         if entry.stage is Stage.OWN:
@@ -210,9 +220,7 @@ class Once:
     # Posts.
 
     def _post_later(self, delay: float) -> None:
-        self._cancel_timer()
-        if self._is_due():
-            self._cancel_timer = self._agent.later(delay, self._post_on_time)
+        self._timer.set(delay if self._is_due() else math.inf)
 
     def _is_due(self) -> bool:
         return bool(self._own) and self._own[0].place[0] <= self._reached
@@ -226,20 +234,42 @@ class Once:
         """Post the first entries. Raises RetryLater."""
         await self._posting.acquire()
         pause = 0.0
+        entries: list[Entry] = []
         try:
             entries, report = self._unfinished = self._unfinished or self._next_report()
             check = partial(self._without_false_alarms, entries) if entries[0].is_doubtful else None
+            successor = partial(self._successor, entries)
             with self._backlog.working():  # for members of 0.3.0, which ask about nothing else
-                await self._poster.post(report, deadline, check)
+                await self._poster.post(report, deadline, check, successor)
             self._unfinished = None
             for entry in entries:
                 self._posted(entry)
+        except Yielded as yielded:
+            self._unfinished = None
+            for entry in entries:
+                self._own.remove(entry)
+                if yielded.member:
+                    self.reporters.leave_to(yielded.member, entry)
+                else:
+                    self.reporters.inquire(entry)
         except RetryLater as later:
             pause = later.seconds
             raise
         finally:
             self._posting.release()
             self._post_later(pause)
+
+    async def _successor(self, entries: Sequence[Entry], *, has_connected: bool) -> None:
+        """After a failed attempt, raise Yielded if another member is to post these entries."""
+        if is_stale(self._agent):
+            raise Yielded
+        if not (has_connected or any(each.has_yielded for each in entries)):
+            first = entries[0]
+            order = self.reporters.order(first.subject, first.event, besides=first.about)
+            others = [name for name in order if name != self._agent.name][:UNAWARE_MAX]
+            if member := await self.yielding.successor(others):
+                self._agent.logger.warning("Leaving a post to %r, which can connect", member)
+                raise Yielded(member)
 
     def _next_report(self) -> tuple[list[Entry], Report]:
         """Return the first entry, with those after it that are the same change of other members."""
@@ -278,7 +308,7 @@ class Once:
         return report
 
     def _ignore(self, entry: Entry) -> None:
-        self._reporters.abandon(entry)
+        self.reporters.abandon(entry)
         if entry.stage is Stage.OWN:
             self._own.remove(entry)
         entry.stage = Stage.IGNORED
@@ -296,7 +326,7 @@ class Once:
 
 
 def _is_other_change(entry: Entry, subject: Subject) -> bool:
-    """Whether a change in the mailbox has only the same digest as an entry, and never arrived."""
+    """Whether a change in the mailbox is another one than the entry with the same digest."""
     time, entered = _time_of(subject), _time_of(entry.subject)
     if not time:
         return False

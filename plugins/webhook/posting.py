@@ -5,7 +5,7 @@ import math
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from itertools import count
-from typing import TypeAlias, TypeVar
+from typing import Protocol, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred, TimeoutError
 
@@ -28,13 +28,30 @@ from .sentences import NAMED_MAX
 RETRY = Backoff(first=1.0, longest=60.0)
 """Seconds to wait after failed attempts."""
 HOOK_SHARE = 0.95
-"""The share of the hook's time to use: a hook that is cancelled cannot report what it gave up."""
+"""A post is given up after this share of `hook_timeout`, while the hook can still log that."""
 FAILURES_MAX = 3
 """Attempts that fail in a row before that is a problem in `status`."""
+CONNECT_TIME = 2.0
+"""Seconds after which a member that only tests its connection to the receiver gives up."""
 
 T = TypeVar("T")
 Check: TypeAlias = Callable[[Report], Awaitable[Report | None]]
 """Returns the part of a report that is still true, if any."""
+
+
+class Yielded(Exception):
+    """This node no longer posts a report, and its reporter must be searched for again."""
+
+    def __init__(self, member: str = "") -> None:
+        super().__init__(member)
+        self.member = member
+        """The member that takes over; empty if this node was paused and does not know."""
+
+
+class Review(Protocol):
+    """Is called between two attempts, and raises Yielded to end them."""
+
+    def __call__(self, *, has_connected: bool) -> Awaitable[None]: ...
 
 
 class Poster:
@@ -63,18 +80,23 @@ class Poster:
         """The id of the last report that was postponed after an attempt."""
         self._failures = 0
         """Attempts that have failed since the last that was accepted."""
+        self._refusal: HttpReply | None = None
+        """Why the last attempt or test of the connection has failed; None if it has not."""
         self._problem = ProblemSlot(agent.report_problem)
 
     def deadline(self) -> float:
         """Return when a hook that begins now must have given up."""
         return float(self._agent.reactor.seconds() + HOOK_SHARE * self._agent.hook_timeout)
 
-    async def post(self, report: Report, deadline: float, check: Check | None = None) -> None:
+    async def post(
+        self, report: Report, deadline: float, check: Check | None = None,
+        review: Review | None = None,
+    ) -> None:  # fmt: skip
         """Post the report until it is accepted or refused, or the deadline has come.
 
         Raises RetryLater if the receiver has asked for a pause that does not fit before the
         deadline. With `check`, each attempt first makes sure that the receiver can be reached, and
-        then posts only what the check returns.
+        then posts only what the check returns. With `review`, the attempts may end with Yielded.
         """
         agent, now = self._agent, self._agent.reactor.seconds
         if self._not_before > now():
@@ -94,6 +116,8 @@ class Poster:
             if reply.is_accepted:
                 agent.metrics.count("posted")
                 return
+            if review is not None and reply.is_retryable:
+                await review(has_connected=reply.status != 0)
             left = deadline - now()
             pause = RETRY.pause(attempts, agent.random)
             if 0 < left - self._timeout < pause:
@@ -111,18 +135,51 @@ class Poster:
             if is_postponed:
                 self._postponed = report.id
                 raise RetryLater(reply.pause)
+            woken_by = now() + pause + self._timeout
             await agent.sleep(pause)
+            if review is not None and now() > woken_by:  # this process was paused meanwhile
+                raise Yielded
+
+    async def post_once(self, report: Report) -> bool:
+        """Make one attempt, beside the events; return whether it was accepted."""
+        return await self._attempt_once(self.format.body(report), report.id, "posted")
 
     async def repeat(self, body: bytes) -> bool:
-        """Make one attempt, beside the reports; return whether it was accepted."""
+        """Make one attempt to post alerts, beside the events; return whether it was accepted."""
+        return await self._attempt_once(body, new_id(self._agent), "repeated")
+
+    async def can_connect(self) -> bool:
+        """Return whether this node can open a connection to the receiver. It posts nothing."""
+        agent = self._agent
+        deadline = agent.reactor.seconds() + CONNECT_TIME
+        reply = await self._request(deadline, lambda post: agent.in_thread(post.reach))
+        self._refusal = reply or self._refusal
+        return reply is None
+
+    def report_unreachable(self) -> None:
+        """List the failure as a problem at once, because this node makes no further attempts."""
+        if self._refusal is not None:
+            self._report_problem(self._refusal)
+
+    async def review_problem(self) -> None:
+        """End the problem of a node that no longer posts, if it can reach the receiver again."""
+        is_passing = self._refusal is not None and self._refusal.is_retryable
+        if self._problem.current is not None and is_passing and await self.can_connect():
+            self._failures, self._refusal = 0, None
+            self._problem.set(None)
+
+    async def _attempt_once(self, body: bytes, id_: str, metric: str) -> bool:
         if self._not_before > self._agent.reactor.seconds():
             return False
         deadline = self.deadline()
         await self._wait_for_rate()
-        reply = await self._attempt(body, new_id(self._agent), deadline)
+        reply = await self._attempt(body, id_, deadline)
         self._note(reply)
         if reply.is_accepted:
-            self._agent.metrics.count("repeated")
+            self._agent.metrics.count(metric)
+        elif self._failures == 1:
+            name, why = self._target.name, reply.problem
+            self._agent.logger.warning("Failed to post problems to %s, retrying: %s", name, why)
         return reply.is_accepted
 
     async def _with_outputs(self, report: Report) -> Report:
@@ -133,6 +190,7 @@ class Poster:
         return report._replace(outputs={key: await output for key, output in asked.items()})
 
     def _note(self, reply: HttpReply) -> None:
+        self._refusal = None if reply.is_accepted else reply
         if reply.is_accepted:
             self._failures = 0
             self._problem.set(None)
@@ -145,14 +203,14 @@ class Poster:
             self._report_problem(reply)
 
     def _report_problem(self, reply: HttpReply) -> None:
-        """It names only the receiver's host: the rest of the URL may be a secret."""
+        """List the failure in `status`, with only the host: the rest of the URL may be a secret."""
         plugin = self._agent.plugin
         cause = f"{plugin}: {self._target.name} does not accept posts ({reply.problem})"
         if reply.is_retryable:
             remedy = "check that the receiver runs, and that this machine can reach it"
         else:
             remedy = f"check url, headers, and format or body in [plugins.{plugin}]"
-        self._problem.set(NodeProblem("webhook", cause, remedy))
+        self._problem.set(NodeProblem("webhook", cause, remedy, subject=plugin))
 
     async def _wait_for_rate(self) -> None:
         now = self._agent.reactor.seconds()

@@ -1,6 +1,5 @@
 """`Questions`: members ask each other how far the post of an event has got."""
 
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import partial
@@ -8,9 +7,10 @@ from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.hooks import Agent, Encoding, NoAnswer, Topic
+from serfd.hooks import Agent, BoundedMap, Encoding, NoAnswer, Topic
 
-from .ledger import DIGEST_SIZE, Ledger, Stage, renew
+from .ledger import DIGEST_SIZE, ENTRIES_MAX, Ledger, Stage, digest_of
+from .reports import ROUND, Round
 
 DIGESTS_MAX = 20
 """Events in one question, so that its answer fits into a packet."""
@@ -24,7 +24,7 @@ class State(IntEnum):
     """What a member says about an event."""
 
     UNKNOWN = 0
-    """It has not seen the event, or has forgotten it in a restart."""
+    """It will not post the event: it has not seen it, has restarted since, or has yielded."""
     WAITING = 1
     """It will post the event unless another member does."""
     POSTING = 2
@@ -36,11 +36,11 @@ class Answer(NamedTuple):
 
     state: State
     arrived: int = 0
-    """If it is done: milliseconds since its reporter got it."""
+    """If the event is done: milliseconds since its reporter got it."""
     posted: int = 0
-    """If it is done: milliseconds since then."""
+    """If the event is done: milliseconds since its post ended."""
     asker: bytes = b""
-    """If it is unknown: the member that has asked about it first, and so may have posted it."""
+    """If the event is unknown: the member that asked about it first, and so may have posted it."""
 
 
 _STATES = {
@@ -48,6 +48,7 @@ _STATES = {
     Stage.CLAIMING: State.POSTING,
     Stage.OWN: State.POSTING,
 }
+_ROUND_DIGEST = digest_of(ROUND, Round())
 
 
 def _digests(payload: bytes) -> Sequence[bytes]:
@@ -71,8 +72,10 @@ class Questions:
         self._agent = agent
         self._ledger = ledger
         self._report = answered
-        self._askers: OrderedDict[bytes, str] = OrderedDict()
+        self._askers: BoundedMap[bytes, str] = BoundedMap(ENTRIES_MAX)
         """Who has asked first about each event that this node did not know."""
+        self.stage_of_round: Callable[[], Stage] = lambda: Stage.IGNORED
+        """Returns this node's stage in a `Round`, which is not in the ledger."""
         self._end_answers = agent.answer(_TOPIC, self._answers)
         self._open: set[Deferred[None]] = set()
 
@@ -83,7 +86,10 @@ class Questions:
             self._open.pop().addErrback(lambda failure: failure.trap(CancelledError)).cancel()
 
     def ask(self, member: str, digests: Sequence[bytes], *, timeout: float, times: int) -> None:
-        """Ask a member up to so many `times` within `timeout`. Silence is not reported."""
+        """Ask a member about events, at most `times` times in `timeout` seconds.
+
+        If the member stays silent, `answered` is not called.
+        """
         for start in range(0, len(digests), DIGESTS_MAX):
             some = digests[start : start + DIGESTS_MAX]
             asked = self._agent.ask(member, _TOPIC, some, timeout=timeout, interval=timeout / times)
@@ -103,12 +109,16 @@ class Questions:
         return answers
 
     def _answer(self, digest: bytes, asker: str) -> Answer:
+        if digest == _ROUND_DIGEST:
+            return Answer(_STATES.get(self.stage_of_round(), State.UNKNOWN))
         entry = self._ledger.get(digest)
+        if entry is not None and entry.has_yielded and entry.stage is Stage.WAITING:
+            return Answer(State.UNKNOWN)
         if entry is not None and entry.is_open:
             return Answer(_STATES[entry.stage])
         first = self._askers.get(digest, asker)
         if entry is None or entry.stage is Stage.IGNORED:
-            renew(self._askers, digest, first)
+            self._askers.renew(digest, first)
             return Answer(State.UNKNOWN, asker=first.encode("utf-8", "surrogateescape"))
         return Answer(State.DONE, self._age(entry.arrived), self._age(entry.posted))
 

@@ -7,6 +7,9 @@ it, so no two members ever wait for each other.
 
 The event may still reach n1 afterwards. So before a member posts, it asks the next few in the
 order, and whoever has asked it too early, whether they are posting already.
+
+The reporter of a `Round` is found in the same way, but the search ends at the first member that
+says that it is able to report.
 """
 
 import heapq
@@ -14,32 +17,31 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from itertools import count, islice
-from typing import Any
 
 from msgspec import field
 
-from serfd.hooks import Agent, Backlog, Member, Rendezvous, Status, Struct, Trust, Wakeup
+from serfd.hooks import Agent, Backlog, Member, Rendezvous, Status, Struct, Timer, Trust, Wakeup
 
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
 from .older_releases import OlderReleases
 from .questions import Answer, Questions, State
-from .reports import SERVICE_CHANGED
+from .reports import ROUND, SERVICE_CHANGED, Round, Subject
 
 INTERVAL = 2.0
 """Seconds after an event at which the second member asks the first, and between two questions."""
-ANSWER_TIME = 10.0
+ANSWER_TIME = 5 * INTERVAL
 """Seconds for which the answer to one of these questions still counts."""
 QUESTIONS_RATE = 100
-"""Members that ask a reporter within one second: those that come later in the order wait longer."""
-CLAIM_TIME = 0.5
+"""At most this many members begin to ask a reporter each second: later ones wait longer."""
+CLAIM_TIME = INTERVAL / 4
 """Seconds for which a member that is about to post waits for answers."""
 CLAIM_QUESTIONS = 3
-"""How often it asks a silent member in that time. A question may be lost, or ignored by a member
-that does not yet list the asker as alive again."""
+"""How often that member asks a silent one in that time. A question may be lost, or ignored by a
+member that does not yet list the asker as alive again."""
 NEXT_MAX = 3
-"""Members after this one that it asks before it posts."""
+"""Before a node posts, it asks this many of the members that follow it in the order."""
 UNAWARE_MAX = 8
-"""After so many members have not known an event, the others before this one are not asked."""
+"""When this many members have not known an event, a node asks no further ones before itself."""
 SILENCES_MAX = 60
 """Unanswered questions after which a member that is still alive is no longer relied on."""
 STEPS_MAX = 20
@@ -57,14 +59,18 @@ class _Inquiry(Struct, eq=False):
     """The members that may post it, in order; for each, whether it comes before this node."""
     unaware: set[str] = field(default_factory=set)
     """The members that will not post it."""
+    silent: set[str] = field(default_factory=set)
+    """Those of `unaware` that have not answered at all."""
     askers: set[str] = field(default_factory=set)
-    """Members that were looking for its reporter earlier."""
+    """The members that searched for the event's reporter before this node did."""
     interval: float = INTERVAL
     due: float = math.inf
     silences: int = 0
-    """Questions since the first of `asked` has last answered."""
+    """How many questions the first member of `asked` has left unanswered in a row."""
     is_shared: bool = False
     """Whether another member has said that it knows the event."""
+    reporter: str = ""
+    """For a round, the member that has said that it reports."""
 
 
 class Reporters:
@@ -90,23 +96,53 @@ class Reporters:
         self._guessed: dict[str, dict[_Inquiry, None]] = {}
         """The inquiries that wait for the backlog of each member of an older release."""
         self._agenda: list[tuple[float, int, _Inquiry]] = []
-        """A heap; an item is outdated unless it has its inquiry's `due`."""
+        """The next steps, as a heap by time. An item whose time is not its inquiry's is skipped."""
         self._numbers = count()
-        self._timer: Any = None
+        # The reactor's own timer, because those of the agent end before the mailbox is empty.
+        self._timer = Timer(agent.reactor, self._work)
         self.changes = Wakeup(agent.reactor)
         """Is woken when the stage of an entry, or what `is_unexplored` says, may have changed."""
         self._informants: list[str] = []
-        """Two members that are asked about the joins of those that were there before this node."""
+        """The two members that this node asks whether the joins that it meets are news."""
 
     def close(self) -> None:
         """Ask and answer no more."""
         self._questions.close()
+        for entry in [each for each in self._inquiries if each.event == ROUND]:
+            self.abandon(entry)
         self._agenda.clear()
-        self._set_timer()
+        self._timer.cancel()
 
     def entries(self) -> list[Entry]:
         """Return the entries that are undecided."""
-        return list(self._inquiries)
+        return [each for each in self._inquiries if each.event != ROUND]
+
+    def order(self, subject: Subject, event: str = ROUND, *, besides: str = "") -> list[str]:
+        """Return the members that may report an event or a round, the first in line first."""
+        ranked = self.ranking.of(key_of(event, subject), besides=besides)
+        if isinstance(subject, Round) and subject.among is not None:
+            return [name for name in ranked if name in subject.among]
+        return ranked
+
+    def answer_rounds(self, stage: Callable[[], Stage]) -> None:
+        """Tell the members that search for the reporter of a round what `stage` returns."""
+        self._questions.stage_of_round = stage
+
+    async def search(self, entry: Entry) -> tuple[str, set[str]]:
+        """Return the reporter of a round, which may be this node, and the silent members."""
+        self.inquire(entry)
+        inquiry = self._inquiries[entry]
+        try:
+            await self.changes.until(lambda: entry not in self._inquiries)
+        finally:
+            self.abandon(entry)
+        return self._agent.name if entry.stage is Stage.OWN else inquiry.reporter, inquiry.silent
+
+    def leave_to(self, member: str, entry: Entry) -> None:
+        """Rely on a member for an entry that was this node's. It returns if that member fails."""
+        entry.has_yielded = True
+        self.inquire(entry, delay=INTERVAL)
+        self._inquiries[entry].asked = {member: True}
 
     def is_unexplored(self, entry: Entry) -> bool:
         """Whether there is no reason yet to think that another member will post a waiting entry.
@@ -136,7 +172,7 @@ class Reporters:
         self._plan(inquiry, delay)
 
     def backlog_answered(self, member: str, intact: float, *, is_idle: bool) -> None:
-        """A member has said how its work stands in general."""
+        """Guess from the backlog of a member before 0.4.0 what it has done with each event."""
         for inquiry in self._guessed.pop(member, ()):
             if inquiry.entry in self._inquiries:
                 answer = self._older.guess(inquiry.entry, member, intact=intact, is_idle=is_idle)
@@ -153,18 +189,8 @@ class Reporters:
     def _plan(self, inquiry: _Inquiry, delay: float) -> None:
         inquiry.due = self._agent.reactor.seconds() + delay
         heapq.heappush(self._agenda, (inquiry.due, next(self._numbers), inquiry))
-        if self._timer is None or inquiry.due < self._timer.getTime() - STEP_PAUSE:
-            self._set_timer()
-
-    def _set_timer(self, pause: float = 0.0) -> None:
-        # The reactor's own timer, because those of the agent end before the mailbox is empty.
-        clock = self._agent.reactor
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-        self._timer = None
-        if self._agenda:
-            delay = max(pause, self._agenda[0][0] - clock.seconds())
-            self._timer = clock.callLater(delay, self._work)
+        if inquiry.due < self._timer.due - STEP_PAUSE:
+            self._timer.set(delay)
 
     def _work(self) -> None:
         now, steps = self._agent.reactor.seconds(), 0
@@ -176,7 +202,8 @@ class Reporters:
                 steps += 1
                 for member in self._step(inquiry):
                     questions[member, inquiry.entry.stage].append(inquiry.digest)
-        self._set_timer(STEP_PAUSE)
+        if self._agenda:
+            self._timer.set(max(STEP_PAUSE, self._agenda[0][0] - now))
         self.changes.wake()
         for (member, stage), digests in questions.items():
             if stage is Stage.CLAIMING:
@@ -189,8 +216,10 @@ class Reporters:
         if inquiry.entry.stage is Stage.CLAIMING:
             self._decide(inquiry, Stage.OWN)
             return []
-        if inquiry.silences >= SILENCES_MAX:
-            self._pass(inquiry, next(iter(inquiry.asked)))
+        is_round = inquiry.entry.event == ROUND  # its reporter can be replaced without a loss
+        if inquiry.silences >= (CLAIM_QUESTIONS if is_round else SILENCES_MAX):
+            inquiry.silent.add(first := next(iter(inquiry.asked)))
+            self._pass(inquiry, first)
         for member in list(inquiry.asked):
             if not self._may_answer(member):
                 self._drop(inquiry, member)
@@ -204,20 +233,23 @@ class Reporters:
                 self._plan(inquiry, wait)
                 return []
         inquiry.silences += 1
-        self._plan(inquiry, inquiry.interval)
+        self._plan(inquiry, CLAIM_TIME if is_round else inquiry.interval)
         # While the first member is silent, the next ones may know that it has posted.
         return list(islice(inquiry.asked, min(inquiry.silences, NEXT_MAX)))
 
     def _choose(self, inquiry: _Inquiry) -> None:
         """Choose the members before this node to rely on; without any, claim the event."""
         entry, me = inquiry.entry, self._agent.name
-        ranked = self.ranking.of(key_of(entry.event, entry.subject), besides=entry.about)
+        ranked = self.order(entry.subject, entry.event, besides=entry.about)
         if inquiry.unaware:
             ranked = [name for name in ranked if name not in inquiry.unaware]
         place = ranked.index(me) if me in ranked else len(ranked)
         inquiry.interval = INTERVAL + place / QUESTIONS_RATE
         if before := ranked[: min(place, max(0, UNAWARE_MAX - len(inquiry.unaware)))]:
             inquiry.asked = dict.fromkeys(before, True)
+            return
+        if isinstance(entry.subject, Round) and not entry.subject.is_claim:
+            self._decide(inquiry, Stage.OWN)
             return
         askers = {*inquiry.askers, self._questions.take_asker(inquiry.digest)} - inquiry.unaware
         others = [*ranked[place + 1 : place + 1 + NEXT_MAX], *sorted(askers - {me})]
@@ -253,7 +285,7 @@ class Reporters:
             elif (
                 inquiry.entry.stage is Stage.CLAIMING
                 or inquiry.unaware
-                or inquiry.entry.event == SERVICE_CHANGED
+                or inquiry.entry.event in (SERVICE_CHANGED, ROUND)
             ):
                 # An older release may have left the event to a member that does not know it, and
                 # knows no changes of instances.
@@ -271,16 +303,20 @@ class Reporters:
         entry, now = inquiry.entry, self._agent.reactor.seconds()
         arrived = now - answer.arrived / 1000
         is_first = member == next(iter(inquiry.asked))
-        if answer.state is State.DONE and arrived >= entry.not_before:
+        is_relied_on = answer.state is State.POSTING or (
+            answer.state is State.WAITING and inquiry.asked[member]
+        )
+        if entry.event == ROUND and is_relied_on:
+            inquiry.reporter = member
+            self._decide(inquiry, Stage.DONE)
+        elif answer.state is State.DONE and arrived >= entry.not_before:
             entry.arrived, entry.posted = min(entry.arrived, arrived), now - answer.posted / 1000
             self._decide(inquiry, Stage.DONE)
         elif answer.state is State.POSTING and entry.stage is Stage.CLAIMING:
             entry.stage, inquiry.is_shared = Stage.WAITING, True
             inquiry.asked = {member: False}
             self._plan(inquiry, inquiry.interval)
-        elif answer.state is State.POSTING or (
-            answer.state is State.WAITING and inquiry.asked[member]
-        ):
+        elif is_relied_on:
             inquiry.is_shared = True
             if is_first:
                 inquiry.silences = 0
@@ -317,4 +353,5 @@ class Reporters:
         if not self._by_digest[inquiry.digest]:
             del self._by_digest[inquiry.digest]
         self.changes.wake()
-        self._decided(inquiry.entry)
+        if inquiry.entry.event != ROUND:
+            self._decided(inquiry.entry)

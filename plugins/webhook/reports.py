@@ -1,13 +1,29 @@
 """`Report`: an event as it is posted."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple, TypeAlias
 from uuid import UUID
 
 from serfd.hooks import Agent, Member, ServiceChange, UserEvent
 
+from .notices import Notice
+
 SERVICE_CHANGED = "service-changed"
-Subject: TypeAlias = Member | ServiceChange | UserEvent
+PROBLEMS = "problems"
+ROUND = "alerts"
+"""The event of a `Round`. It is also the key that orders the members, as it was in 0.5.0."""
+
+
+class Round(NamedTuple):
+    """The duty to post the changes of problems now. Its reporter is chosen as an event's is."""
+
+    among: Set[str] | None = None
+    """The members that take part; None: all that may report events."""
+    is_claim: bool = False
+    """Whether this node is about to post, and so must make sure that no later member is posting."""
+
+
+Subject: TypeAlias = Member | ServiceChange | UserEvent | Round
 """What an event is about; it has several, unless it is a user event."""
 
 
@@ -24,6 +40,8 @@ class Report(NamedTuple):
     changes: Sequence[ServiceChange] = ()
     outputs: Mapping[tuple[str, str, str], str] = {}
     """By `Instance.key`, the output of the check of some instances that do not pass."""
+    notices: Sequence[Notice] = ()
+    """For `problems`, those that have begun or ended."""
 
     def about(self, subjects: Sequence[Subject]) -> "Report":
         """Return the same report with these subjects."""
@@ -38,6 +56,8 @@ class Report(NamedTuple):
         """Describe the event for logs."""
         if isinstance(self.what, UserEvent):
             return f"user event {self.what.name!r}"
+        if self.notices:
+            return f"{len(self.notices)} changes of problems"
         first, *others = self.what
         more = f" and {len(others)} more" if others else ""
         return f"{self.event} of {first.name!r}{more}"

@@ -1,7 +1,8 @@
 """Events in words, for people."""
 
-from collections.abc import Callable
-from typing import TypeAlias
+import sys
+from collections.abc import Sequence
+from typing import Protocol
 
 from serfd.hooks import (
     SERVICES_TAG,
@@ -15,6 +16,7 @@ from serfd.hooks import (
 )
 
 from .formats import text_of
+from .notices import INSTANCE, PROBLEM, Notice
 from .reports import Report
 
 NAMED_MAX = 15
@@ -23,9 +25,8 @@ PLACES_MAX = 5
 """Instances that one line names; the others are counted."""
 VALUE_MAX = 200
 """Characters of a name, of a member's tags or of a payload in a message."""
-
-Quote: TypeAlias = Callable[[str], str]
-"""Prepares a string that the members have chosen, so that it stays text."""
+SENTENCE_MAX = 512
+"""Characters of a cause or a remedy in a message."""
 
 HEALTH_WORDS = {
     "passing": "passing",
@@ -42,20 +43,60 @@ _VERBS = {
 }
 
 
-def lines_of(report: Report, quote: Quote) -> list[str]:
-    """Return a line for each member or kind of change of a service, or one for a user event."""
+class Quote(Protocol):
+    """Prepares a string that the members have chosen, so that it stays text."""
+
+    def __call__(self, value: str, length_max: int = VALUE_MAX, /) -> str: ...
+
+
+def lines_of(report: Report, quote: Quote, length_max: int = sys.maxsize) -> list[str]:
+    """Return the report in words, as lines that together have at most `length_max` characters.
+
+    Lines that do not fit, and those beyond `NAMED_MAX`, are only counted, in a last line.
+    """
+    lines = _all_lines(report, quote)
+    rest: list[str] = []
+    for count in range(min(len(lines), NAMED_MAX), 0, -1):
+        rest = [f"… and {len(lines) - count} more"] if count < len(lines) else []
+        if length_of("\n".join([*lines[:count], *rest])) <= length_max:
+            return [*lines[:count], *rest]
+    room = length_max - sum(len(each) + 1 for each in rest)
+    return [shortened(lines[0], room, has_code=quote is as_code), *rest]
+
+
+def length_of(text: str) -> int:
+    """Return the length in UTF-16 code units, in which an emoji counts twice, as in JavaScript."""
+    return len(text.encode("utf-16-le", "surrogatepass")) // 2
+
+
+def shortened(line: str, length_max: int, *, has_code: bool = False) -> str:
+    """Return the beginning of a line that is too long. A span of code in it is closed."""
+    if length_of(line) <= length_max:
+        return line
+    units = line.encode("utf-16-le", "surrogatepass")[: 2 * max(0, length_max - 2)]
+    start = units.decode("utf-16-le", "ignore")
+    return f"{start}…`" if has_code and start.count("`") % 2 else f"{start}…"
+
+
+def names_of(names: Sequence[str]) -> str:
+    """Return `n1, n2, n3, n4, n5 and 7 more`."""
+    more = f" and {len(names) - PLACES_MAX} more" if len(names) > PLACES_MAX else ""
+    return ", ".join(map(plain, names[:PLACES_MAX])) + more
+
+
+def _all_lines(report: Report, quote: Quote) -> list[str]:
+    """Return a line for each member, problem or kind of change, or one for a user event."""
     if isinstance(report.what, UserEvent):
         text = text_of(report.what)
         line = f"User event {quote(report.what.name)}"
         if text is None:
             return [f"{line} with {len(report.what.payload)} bytes"]
         return [f"{line}: {quote(text)}" if text else line]
+    if report.notices:
+        return _lines_of_notices(report.notices, quote)
     if report.changes:
-        lines = _lines_of_changes(report, quote)
-    else:
-        lines = [_line(report.event, member, quote) for member in report.what]
-    more = len(lines) - NAMED_MAX
-    return [*lines[:NAMED_MAX], f"… and {more} more"] if more > 0 else lines
+        return _lines_of_changes(report, quote)
+    return [_line(report.event, member, quote) for member in report.what]
 
 
 def tags_of(member: Member) -> str:
@@ -69,23 +110,45 @@ def tags_of(member: Member) -> str:
     return ", ".join(f"{tag}={value}" for tag, value in sorted(tags.items()))
 
 
-def plain(value: str) -> str:
+def plain(value: str, length_max: int = VALUE_MAX) -> str:
     """Return a string that is short, and cannot begin another line."""
-    if len(value) > VALUE_MAX:
-        value = value[: VALUE_MAX - 1] + "…"
+    if len(value) > length_max:
+        value = value[: length_max - 1] + "…"
     spaced = value.replace("\t", " ").replace("\r\n", " ").replace("\n", " ")
     return "".join(char if is_printable(char) else "\ufffd" for char in spaced)
 
 
-def escaped(value: str) -> str:
+def escaped(value: str, length_max: int = VALUE_MAX) -> str:
     """Like `plain`, but without the three characters of which Slack makes links and mentions."""
-    return plain(value).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    return plain(value, length_max).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
 
 
-def as_code(value: str) -> str:
+def as_code(value: str, length_max: int = VALUE_MAX) -> str:
     """Like `escaped`, as a span of code: there Markdown knows no emphasis, links or mentions."""
-    text = escaped(value).replace("`", "'")
+    text = escaped(value, length_max).replace("`", "'")
     return f"`{text or ' '}`"
+
+
+def _lines_of_notices(notices: Sequence[Notice], quote: Quote) -> list[str]:
+    """Return a line for each notice; the instances of one service share a line."""
+    alike: dict[object, list[Notice]] = {}
+    for each in notices:
+        service = each.labels.get("service") if each.name == INSTANCE else None
+        alike.setdefault((service or each.key, each.ended is None), []).append(each)
+    lines = []
+    for first, *others in alike.values():
+        state = "Outage" if first.is_outage else "Warning"
+        where = f" on {quote(names_of(first.members))}" if first.name == PROBLEM else ""
+        line = f"{state if first.ended is None else 'Ended'}{where}: "
+        line += quote(first.cause, SENTENCE_MAX)
+        if first.ended is None and (output := first.details.get("output")):
+            line += f": {quote(output)}"
+        if others:
+            line += f" (also on {quote(names_of([it for n in others for it in n.members]))})"
+        if first.ended is None and first.remedy:
+            line += f". Remedy: {quote(first.remedy, SENTENCE_MAX)}"
+        lines.append(line)
+    return lines
 
 
 def _lines_of_changes(report: Report, quote: Quote) -> list[str]:

@@ -2,7 +2,12 @@
 
 from .formats import Format, encode, timestamp
 from .reports import Report
-from .sentences import as_code, escaped, lines_of
+from .sentences import as_code, escaped, lines_of, shortened
+
+BLOCK_MAX = 3000
+"""Characters that Slack accepts in one block."""
+TEXT_MAX = 16_000
+"""Characters of `text`. Mattermost splits a message of more than 16,383."""
 
 
 class Slack(Format):
@@ -13,12 +18,13 @@ class Slack(Format):
     """
 
     def body(self, report: Report) -> bytes:
-        """Return the message. With a block for each line, none exceeds Slack's 3,000 characters."""
-        blocks = [{"type": "section", "text": _plain(line)} for line in lines_of(report, escaped)]
+        """Return the message, with a block for each line."""
+        lines = [shortened(line, BLOCK_MAX) for line in lines_of(report, escaped)]
+        blocks = [{"type": "section", "text": _plain(line)} for line in lines]
         origin = _plain(f"Reported by {escaped(self.node)} at {timestamp(report.time)}")
         return encode(
             {
-                "text": "\n".join(lines_of(report, as_code)),
+                "text": "\n".join(lines_of(report, as_code, TEXT_MAX)),
                 "blocks": [*blocks, {"type": "context", "elements": [origin]}],
                 "mrkdwn": False,
                 "unfurl_links": False,

@@ -15,18 +15,25 @@ from serfd.hooks import UserEvent, readable
 
 from .formats import Format, encode, fields_of
 from .reports import Report
-from .sentences import as_code, lines_of, plain
+from .sentences import as_code, length_of, lines_of, plain
 
 ContentType: TypeAlias = Literal[
     "application/json", "application/x-www-form-urlencoded", "text/plain"
 ]
 
-OF_ANY_POST = ("id", "time", "node", "event", "summary", "markdown", "members", "changes")
+TEXT_MAX = 2000
+"""The default of `text_max`: the characters that Discord accepts in a message."""
+
+LISTS = ("members", "changes", "problems")
+OF_ANY_POST = ("id", "time", "node", "event", "summary", "markdown", *LISTS)
 OF_A_USER_EVENT = ("ltime", "payload", "text")
 OF_ONE_MEMBER = ("name", "ip", "port", "status", "tags")
 """A user event has a `name` too. `${tags.role}` is one tag."""
 
 OF_ONE_CHANGE = ("service", "instance", "health", "output")
+OF_ONE_PROBLEM = ("key", "state", "severity", "kind", "subject", "cause", "remedy")
+
+_IN_WORDS = {"summary": plain, "markdown": as_code}
 
 _BARE_TAG = re.compile(r"\$tags\.\w+")
 
@@ -38,23 +45,30 @@ class _Text(string.Template):
 class Template(Format):
     """Fills in the variables; one that an event lacks is empty."""
 
-    def __init__(self, node: str, source: str, content_type: ContentType) -> None:
+    def __init__(
+        self, node: str, source: str, content_type: ContentType, text_max: int = TEXT_MAX
+    ) -> None:
         """Raise ValueError, which does not show the source: it may contain a secret."""
         super().__init__(node)
         self._content_type = content_type
+        self._text_max = text_max
         self._parsed = _parse(source) if content_type == "application/json" else source
         _with_strings(self._parsed, self._check)
 
     def body(self, report: Report) -> bytes:
         """Return the body, in which each value is encoded as the content type requires."""
-        values = self._values(report)
+        known = self._values(report)
+
+        def values(source: str) -> dict[str, Any]:
+            return known | self._in_words(report, source, known)
+
         match self._content_type:
             case "application/json":
-                return encode(_with_strings(self._parsed, lambda text: _json_value(text, values)))
+                return encode(_with_strings(self._parsed, lambda it: _json_value(it, values(it))))
             case "application/x-www-form-urlencoded":
-                return _filled(self._parsed.strip(), values, quote_plus).encode()
+                return _filled(self._parsed.strip(), values(self._parsed), quote_plus).encode()
             case "text/plain":
-                return _filled(self._parsed, values, str).encode()
+                return _filled(self._parsed, values(self._parsed), str).encode()
 
     def _check(self, source: str) -> None:
         text = _Text(source)
@@ -62,7 +76,7 @@ class Template(Format):
             raise ValueError("body has a $ that begins no variable: write $$ for a dollar sign")
         if found := _BARE_TAG.search(source.replace("$$", "")):
             raise ValueError(f"body has {found[0]}: write ${{{found[0][1:]}}}")
-        known = (*OF_ANY_POST, *OF_ONE_MEMBER, *OF_ONE_CHANGE, *OF_A_USER_EVENT)
+        known = (*OF_ANY_POST, *OF_ONE_MEMBER, *OF_ONE_CHANGE, *OF_A_USER_EVENT, *OF_ONE_PROBLEM)
         for variable in text.get_identifiers():
             name = variable.partition(".")[0]
             if name not in known:
@@ -71,11 +85,27 @@ class Template(Format):
                 )
             if name in (*OF_ONE_MEMBER, *OF_ONE_CHANGE):
                 self.is_per_member = True
+            if name in (*OF_ONE_MEMBER, *OF_ONE_CHANGE, *OF_ONE_PROBLEM):
+                self.is_per_problem = True
+
+    def _in_words(self, report: Report, source: str, known: Mapping[str, Any]) -> dict[str, str]:
+        """Return `$summary` and `$markdown`, so short that the text `source` fits `text_max`."""
+        found = (each["named"] or each["braced"] for each in _Text.pattern.finditer(source))
+        names = [name for name in found if name in _IN_WORDS]
+        if not names:
+            return {}
+        # A text whose other variables exceed the limit, such as `$members`, is no chat message.
+        room = self._text_max - length_of(_filled(source, known, str))
+        length_max = (room if room > 0 else self._text_max) // len(names)
+        return {it: "\n".join(lines_of(report, _IN_WORDS[it], length_max)) for it in names}
 
     def _values(self, report: Report) -> dict[str, Any]:
         values = fields_of(report, self.node)
-        values["summary"] = "\n".join(lines_of(report, plain))
-        values["markdown"] = "\n".join(lines_of(report, as_code))
+        if problems := values.setdefault("problems", []):
+            labels = report.notices[0].labels
+            values |= {"changes": [], "tags": {}, "name": labels.get("member")}
+            values |= {name: labels.get(name) for name in ("service", "instance")}
+            return values | {name: problems[0][name] for name in (*OF_ONE_PROBLEM, "output")}
         for change in values.setdefault("changes", [])[:1]:
             values |= {"service": change["service"], "instance": change["id"]}
             values |= {"health": change["after"] or "gone", "output": change["output"]}
@@ -112,8 +142,8 @@ def _with_strings(value: Any, change: Callable[[str], object]) -> Any:
 
 
 def _json_value(source: str, values: Mapping[str, Any]) -> object:
-    """A string that is only `$members`, `$changes` or `$tags` becomes that list or object."""
-    for name in ("members", "changes", "tags"):
+    """A string that is only `$tags` or one of the `LISTS` becomes that object or list."""
+    for name in (*LISTS, "tags"):
         if source in (f"${name}", f"${{{name}}}"):
             return values[name]
     return _filled(source, values, str)

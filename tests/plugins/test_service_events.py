@@ -2,8 +2,9 @@
 
 import pytest
 
-from plugins.webhook.service_alerts import GRACE, LIFETIME
-from serfd.hooks import ConfigError
+from plugins.webhook.alerts import LIFETIME
+from serfd.agent.outages.rules import GRACE
+from serfd.hooks import ConfigError, Status
 from tests.plugins.agents import agent_in
 from tests.plugins.http_clients import follow
 from tests.plugins.test_webhook_alerts import Firing
@@ -284,6 +285,41 @@ def test_a_resource_fires_while_it_has_no_holder(cluster, alerts):
         cluster.update_tags(name, group="db")
     cluster.run(90)
     assert firing() == []
+
+
+@pytest.fixture
+def unheld(cluster, alerts):
+    """The resource of n2, n3 and n4 lacks its quorum, because only n4 runs."""
+    cluster.join("n5")
+    firing = alerts()
+    for name in ("n2", "n3", "n4"):
+        cluster.set_service(name, "shop", None)
+        cluster.update_tags(name, group="db")
+    lamp = {"gained": "true", "lost": "true", "tags": {"group": "db"}, "quorum": 2}
+    cluster.load("owner", on=["n2", "n3", "n4"], things={"lamp": lamp})
+    cluster.run(30)
+    for name in ("n2", "n3"):
+        cluster.fail(name)
+    cluster.run(90)
+    assert [each["alertname"] for each in firing()] == ["SerfResourceUnheld"]
+    return firing
+
+
+def test_the_silence_of_a_resources_members_does_not_resolve_its_alert(cluster, unheld):
+    for name in ("n2", "n3"):
+        cluster.forget(name)
+    cluster.run(30)
+    with cluster.simulation.cut(["n1"], ["n4"], packets_only=True):
+        cluster.run(60)
+        assert cluster.member("n4").status is Status.ALIVE
+        assert [each["alertname"] for each in unheld()] == ["SerfResourceUnheld"]
+
+
+def test_a_resource_whose_candidates_have_failed_keeps_its_alert_after_a_restart(cluster, unheld):
+    cluster.fail("n4")
+    cluster.restart("n1")
+    cluster.run(2 * LIFETIME)
+    assert [each["alertname"] for each in unheld()] == ["SerfResourceUnheld"]
 
 
 def test_a_label_of_these_alerts_is_refused_only_with_them(cluster, table):

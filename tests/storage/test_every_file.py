@@ -179,6 +179,7 @@ FILES = {
     "PLUGIN/set-aside.jsonl": never_read_and_rewritten,
     "PLUGIN/*.pid": pid_file,
     "webhook/alerts.json": Json(("state",)),
+    "PLUGIN/told.json": Json(("state",)),
     "runner/requests.json": Json((), []),
     "runner/job-*.json": Json(("witnesses",)),
     "runner/job-*.boot": never_read_and_rewritten,
@@ -196,6 +197,7 @@ WRITERS = {
     "plugins/runner/once.py": ["runner/job-*.json"],
     "plugins/webhook/alerts.py": ["webhook/alerts.json"],
     "serfd/agent/outages/members_file.py": ["members.json"],
+    "plugins/webhook/told.py": ["PLUGIN/told.json"],
     "serfd/agent/services/last_health.py": ["last-health.json", "last-instances.json"],
     "serfd/agent/services/last_provisions.py": ["last-instances.json"],
     "serfd/agent/services/registry.py": ["services.json"],
@@ -241,6 +243,8 @@ class Site:
             cluster.load("owner", on=cluster.names, things={"leader": thing})
             cluster.load("runner", secret=SECRET, jobs=jobs)
             cluster.load("webhook", url=url, format="alertmanager")
+            # The event stands for the problem, so that is recorded although no post is accepted.
+            cluster.load("webhook", "chat", url=url, events=["member-failed", "problems"])
             cluster.join("n4")
             cluster.fail("n4")
             self._change_everything(cluster, "a")
@@ -256,6 +260,7 @@ class Site:
                 path: (it, self.inodes[path], [p.cause for p in problems if p.subject == str(path)])
                 for path, it in grown.items()
             }
+            cluster.restart("n4")
             self._change_everything(cluster, "b")
             cluster.stop()
             for link in links:

@@ -31,7 +31,7 @@ one of them may learn of it only in its next push/pull."""
 LOG_LINES_SHOWN = 150
 
 
-def until_is(what: str, look: Callable[[], T], expected: T) -> None:
+def until_is(what: str, look: Callable[[], T], expected: T, limit: float = LIMIT) -> None:
     """Wait until `look` returns exactly `expected`."""
     last: list[object] = []
 
@@ -40,7 +40,7 @@ def until_is(what: str, look: Callable[[], T], expected: T) -> None:
         return last[0] == expected
 
     try:
-        until(f"{what} is {expected!r}", is_expected)
+        until(f"{what} is {expected!r}", is_expected, limit=limit)
     except AssertionError as error:
         raise AssertionError(f"{error}; it is {last!r}") from None
 

@@ -9,7 +9,7 @@ import pytest
 
 from serfd import __version__
 from tests.system.pages import ADDED, COMMAND, SAVED, blocks, comparable
-from tests.system.processes import until_is
+from tests.system.processes import LIMIT, until_is
 from tests.systemd.machines import PROGRAMS, Machine
 from tests.systemd.test_plugins import documented
 
@@ -65,23 +65,26 @@ def hosts(one: Machine, two: Machine, three: Machine) -> Iterator[Hosts]:
         machine.run(RESTORE)
 
 
-def follow(page: str, hosts: Hosts, *, start: str = "") -> None:
+def follow(page: str, hosts: Hosts, *, start: str = "", end: str = "\0") -> None:
     """Do each step of a guide, on the hosts that its text has named last.
 
-    The steps before the text `start` are left out.
+    The steps before the text `start` are left out, and so are those after the text `end`.
     """
     names: list[str] = []
     for block in dropwhile(lambda it: start not in it.before, blocks(page)):
+        if end in block.before:
+            return
         for where in WHERE.findall(block.before):
             names = re.findall(r"host\d", where) or list(hosts)
         assert names, f"{page} does not say where to begin"
+        patience = LIMIT + (60 if "for a minute" in block.before else 0)
         text = block.text.replace("10.0.0.", "10.9.0.")
         for host in (hosts[name] for name in names):
             if block.language == "sh":
                 host.run(OFFLINE + text)
             elif block.language == "console":
                 for command, output in COMMAND.findall(text):
-                    until_is(command, partial(shown, host, command), lines(output))
+                    until_is(command, partial(shown, host, command), lines(output), patience)
             elif file := ADDED.search(block.before):
                 host.write(file[1], host.run(f"cat {file[1]}") + f"\n{text}")
             else:
@@ -161,7 +164,7 @@ def test_getting_alerts(hosts: Hosts) -> None:
     # Without a default route, Alertmanager finds no address for a cluster of its own.
     hosts["host1"].write("/etc/default/prometheus-alertmanager", "ARGS=--cluster.listen-address=\n")
     hosts["host1"].run("systemctl start prometheus-alertmanager")
-    follow("guides/alerts.md", hosts)
+    follow("guides/alerts.md", hosts, end="dead man's switch")  # that needs an outside monitor
 
 
 def test_publishing_a_plugin(hosts: Hosts) -> None:

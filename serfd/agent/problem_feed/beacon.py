@@ -112,7 +112,7 @@ class Beacon:
         if is_heard and not self._is_stopped:
             self._timer.set(LOOK_INTERVAL)
             self._read(self._agent.problems())
-        wanted = Signs(_digest(self.announced()) if is_heard else "", (*sorted(self._listeners),))
+        wanted = Signs(digest_of(self.announced()) if is_heard else "", (*sorted(self._listeners),))
         if wanted != self._signs.of(me):
             self._agent.announce_signs(wanted.encode())
         self._no_room.set(None if wanted == self._signs.of(me) else _NO_ROOM)
@@ -137,7 +137,7 @@ class Beacon:
             self._known.setdefault(key, _Known(named, since, bool(problem.subject)))
 
 
-def _digest(problems: Sequence[AgedProblem]) -> str:
+def digest_of(problems: Sequence[AgedProblem]) -> str:
     """Return a hash of what identifies the problems; a reworded cause does not change it."""
     keys = sorted(
         (each.problem.kind, each.problem.subject, each.problem.is_outage, each.problem.may_pass)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.asking import NoAnswer
-from serfd.agent.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon
+from serfd.agent.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon, digest_of
 from serfd.agent.problem_feed.values import MemberProblem, MemberProblems, delay_of
 from serfd.agent.services.node_health import TAG
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
@@ -59,7 +59,7 @@ class _Heard(NamedTuple):
     """The last answer of a member."""
 
     digest: str
-    """The member's digest when it was asked; empty if it has not answered."""
+    """The digest that the member announces with these problems; empty if it has not answered."""
     problems: list[AgedProblem]
     time: float
 
@@ -147,7 +147,8 @@ class ProblemFeed:
         for name, answer in answers.items():
             if isinstance(answer, _Answer):
                 problems = [_checked(each) for each in answer.problems[:ANNOUNCED_MAX]]
-                heard[name] = _Heard(digests.get(name, ""), problems, now)
+                # Its problems may change and change back before gossip has brought either digest.
+                heard[name] = _Heard(digest_of(answer.problems) or _CRITICAL, problems, now)
             elif answer is not NoAnswer.SILENT:
                 is_older = digests[name] == _CRITICAL
                 problems = [AgedProblem(_OF_AN_OLDER_MEMBER, 0.0)] if is_older else []

@@ -1,0 +1,72 @@
+"""What has changed between the notices that were told and the findings of this moment."""
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from serfd.hooks import PASSING_TIME
+
+from .alerts import ALERTS_MAX
+from .findings import Finding
+from .notices import Notice
+
+END_DELAY = PASSING_TIME
+"""Seconds for which a problem must be gone before its end is told, so that flapping is one
+message."""
+
+
+class Changes(NamedTuple):
+    """The new versions of notices."""
+
+    news: list[Notice]
+    """Those that have begun or ended, and that the receiver must be told of."""
+    quiet: list[Notice]
+    """Those that have changed without that."""
+    next_end: float
+    """Seconds until the next end is due; infinite if none waits."""
+
+
+def changes_of(
+    told: Mapping[str, Notice], found: Mapping[str, Finding],
+    is_unknown: Callable[[Notice], bool], now: float,
+) -> Changes:  # fmt: skip
+    """Compare. `is_unknown` picks the notices that must not end, although they were not found."""
+    begun = [
+        replace(each.notice, began=now)
+        for key, each in found.items()
+        if each.is_due and key not in told
+    ]
+    begun = sorted(begun, key=lambda each: each.rank)[: max(0, ALERTS_MAX - len(told))]
+    quiet, gone = [], []
+    for key, notice in told.items():
+        if key in found:
+            if (updated := _updated(notice, found[key].notice)) != notice:
+                quiet.append(updated)
+        elif not is_unknown(notice):
+            gone.append(notice)
+    waits = [now - it.gone_since for it in gone if it.gone_since is not None and not it.is_direct]
+    # Problems that have gone at about the same time end in one message.
+    enough = END_DELAY / 2 if max(waits, default=0.0) >= END_DELAY else END_DELAY
+    ended, next_end = [], float("inf")
+    for notice in gone:
+        since = now if notice.gone_since is None else notice.gone_since
+        if notice.is_direct or now - since >= enough:
+            ended.append(replace(notice, ended=now))
+        else:
+            next_end = min(next_end, since + END_DELAY - now)
+            if notice.gone_since is None:
+                quiet.append(replace(notice, gone_since=now))
+    news = [each for each in begun if not (each.is_muted or each.is_announced)]
+    quiet += [each for each in begun if each.is_muted or each.is_announced]
+    news += [each for each in ended if not each.is_muted]
+    quiet += [each for each in ended if each.is_muted]
+    return Changes(sorted(news, key=lambda each: each.rank), quiet, next_end)
+
+
+def _updated(told: Notice, found: Notice) -> Notice:
+    """Return a notice that goes on, with the words and the members that it has now."""
+    return replace(
+        told, cause=found.cause, remedy=found.remedy, members=found.members,
+        details=told.details | found.details, gone_since=None,
+    )  # fmt: skip

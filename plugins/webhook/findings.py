@@ -1,0 +1,252 @@
+"""`Findings`: turns the list of what is wrong into notices, for the subscriptions of one table.
+
+The list has two parts: the outages that every member derives from its view, and the problems that
+members report about themselves. `problems` selects all of it. For Alertmanager, `service-changed`
+and `member-failed` select their parts of the same list, with the labels and the timing that they
+have without `problems`. For other receivers those two post events, and `problems` leaves out what
+these events have told.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from serfd.hooks import (
+    PASSING_TIME,
+    Agent,
+    Instance,
+    Member,
+    MemberProblem,
+    NodeProblem,
+    Outage,
+    Status,
+    readable,
+)
+
+from .alerts import annotations_of, is_withdrawn
+from .notices import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE, Notice, severity_of
+from .reports import PROBLEMS, SERVICE_CHANGED
+from .sentences import NAMED_MAX, PLACES_MAX, plain
+
+_NAMES = {"member": MEMBER, "service": SERVICE, "instance": INSTANCE}
+_OF_RESOURCES = ("owner", "quorum")
+"""The kinds of the outages in which a resource runs nowhere; their subject is `PLUGIN NAME`."""
+
+
+class Finding(NamedTuple):
+    """Something that is wrong now."""
+
+    notice: Notice
+    is_due: bool = True
+    """False if the receiver is not to hear of it yet. If it has heard, the notice goes on."""
+
+
+class Findings:
+    """Decides which notices there are, and what their labels are."""
+
+    def __init__(
+        self, agent: Agent, events: Collection[str], labels: Mapping[str, str], *, as_alerts: bool
+    ) -> None:
+        """`events` and `labels` are the settings. `as_alerts`: the receiver is Alertmanager."""
+        self._agent = agent
+        self._labels = labels
+        self._as_alerts = as_alerts
+        self.wants_problems = PROBLEMS in events
+        self._wants_services = SERVICE_CHANGED in events
+        self._wants_failures = not {"*", "member-failed"}.isdisjoint(events)
+        self._wants_joins = not {"*", "member-join"}.isdisjoint(events)
+        self._at_start: set[tuple[str, str, str, str]] | None = None
+        """The keys of the outages that have lasted since the start: no event has told of them."""
+
+    def note(self, outages: Sequence[Outage]) -> None:
+        """Call this with each new list of outages, also while another member reports."""
+        keys = {each.key for each in outages}
+        self._at_start = keys if self._at_start is None else self._at_start & keys
+
+    def of_outages(self, outages: Sequence[Outage], told: Mapping[str, Notice]) -> list[Finding]:
+        """Return the findings about members, services and instances."""
+        missing = {each.name: each for each in self._agent.missing_members()}
+        wanted = [each for each in outages if self.wants_problems or each.kind != "member"]
+        found = [self._of_outage(each, missing.get(each.member)) for each in wanted]
+        if self._as_alerts:
+            if self.wants_problems and self._wants_failures and not self._wants_services:
+                found += map(self._of_member, filter(is_withdrawn, missing.values()))
+            return found
+        # An instance that fails just after many others of its service is no second message.
+        recent = self._agent.wall_clock() - PASSING_TIME
+        crowds: dict[str, int] = defaultdict(int)
+        for notice in told.values():
+            if notice.name == INSTANCE and notice.began > recent:
+                crowds[notice.labels.get("service", "")] += 1
+        for notice, _ in found:
+            if notice.name == INSTANCE and crowds[notice.labels["service"]] >= PLACES_MAX:
+                notice.is_muted = True
+        return found
+
+    def of_missing_members(self) -> list[Finding]:
+        """Return what an isolated node can still tell: which members it misses."""
+        missing = self._agent.missing_members() if self.wants_problems else ()
+        return [self._of_member(each) for each in missing if not is_withdrawn(each)]
+
+    def of_problems(
+        self, problems: Sequence[MemberProblem], told: Mapping[str, Notice]
+    ) -> list[Finding]:
+        """Return the findings about members' own problems; members that share one share those."""
+        alike: dict[tuple[str, str, bool], dict[str, MemberProblem]] = defaultdict(dict)
+        found = []
+        for each in problems:
+            problem = each.problem
+            if problem.is_outage and problem.kind in _OF_RESOURCES and " " in problem.subject:
+                alike[RESOURCE, problem.subject, True][each.member] = each
+            elif not self._is_covered(each):
+                alike[problem.kind, problem.subject, problem.is_outage][each.member] = each
+        for (kind, subject, _), members in alike.items():
+            if kind == RESOURCE:
+                plugin, _, name = subject.partition(" ")
+                first = next(iter(members.values())).problem
+                found.append(self.of_resource(plugin, name, first, members))
+            else:
+                found += self._of_shared_problem(members, told)
+        return found
+
+    def of_resource(
+        self, plugin: str, name: str, problem: NodeProblem, members: Collection[str] = ()
+    ) -> Finding:
+        """Return the finding about a resource that runs nowhere."""
+        labels = {"plugin": plugin, "resource": name}
+        is_direct = self._as_alerts and self._wants_services
+        return Finding(self._notice(RESOURCE, problem, members, labels, is_direct=is_direct))
+
+    async def explain(self, notices: Sequence[Notice]) -> None:
+        """Add the output of their checks to the first few notices about instances."""
+        some = [each for each in notices if each.name == INSTANCE and not each.is_muted]
+        instances = [(each, self._instance_of(each)) for each in some[:NAMED_MAX]]
+        asked = [(each, self._agent.check_output(it)) for each, it in instances if it is not None]
+        for notice, question in asked:
+            if output := await question:
+                notice.details["output"] = plain(output)
+
+    # Outages.
+
+    def _of_outage(self, outage: Outage, missing: Member | None) -> Finding:
+        labels = {"member": outage.member, "service": outage.service, "instance": outage.instance}
+        is_member = outage.kind == "member"
+        is_subscribed = self._wants_failures if is_member else self._wants_services
+        notice = self._notice(
+            _NAMES[outage.kind], outage.problem, [outage.member] if outage.member else [],
+            {label: value for label, value in labels.items() if value},
+            is_direct=self._as_alerts and is_subscribed,
+        )  # fmt: skip
+        if self._as_alerts:
+            notice.details = _annotations(outage, missing)
+            return Finding(notice, not outage.is_pending)
+        if is_subscribed and not outage.is_overdue and outage.key not in (self._at_start or ()):
+            notice.is_announced = True
+            notice.is_muted = self._wants_joins or not is_member
+        # The message about a missing member stands for its instances too.
+        is_implied = outage.kind == "instance" and missing is not None
+        return Finding(notice, not (outage.is_pending or is_implied))
+
+    def _of_member(self, member: Member) -> Finding:
+        cause, remedy = f"{plain(member.name)} has failed", "see serfctl status -all"
+        notice = self._notice(
+            MEMBER, NodeProblem("member", cause, remedy, subject=member.name, is_outage=True),
+            [member.name], {"member": member.name},
+            is_direct=self._as_alerts and self._wants_failures,
+        )  # fmt: skip
+        if self._as_alerts:
+            notice.details = annotations_of(member.name, member, "has failed")
+        elif self._wants_failures and self._agent.member(member.name) is not None:
+            notice.is_announced, notice.is_muted = True, self._wants_joins
+        return Finding(notice)
+
+    def _instance_of(self, notice: Notice) -> Instance | None:
+        member = self._agent.member(notice.labels["member"])
+        if member is None or member.status is not Status.ALIVE:
+            return None
+        services = self._agent.catalog.services_of(member)
+        wanted = (each for each in services if each.id == notice.labels["instance"])
+        return next((Instance(member, each) for each in wanted), None)
+
+    # Members' own problems.
+
+    def _is_covered(self, found: MemberProblem) -> bool:
+        """Whether a check's problem is that of an instance, or its member is in maintenance."""
+        if found.problem.kind != "check":
+            return False
+        member = self._agent.member(found.member)
+        return member is None or is_withdrawn(member) or bool(_checked(member, found.problem))
+
+    def _of_shared_problem(
+        self, members: Mapping[str, MemberProblem], told: Mapping[str, Notice]
+    ) -> Iterator[Finding]:
+        """Give each member either a notice of its own, or a place in the one for several members.
+
+        Members that get the problem together share one notice. One that gets it later has its own,
+        unless `PLACES_MAX` members have that already. A member never changes its notice.
+        """
+        singles = {name: self._of_problem([each], member=name) for name, each in members.items()}
+        alone = [name for name, each in singles.items() if each.notice.key in told]
+        group = told.get(self._of_problem(list(members.values())).notice.key)
+        known = {*alone, *(group.members if group else ())}
+        new = [name for name in members if readable(name) not in known and name not in known]
+        if group is None:
+            is_crowd = len(new) > 1
+        else:
+            is_crowd = self._agent.wall_clock() < group.began + PASSING_TIME
+        if not is_crowd and len(alone) + len(new) <= PLACES_MAX:
+            alone += new
+        yield from (singles[name] for name in alone)
+        if others := [each for name, each in members.items() if name not in alone]:
+            yield self._of_problem(others)
+
+    def _of_problem(self, found: Sequence[MemberProblem], **labels: str) -> Finding:
+        problem = found[0].problem
+        labels |= {"kind": problem.kind, "subject": problem.subject}
+        notice = self._notice(PROBLEM, problem, [each.member for each in found], labels)
+        return Finding(notice, any(each.due_in == 0 for each in found))
+
+    def mute_flapping(self, found: Mapping[str, Finding], told: Mapping[str, Notice]) -> None:
+        """Mute the warning that a check flaps, if the receiver knows that its instance fails."""
+        failing = {
+            (notice.labels.get("member"), notice.labels.get("instance"))
+            for notice in (*told.values(), *(each.notice for each in found.values()))
+            if notice.name == INSTANCE
+        }
+        for notice, _ in found.values():
+            if notice.kind == "flapping":
+                check = NodeProblem(notice.kind, "", "", subject=notice.subject)
+                members = filter(None, map(self._agent.member, notice.members))
+                places = [(it.name, id_) for it in members for id_ in _checked(it, check)]
+                notice.is_muted = not failing.isdisjoint(places)
+
+    def _notice(
+        self, name: str, problem: NodeProblem, members: Collection[str], labels: Mapping[str, str],
+        *, is_direct: bool = False,
+    ) -> Notice:  # fmt: skip
+        own = {"alertname": name, **{label: readable(it) for label, it in labels.items()}}
+        if not is_direct and not (problem.is_outage and "severity" in self._labels):
+            own["severity"] = severity_of(is_outage=problem.is_outage)
+        problem = replace(problem, subject=readable(problem.subject), cause=readable(problem.cause))
+        return Notice(
+            labels={**self._labels, **own}, kind=problem.kind, subject=problem.subject,
+            cause=problem.cause, remedy=readable(problem.remedy), is_outage=problem.is_outage,
+            members=sorted(map(readable, members)), details={}, is_direct=is_direct,
+        )  # fmt: skip
+
+
+def _checked(member: Member, problem: NodeProblem) -> list[str]:
+    """Return the ids of the member's instances that have the check which a problem is about."""
+    return [each.id for each in member.services if problem.subject in each.checks]
+
+
+def _annotations(outage: Outage, missing: Member | None) -> dict[str, str]:
+    if outage.kind == "member":
+        verb = "has not come back" if outage.is_overdue else "has failed"
+        return annotations_of(outage.member, missing, verb)
+    if outage.kind == "service":
+        return {"summary": f"{plain(outage.service)} has no healthy instance"}
+    summary = f"{plain(outage.instance)} on {plain(outage.member)} is critical"
+    return {"summary": summary, "address": outage.address}

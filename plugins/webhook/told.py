@@ -1,0 +1,153 @@
+"""`Told`: the notices that the receiver has been told of, whichever member has posted them.
+
+Each entry has the time of its last change, and of two versions the later one counts. An ended
+notice leaves an entry without a notice, so that a member with an old copy cannot bring it back.
+The reporter keeps the entries on disk and exchanges them with the members that could take over.
+So neither a restart nor another reporter repeats a notice, or forgets to end it.
+"""
+
+import heapq
+import zlib
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Annotated, Any
+
+from msgspec import convert, json, to_builtins
+from twisted.internet.defer import Deferred
+
+from serfd.hooks import Agent, ConfigError, LongTopic, Meta, StateFile, Struct
+
+from .alerts import ALERTS_MAX
+from .notices import Notice
+
+ENDED_TIME = 86_400.0
+"""Seconds for which the end of a notice is remembered."""
+UNPACKED_MAX = 32 << 20
+"""Bytes of the entries of another member, after decompression."""
+
+
+class _Entry(Struct, frozen=True, omit_defaults=True):
+    changed: float
+    """Seconds since 1970."""
+    notice: Notice | None = None
+
+
+class _Ask(Struct, frozen=True, array_like=True):
+    digest: bytes
+    """A hash of the asker's entries. A member that has the same ones answers with no bytes."""
+    is_reply: bool = False
+    """Whether the asker asks because it was asked; then the member does not ask back."""
+    serial: int = 0
+    offset: Annotated[int, Meta(ge=0)] = 0
+
+
+class Told:
+    """Create it in the plugin's `start`."""
+
+    def __init__(self, agent: Agent, learned: Callable[[], object], kept: object) -> None:
+        """`learned` is called when another member has changed the entries. `kept`: see `kept`."""
+        self._agent = agent
+        self._learned = learned
+        self._file = StateFile(self._path(), self.kept, agent.in_thread, agent.reactor)
+        self._file.problem.connect(agent.report_problem)
+        self._entries = (
+            _checked(self._file.read(dict[str, _Entry]) or {}) if kept is None else _parse(kept)
+        )
+        self._topic = LongTopic(agent, "told", _Ask, bytes, self._answer)
+        self._fetching: set[str] = set()
+        self.open: Mapping[str, Notice] = {}
+        """By key, the notices whose end has not been told."""
+        self._digest = b""
+        self._review()
+
+    def kept(self) -> Any:
+        """Return the entries as built-in values, for the file or the plugin's successor."""
+        return to_builtins(self._entries)
+
+    async def stop(self) -> None:
+        """Finish writing the file."""
+        await self._file.stop()
+        self._file.problem.set(None)
+
+    def record(self, notices: Iterable[Notice]) -> None:
+        """Replace the entries of these notices, which have begun, changed or ended."""
+        now = self._agent.wall_clock()
+        for notice in notices:
+            before = self._entries.get(key := notice.key)
+            # The clock of the last reporter may be ahead of this node's.
+            changed = now if before is None else max(now, before.changed + 0.001)
+            self._entries[key] = _Entry(changed, notice if notice.ended is None else None)
+        self._review()
+        self._file.save_soon()
+
+    async def exchange(self, members: Iterable[str], *, is_reply: bool = False) -> None:
+        """Take over what these members know. Each that differs then fetches this node's entries."""
+        answers = await self._topic.survey(members, _Ask(self._digest, is_reply))
+        newer: dict[str, _Entry] = {}
+        for member, answer in answers.items():
+            if answer and isinstance(answer, bytes):
+                for key, entry in self._unpacked(member, answer).items():
+                    known = newer.get(key) or self._entries.get(key)
+                    if known is None or known.changed < entry.changed:
+                        newer[key] = entry
+        if newer:
+            self._entries |= newer
+            self._review()
+            self._file.save_soon()
+            self._learned()
+
+    def _answer(self, member: str, ask: _Ask) -> bytes:
+        if ask.digest == self._digest:
+            return b""
+        if not ask.is_reply and member not in self._fetching:
+            self._fetching.add(member)
+            self._agent.later(0, self._fetch, member)
+        return zlib.compress(json.encode(self._entries))
+
+    def _fetch(self, member: str) -> "Deferred[None]":
+        self._fetching.discard(member)
+        return Deferred.fromCoroutine(self.exchange([member], is_reply=True))
+
+    def _unpacked(self, member: str, packed: bytes) -> dict[str, _Entry]:
+        try:
+            return _parse(json.decode(zlib.decompressobj().decompress(packed, UNPACKED_MAX)))
+        except (zlib.error, ValueError, RecursionError) as error:
+            self._agent.logger.warning("cannot read what %r has posted: %s", member, error)
+            return {}
+
+    def _review(self) -> None:
+        """Drop the entries beyond the limits, and bring `open` and the digest up to date."""
+        oldest = self._agent.wall_clock() - ENDED_TIME
+        entries = sorted(self._entries.items())
+        ended = [it for it in entries if it[1].notice is None and it[1].changed > oldest]
+        going_on = [it for it in entries if it[1].notice is not None]
+        self._entries = dict(sorted([*_latest(ended), *_latest(going_on)], key=lambda it: it[0]))
+        self.open = {key: it.notice for key, it in self._entries.items() if it.notice is not None}
+        versions = [(key, it.changed) for key, it in self._entries.items()]
+        self._digest = sha256(json.encode(versions)).digest()[:12]
+
+    def _path(self) -> Path | None:
+        try:
+            return self._agent.state_dir / "told.json"
+        except ConfigError as error:
+            self._agent.logger.info("a restart of all reporters will repeat problems: %s", error)
+            return None
+
+
+def _latest(entries: list[tuple[str, _Entry]]) -> list[tuple[str, _Entry]]:
+    return heapq.nlargest(ALERTS_MAX, entries, key=lambda each: each[1].changed)
+
+
+def _parse(value: object) -> dict[str, _Entry]:
+    """Return the entries in built-in values. One that cannot be read is left out."""
+    entries = {}
+    for key, entry in convert(value, dict[str, Any]).items():
+        with suppress(ValueError):
+            entries[key] = convert(entry, _Entry)
+    return _checked(entries)
+
+
+def _checked(entries: dict[str, _Entry]) -> dict[str, _Entry]:
+    return {key: it for key, it in entries.items() if it.notice is None or it.notice.key == key}

@@ -1,0 +1,44 @@
+"""`Yielding`: lets a reporter that cannot reach the receiver find a member that can.
+
+The reporter itself asks, between two attempts, and stops posting only if a member says yes. So
+while the receiver is down for all members, the reporter stays the same, and nothing is posted
+twice when the receiver returns.
+"""
+
+from collections.abc import Callable, Sequence
+from types import NoneType
+
+from serfd.hooks import Agent, Topic
+
+from .posting import CONNECT_TIME, Poster
+
+_REACHES = Topic("reaches", NoneType, bool)
+"""Asks a member whether it can connect to the receiver now."""
+
+
+class Yielding:
+    """Create it in the plugin's `start`."""
+
+    def __init__(self, agent: Agent, poster: Poster) -> None:
+        self._agent = agent
+        self._poster = poster
+        self.on_offer: Callable[[], object] = lambda: None
+        """Is called when this node has told a reporter that it can reach the receiver."""
+        agent.answer(_REACHES, self._answer)
+
+    async def successor(self, members: Sequence[str]) -> str:
+        """Return the first of these members that reaches the receiver; empty if this node does."""
+        if not members or await self._poster.can_connect():
+            return ""
+        ask, timeout = self._agent.ask, 1.5 * CONNECT_TIME
+        questions = [(name, ask(name, _REACHES, None, timeout=timeout)) for name in members]
+        for name, question in questions:
+            if await question is True:
+                self._poster.report_unreachable()
+                return name
+        return ""
+
+    async def _answer(self, member: str, _: None) -> bool:
+        if can_connect := bool(self._agent.trust) and await self._poster.can_connect():
+            self.on_offer()
+        return can_connect
