@@ -19,6 +19,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
+from itertools import islice
 from logging import ERROR, INFO
 from pathlib import Path
 from secrets import token_hex
@@ -53,9 +54,11 @@ from serfd.hooks import (
 from .history import OUTPUT_MAX, KeptRuns, Record
 from .jobs import Job
 from .messages import DONE, PROGRESS, RUN, Answer, Done, Gate, NotHere, Progress, Refused, Start
-from .once import CLOCK_CHECK, OnceJob
+from .once import CLOCK_CHECK, COUNTED_MAX, OnceJob
+from .outcomes import Outcomes
 from .rolling import Deploys
 from .slots import Slots
+from .successes import Successes
 from .view_wait import ViewWait
 
 ANSWER_MAX: Final = 800
@@ -118,6 +121,7 @@ class Plugin:
         self._view_wait: ViewWait
         self._gate: Gate
         self._runs: KeptRuns
+        self._outcomes: Outcomes
 
     @staticmethod
     @hookimpl
@@ -143,9 +147,12 @@ class Plugin:
         self._keep(self._gate.file)
         self._runs = KeptRuns(self._agent, directory / "runs")
         self._view_wait = ViewWait(self._agent)
-        if any(job.drain for job in self._settings.jobs.values()):
-            self._deploys = Deploys(self._agent, self._settings.jobs, self._slots, self._gate)
-        for name, job in self._settings.jobs.items():
+        jobs = self._settings.jobs
+        self._outcomes = Outcomes(self._agent, jobs, directory)
+        self._keep(self._outcomes.file)
+        if any(job.drain for job in jobs.values()):
+            self._deploys = Deploys(self._agent, jobs, self._slots, self._gate, self._outcomes)
+        for name, job in jobs.items():
             # serfd reads a pid file only once, and without a thread: now, not when the job is due.
             self._agent.running_for(str(self._file(name, "pid")))
             if job.once:
@@ -158,7 +165,12 @@ class Plugin:
             elif job.runs_at_boot:
                 self._agent.later(0, self._run_after_boot, name)
             elif job.runs_by_itself:
+                self._report_missed_while_stopped(name, job)
                 self._plan(name, job, job.next_time(self._now()))
+            if job.once or job.runs_at_boot or not job.runs_by_itself:
+                self._outcomes.expect(name, 0.0)
+        if self._once:
+            Successes(self._agent, jobs, self._once, self._outcomes, self._now)
 
     @hookimpl
     def user_event(self, event: UserEvent) -> None:
@@ -231,6 +243,7 @@ class Plugin:
         if self._deploys is not None:
             self._deploys.stop()
         self._slots.stop()
+        self._outcomes.close()
         for file in self._files:
             await file.stop()
 
@@ -279,6 +292,8 @@ class Plugin:
         agent, once = self._agent, self._once.get(name)
         owner = once.owners.owner(name) if once else None
         if not self._selections[name](agent.me):
+            if once is None:
+                self._outcomes.resolve(name, "is no longer for this node")
             answer({"id": identity, "skipped": "this member's tags do not match"})
         elif once is None or name in self._running or once.owners.mine(name):
             self._begin(identity, name, argv, answer)
@@ -364,7 +379,15 @@ class Plugin:
         at = job.next_time(now)
         if at == last:
             at = job.next_time(at)
+        self._outcomes.expect(name, at if self._selections[name](self._agent.me) else 0.0)
         self._agent.later(min(at - now, CLOCK_CHECK), self._plan, name, job, at, last)
+
+    def _report_missed_while_stopped(self, name: str, job: Job) -> None:
+        """Report the occurrences of a job without `once` that were due before this start."""
+        due, now = self._outcomes[name].due, self._now()
+        if 0 < due <= now and job.next_time(due - 1) == due:  # or the schedule has changed
+            times = list(islice(job.occurrences(due, now), COUNTED_MAX))
+            self._missed(name, times, "serfd or the plugin was not running")
 
     async def _run_after_boot(self, name: str) -> None:
         agent, path, boot = self._agent, self._file(name, "boot"), BOOT_ID.read_bytes()
@@ -376,16 +399,29 @@ class Plugin:
             self._begin_occurrence(name, self._now())
 
     def _begin_occurrence(self, name: str, at: float) -> None:
+        job = self._settings.jobs[name]
+
         def ended(outcome: Mapping[str, Any]) -> None:
             if "error" in outcome:
-                self._missed(name, [at], outcome["error"])
+                self._log_missed(name, [at], outcome["error"])
+            # `Deploys` has a problem of its own for a deploy that has not run.
+            if not job.drain and (why := outcome.get("error") or outcome.get("skipped")):
+                self._outcomes.missed(name, at, why)
 
         # All members give the same id to the same occurrence, so `at_once` works for timers too.
         identity = sha256(f"{name} at {at:.0f}".encode()).hexdigest()[:16]
         if name in self._once or self._selections[name](self._agent.me):
-            self._begin(identity, name, self._settings.jobs[name].argv({}), ended)
+            self._begin(identity, name, job.argv({}), ended, at=at)
+        else:
+            self._outcomes.resolve(name, "is no longer for this node")
 
     def _missed(self, name: str, times: Sequence[float], why: str, *, is_sure: bool = True) -> None:
+        self._log_missed(name, times, why, is_sure=is_sure)
+        self._outcomes.missed(name, times[-1], why, is_sure=is_sure)
+
+    def _log_missed(
+        self, name: str, times: Sequence[float], why: str, *, is_sure: bool = True
+    ) -> None:
         first, last = (f"{datetime.fromtimestamp(times[at], UTC):%FT%TZ}" for at in (0, -1))
         which = f"occurrence of {first}" if first == last else f"occurrences from {first} to {last}"
         verb = "has" if is_sure else "may have"
@@ -402,22 +438,40 @@ class Plugin:
 
     # Runs.
 
-    def _begin(self, identity: str, name: str, argv: Sequence[str], answer: Answer) -> None:
-        """Run a job on this node."""
-        job = self._settings.jobs[name]
+    def _begin(
+        self, identity: str, name: str, argv: Sequence[str], answer: Answer, *, at: float = 0.0
+    ) -> None:
+        """Run a job on this node; `at` is the date of the occurrence, if a timer asks for it."""
+        job, date = self._settings.jobs[name], at or self._now()
+
+        def note_and_answer(outcome: Mapping[str, Any]) -> None:
+            if "exit" in outcome and job.runs_by_itself and not job.drain:
+                self._note_end(name, date, outcome["exit"], outcome["seconds"])
+            answer(outcome)
+
         if name in self._running:
             self._agent.logger.warning("Job %r is still running; it is not started again", name)
-            answer({"id": identity, "error": f"it is still running, as {self._running[name]}"})
+            why = f"it is still running, as {self._running[name]}"
+            answer({"id": identity, "error": why})
             if self._deploys is not None and job.drain:
-                self._deploys.refused(identity)
+                self._deploys.refused(identity, name, why)
             else:
                 self._report(identity, job, ok=False)
         else:
             self._running[name] = identity
             if name in self._once:
                 self._once[name].set_running(is_running=True)
-            ended = Deferred.fromCoroutine(self._take_part(identity, name, job, argv, answer))
-            self._watch(ended, f"Job {name!r}")
+            part = self._take_part(identity, name, job, argv, note_and_answer)
+            self._watch(Deferred.fromCoroutine(part), f"Job {name!r}")
+
+    def _note_end(self, name: str, date: float, status: int | None, seconds: float) -> None:
+        timeout = self._settings.jobs[name].timeout
+        if status == 0:
+            self._outcomes.succeeded(name, date)
+        elif seconds >= timeout:
+            self._outcomes.failed(name, date, f"it was ended after its timeout of {timeout:g} s")
+        else:
+            self._outcomes.failed(name, date, _ending(status))
 
     async def _take_part(
         self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer
@@ -468,10 +522,10 @@ class Plugin:
         is_good = record.exit == 0
         log.log(
             INFO if is_good else ERROR, "Job %r (%s) ended after %.1f s: %s",
-            name, identity, record.seconds, _ending(record),
+            name, identity, record.seconds, _ending(record.exit),
         )  # fmt: skip
         if not is_good:
-            self._agent.failed(f"job {name!r}: {_ending(record)}")
+            self._agent.failed(f"job {name!r}: {_ending(record.exit)}")
         await self._runs.keep(record)
         tail = record.stdout + record.stderr
         answer({"id": identity, "exit": record.exit, "seconds": record.seconds, "tail": tail})
@@ -516,10 +570,10 @@ def _digest(payload: bytes, start: Start, occasion: str) -> str:
     return sha256(payload + (b"" if start.id else occasion.encode())).hexdigest()[:16]
 
 
-def _ending(record: Record) -> str:
-    if record.exit is None:
+def _ending(status: int | None) -> str:
+    if status is None:
         return "it could not be started"
-    return f"exit status {record.exit}" if record.exit >= 0 else f"signal {-record.exit}"
+    return f"exit status {status}" if status >= 0 else f"signal {-status}"
 
 
 def _text(output: bytes) -> str:

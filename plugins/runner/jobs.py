@@ -1,7 +1,7 @@
 """`Job`: what may run, and with which arguments."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Annotated
 from zoneinfo import ZoneInfo
@@ -193,6 +193,12 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         except (CronSimError, StopIteration):
             expected = f"expected five fields like '30 3 * * 1-5', @reboot, {', '.join(_NICKNAMES)}"
             raise ValueError(f"cron is {self.cron!r}, {expected}") from None
+
+    def occurrences(self, first: float, until: float) -> Iterator[float]:
+        """Yield `first`, and the later occurrences up to `until`; all in seconds since 1970."""
+        yield first
+        while (first := self.next_time(first)) <= until:
+            yield first
 
     @property
     def words(self) -> tuple[str, ...]:

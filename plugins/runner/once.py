@@ -6,6 +6,7 @@ dealt with as the lease's watermark. The next holder goes on from there.
 
 import math
 from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
 from typing import Annotated, Final, Literal, Protocol
 
@@ -288,12 +289,10 @@ class OnceJob:
         self._report(first, until, why)
 
     def _report(self, first: float, until: float, why: str) -> None:
-        times, rest = [first], ""
-        while (due := self._job.next_time(times[-1])) <= until:
-            if len(times) == COUNTED_MAX:
-                rest = "; later ones are missed too, and are not counted"
-                break
-            times.append(due)
+        times, rest = list(islice(self._job.occurrences(first, until), COUNTED_MAX + 1)), ""
+        if len(times) > COUNTED_MAX:
+            del times[-1]
+            rest = "; later ones are missed too, and are not counted"
         sure = [time for time in times if time > self._unsure_until]
         if unsure := times[: len(times) - len(sure)]:
             doubt = "a member that did not answer may have run it"

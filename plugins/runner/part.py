@@ -16,6 +16,7 @@ from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Timer, Wi
 from .announcer import Announcer
 from .jobs import DRAIN_TIME_MAX, Job
 from .messages import Answer, Progress
+from .outcomes import Outcomes
 from .roll_call import ASK_INTERVAL, DeployState
 from .steps import TRANSITIONS, Step, time_limits
 from .turn import Stopped, Turn
@@ -43,7 +44,7 @@ class Part:
 
     def __init__(
         self, agent: Agent, run: str, name: str, job: Job, answer: Answer,
-        *, turn: Turn, withdrawals: Withdrawals, announcer: Announcer,
+        *, turn: Turn, withdrawals: Withdrawals, announcer: Announcer, outcomes: Outcomes,
     ) -> None:  # fmt: skip
         self.run = run
         self._agent = agent
@@ -54,6 +55,7 @@ class Part:
         self._turn = turn
         self._withdrawals = withdrawals
         self._announcer = announcer
+        self._outcomes = outcomes
         self._limits = time_limits(job, len(turn.roster))
         self._began_at = agent.reactor.seconds()
         self._step = Step.WAITING
@@ -87,6 +89,7 @@ class Part:
 
     async def carry_out(self, program: RunProgram) -> None:
         """Go through the steps, and report the end whatever happens."""
+        self._outcomes.deploy_began(self._name, self.run)
         self._set_deadline()
         self._list_step()
         try:
@@ -220,6 +223,13 @@ class Part:
         if withdrawn := named(self._withdrawals.in_maintenance(self._service)):
             outcome["withdrawn"] = withdrawn[:100]
             text += f"; {withdrawn} stays in maintenance"
+        if step is Step.DONE:
+            self._outcomes.deploy_succeeded(self._name)
+        else:
+            # A service that stays withdrawn is a problem already. After a failure in RETURNING,
+            # this member serves the new version, and the fault lies with a reader.
+            is_problem = not (self._withdrawals.of(self._service) or last is Step.RETURNING)
+            self._outcomes.deploy_failed(self._name, self.run, text, is_problem=is_problem)
         self._answer(outcome)
         self._say(text, is_drained=bool(withdrawn))
         self._announcer.done(self.run, agent.name, ok=step is Step.DONE)

@@ -9,6 +9,7 @@ from serfd.hooks import Agent, BoundedMap, Member, Status, Trust
 from .announcer import Announcer
 from .jobs import Job
 from .messages import Answer, Gate, Progress
+from .outcomes import Outcomes
 from .part import Part, RunProgram
 from .roll_call import DeployState, RollCall
 from .slots import REPORTS_MAX, Slots
@@ -19,8 +20,10 @@ from .withdrawals import NODE, Withdrawals, is_left_without_instance, named
 class Deploys:
     """The deploys that this member takes part in: one at a time for each service."""
 
-    def __init__(self, agent: Agent, jobs: Mapping[str, Job], slots: Slots, gate: Gate) -> None:
-        self._agent, self._slots, self._gate = agent, slots, gate
+    def __init__(
+        self, agent: Agent, jobs: Mapping[str, Job], slots: Slots, gate: Gate, outcomes: Outcomes
+    ) -> None:
+        self._agent, self._slots, self._gate, self._outcomes = agent, slots, gate, outcomes
         self._withdrawals = Withdrawals(agent, jobs)
         self._announcer = Announcer(agent, gate)
         self._roll_call = RollCall(agent, self._state)
@@ -33,6 +36,11 @@ class Deploys:
         """The runs that a crash of serfd has ended, until the others have been told."""
         self._ended.update(dict.fromkeys(self._interrupted, False))
         agent.on_trust_change(self._report_interrupted)
+        for name, job in jobs.items():
+            if job.drain and (run := outcomes[name].deploying):
+                why = "serfd or the plugin has crashed"
+                is_withdrawn = bool(self._withdrawals.of(job.drain.lower()))
+                outcomes.deploy_failed(name, run, why, is_problem=not is_withdrawn)
 
     def announce(self, run: str, job: Job) -> None:
         """If this member is the first of a run, tell `serfctl run` whose results to wait for."""
@@ -46,9 +54,10 @@ class Deploys:
         elif me.name in roster and self._is_left_without_instance(me, job):
             self._announcer.roster(run, roster)  # the first member may not know of this one
 
-    def refused(self, run: str) -> None:
+    def refused(self, run: str, name: str, why: str) -> None:
         """Tell the other members that this one will not do its part, which stops the deploy."""
         self._ended[run] = False
+        self._outcomes.deploy_failed(name, run, why)
         self._announcer.done(run, self._agent.name, ok=False)
 
     def stop(self) -> None:
@@ -63,12 +72,13 @@ class Deploys:
         job = self._jobs[name]
         service = job.drain.lower()
         if not self._is_target(self._agent.me, job):
+            self._outcomes.resolve(name, "is no longer for this node")
             answer({"id": run, "skipped": f"it has no instance of {job.drain}"})
         elif (other := self._rival(service)) is not None:
             why = f"another deploy is still running, as {other.run}"
             self._agent.logger.warning("Job %r (%s) is not run: %s", name, run, why)
             answer({"id": run, "error": why})
-            self.refused(run)
+            self.refused(run, name, why)
         else:
             part = self._parts[service] = self._new_part(run, name, answer)
             try:
@@ -104,6 +114,7 @@ class Deploys:
         return Part(
             agent, run, name, job, answer,
             turn=turn, withdrawals=self._withdrawals, announcer=self._announcer,
+            outcomes=self._outcomes,
         )  # fmt: skip
 
     def _rival(self, service: str) -> Part | None:

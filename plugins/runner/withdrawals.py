@@ -126,7 +126,11 @@ class Withdrawals:
                 remedy = f"it has no instance now: run the job again, or give it up with {command}"
             else:
                 remedy = f"run the job again, or repair it and type {command} -wait"
-            problems.append(NodeProblem("deploy", cause, remedy))
+            problems.append(
+                NodeProblem(
+                    "deploy", cause, remedy, subject=each.job, is_outage=True, may_pass=False
+                )
+            )
         self._problems.replace(problems)
 
     def _set_tags(self, wanted: Mapping[str, str]) -> None:

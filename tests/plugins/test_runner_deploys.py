@@ -195,6 +195,59 @@ def test_an_instance_returns_untouched_if_a_reader_does_not_confirm(site):
     assert (site.runs, site.listed()) == ([], "n2 n3 n4")
 
 
+def deploy_history(site, name):
+    return [it.text for it in site.agent(name).history().result if it.kind == "deploy"]
+
+
+def test_a_good_deploy_is_no_problem_at_any_moment(site):
+    site = site()
+    site.begin()
+    for _ in range(100):
+        site.cluster.run(0.5)
+        assert [site.problems(name) for name in site.webs] == [[]] * 3
+    assert (len(site.runs), deploy_history(site, "n2")) == (3, [])
+
+
+def test_a_failed_deploy_is_a_problem_where_it_has_not_succeeded_until_one_does(site):
+    site = site()
+    site.effects["n3"] = "fails"
+    with site.cluster.errors_allowed():
+        site.deploy()
+    assert deploy_history(site, "n3")[0].endswith("the job has failed; web stays in maintenance")
+    site.cluster.restart("n4")
+    site.cluster.run(5)
+    assert site.problems("n2") == []
+    assert site.problems("n4")[0].endswith("has failed (job deploy): it failed on n3")
+    found = [it for n in site.webs for it in site.agent(n).problems() if it.kind == "deploy"]
+    assert [(it.subject, it.is_outage, it.may_pass) for it in found] == [
+        ("deploy", True, False),
+        ("deploy", False, False),
+    ]
+    site.effects.clear()
+    site.begin("other")
+    site.ends()
+    assert [site.problems(name) for name in site.webs] == [[]] * 3
+
+
+def test_a_deploy_that_fails_without_withdrawing_anything_is_a_problem(site):
+    site = site(1)
+    site.deploy()
+    (cause,) = site.problems("n2")
+    assert cause.endswith("not run: web would have fewer than 1 healthy instances")
+    assert deploy_history(site, "n2") == [cause]
+
+
+def test_the_last_member_of_a_deploy_reports_that_it_has_crashed_before_its_turn(site):
+    site = site(2)
+    site.begin()
+    site.until_it_runs_on("n2")
+    site.cluster.fail("n3")
+    site.cluster.restart("n3")
+    site.ends()
+    (cause,) = site.problems("n3")
+    assert cause.endswith("serfd or the plugin has crashed")
+
+
 def test_a_deploy_that_ends_while_a_passing_instance_is_still_watched_leaves_it_as_failed(site):
     site = site(healthy_for="30s")
     site.begin()

@@ -1,0 +1,162 @@
+"""`Outcomes`: a failed or missed run of a job is a problem until the job next succeeds.
+
+Nobody watches a scheduled job, and a deploy goes on after its terminal is lost. So each member
+stores how these jobs have last ended on it. The texts contain neither a job's arguments nor its
+output, because both can be secret.
+"""
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+from msgspec.structs import replace
+
+from serfd.hooks import Agent, Meta, NodeProblem, ProblemSet, StateFile, Struct
+
+from .jobs import Job
+
+Date = Annotated[float, Meta(ge=0, lt=2**36)]
+"""Seconds since 1970."""
+
+
+class Outcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What one member remembers of one job.
+
+    The date of a run is that of its occurrence, which is the same on all members whatever their
+    clocks say. A run that somebody has asked for has the date of its start.
+    """
+
+    failure: str = ""
+    """The cause of the problem if a run has failed since the last success; otherwise empty."""
+    miss: str = ""
+    """The cause of the problem if a run was missed since the last one ended; otherwise empty."""
+    troubled_at: Date = 0.0
+    """The date of the latest run that has failed or was missed."""
+    succeeded_at: Date = 0.0
+    """The date of the last run that has succeeded on this member."""
+    due: Date = 0.0
+    """For a scheduled job without `once`: the next occurrence that this member must run."""
+    deploying: str = ""
+    """The id of the deploy in which this member is taking part."""
+
+
+class Outcomes:
+    """Stores each job's `Outcome`, lists the problems, and adds their changes to the history."""
+
+    def __init__(self, agent: Agent, jobs: Mapping[str, Job], directory: Path) -> None:
+        """Read the file in the plugin's `directory`, and list the problems that still apply."""
+        self._agent = agent
+        self._jobs = jobs
+        self._directory = directory
+        self._problems = ProblemSet(agent.report_problem)
+        self._outcomes: dict[str, Outcome] = {}
+        self._is_closed = False
+        self.changed: Callable[[], None] = lambda: None
+        """Set it to a function that is to be called after each change of an outcome."""
+        self.file = StateFile(
+            directory / "outcomes", lambda: self._outcomes, agent.in_thread, agent.reactor
+        )
+        stored = self.file.read(dict[str, Outcome]) or {}
+        for name, job in jobs.items():
+            if name in stored and (job.runs_by_itself or job.drain):
+                self._outcomes[name] = stored[name]
+                self._problems.set(name, self._problem(name))
+        if len(self._outcomes) < len(stored):
+            self.file.save_soon()
+
+    def __getitem__(self, name: str) -> Outcome:
+        """Return what is known of a job."""
+        return self._outcomes.get(name, Outcome())
+
+    def succeeded(self, name: str, at: float) -> None:
+        """Note that the run with the date `at` has succeeded on this member."""
+        self.resolve(name, "has succeeded")
+        self._update(name, succeeded_at=at)
+
+    def failed(self, name: str, at: float, how: str) -> None:
+        """Note that the run of a scheduled job with the date `at` has failed on this member."""
+        cause = f"job {name!r} has failed: {how}"
+        if cause != self[name].failure:
+            self._agent.record("job", cause)
+        # An earlier success may be dated later, if the clock was set back since.
+        self._update(name, failure=cause, miss="", troubled_at=at, succeeded_at=0.0)
+
+    def missed(self, name: str, at: float, why: str, *, is_sure: bool = True) -> None:
+        """Note that the occurrence with the date `at` has not run, or may not have."""
+        cause = f"job {name!r} {'has' if is_sure else 'may have'} missed a run: {why}"
+        if not self[name].miss:
+            self._agent.record("job", cause)
+            self._update(name, miss=cause)
+        self._update(name, troubled_at=max(at, self[name].troubled_at))
+
+    def resolve(self, name: str, why: str) -> None:
+        """End a job's problem, if it has one. `why` continues "job NAME" in the history."""
+        if self[name].failure or self[name].miss:
+            self._agent.record(self._kind(name), f"job {name!r} {why}")
+            self._update(name, failure="", miss="", troubled_at=0.0)
+
+    def expect(self, name: str, due: float) -> None:
+        """Store the date of a job's next occurrence on this member; 0 if there is none."""
+        self._update(name, due=due)
+
+    def clock_reads(self, now: float) -> None:
+        """Move dates that lie after `now` back to it, because the clock has been set back."""
+        for name, each in list(self._outcomes.items()):
+            if each.troubled_at > now:
+                self._update(name, troubled_at=now)
+            if each.succeeded_at > now:
+                self._update(name, succeeded_at=0.0)
+
+    def deploy_began(self, name: str, run: str) -> None:
+        """Store that this member takes part in a deploy, so that a crash counts as its failure."""
+        self._update(name, deploying=run)
+
+    def deploy_succeeded(self, name: str) -> None:
+        """End the problems of all jobs that deploy this service: a rollback ends a deploy's too."""
+        self._update(name, deploying="")
+        for other, job in self._jobs.items():
+            if job.drain.lower() == self._jobs[name].drain.lower():
+                self.resolve(
+                    other, "has succeeded" if other == name else f"was superseded by {name!r}"
+                )
+
+    def deploy_failed(self, name: str, run: str, why: str, *, is_problem: bool = True) -> None:
+        """Note that a deploy has failed on this member, or has stopped before its turn.
+
+        Without `is_problem`, the failure only enters the history, and ends an earlier problem.
+        """
+        cause = f"deploy {run} has failed (job {name}): {why}"
+        self._agent.record("deploy", cause)
+        self._update(name, failure=cause if is_problem else "")
+        if self[name].deploying == run:
+            self._update(name, deploying="")
+
+    def close(self) -> None:
+        """Ignore all further news: after a reload, the file belongs to the plugin's successor."""
+        self._is_closed = True
+
+    def _update(self, name: str, **changes: Any) -> None:
+        outcome = replace(self[name], **changes)
+        if outcome != self[name] and not self._is_closed:
+            self._outcomes[name] = outcome
+            self._problems.set(name, self._problem(name))
+            self.file.save_soon()
+            self.changed()
+
+    def _kind(self, name: str) -> str:
+        return "deploy" if self._jobs[name].drain and self[name].failure else "job"
+
+    def _problem(self, name: str) -> NodeProblem | None:
+        job, outcome = self._jobs[name], self[name]
+        if outcome.failure and job.drain:
+            remedy = "this node may have the old version: correct the cause, and run the job again"
+            return NodeProblem("deploy", outcome.failure, remedy, subject=name, may_pass=False)
+        until = "the next successful run ends this"
+        if outcome.failure:
+            output = "its unit's journal" if job.unit else f"its output in {self._directory}/runs"
+            remedy = f"read {output}, and correct the cause; {until}"
+            return NodeProblem("job", outcome.failure, remedy, subject=name, is_outage=True)
+        if outcome.miss:
+            remedy = f"the log names the time; make up for it with serfctl run, or wait: {until}"
+            return NodeProblem("job", outcome.miss, remedy, subject=name)
+        return None

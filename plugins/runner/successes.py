@@ -1,0 +1,75 @@
+"""`Successes`: ends the problem of a job with `once` when another member has run it with success.
+
+Only a member that has such a problem asks, so a cluster without problems sends nothing.
+"""
+
+from collections.abc import Callable, Mapping
+from itertools import count
+from typing import Final
+
+from serfd.hooks import Agent, NoAnswer, Status, Timer, Topic
+
+from .jobs import Job
+from .once import OnceJob
+from .outcomes import Outcomes
+
+INQUIRY_INTERVAL: Final = 10.0
+"""Seconds between two rounds of questions, while a job with `once` has a problem here."""
+OTHERS_ASKED: Final = 2
+"""Members that one round asks besides the holder. The job may have succeeded on an earlier holder,
+so all members that can run it are asked in turn."""
+
+_TOPIC: Final = Topic("success", str, float)
+"""The question is a job's name; the answer is that job's `Outcome.succeeded_at`."""
+
+
+class Successes:
+    """Asks other members when a job has last succeeded there, and answers that question."""
+
+    def __init__(
+        self, agent: Agent, jobs: Mapping[str, Job], once: Mapping[str, OnceJob],
+        outcomes: Outcomes, now: Callable[[], float],
+    ) -> None:  # fmt: skip
+        """`once` has the lease of each job with `once`; `now` returns the seconds since 1970."""
+        self._agent, self._jobs, self._once = agent, jobs, once
+        self._outcomes, self._now = outcomes, now
+        self._rounds = count()
+        self._timer = Timer.in_plugin(agent, self._inquire)
+        agent.answer(_TOPIC, self._last_success)
+        # After a restart or a partition, the others may have gone on with the job long ago.
+        agent.on_trust_change(lambda _: self._plan(0))
+        outcomes.changed = self._plan
+        self._plan(0)
+
+    def _troubled(self) -> list[str]:
+        return [name for name in self._once if self._outcomes[name].troubled_at]
+
+    def _plan(self, delay: float = INQUIRY_INTERVAL) -> None:
+        if self._troubled():
+            self._timer.set_within(delay)
+
+    async def _inquire(self) -> None:
+        self._plan()
+        self._outcomes.clock_reads(self._now())
+        number = next(self._rounds)
+        asked = [
+            (name, member, self._agent.ask(member, _TOPIC, name))
+            for name in self._troubled()
+            for member in self._members_to_ask(name, number)
+        ]
+        for name, member, answer in asked:
+            at = await answer
+            if not isinstance(at, NoAnswer) and at >= self._outcomes[name].troubled_at > 0:
+                self._outcomes.resolve(name, f"has succeeded on {member}")
+
+    def _members_to_ask(self, name: str, round_number: int) -> list[str]:
+        me, owner = self._agent.name, self._once[name].owners.owner(name)
+        holder = me if owner is None else owner.name
+        members = self._agent.members(status=Status.ALIVE, tags=self._jobs[name].tags)
+        others = sorted({each.name for each in members} - {me, holder})
+        first = round_number * OTHERS_ASKED % max(1, len(others))
+        return sorted({holder, *(others * 2)[first : first + OTHERS_ASKED]} - {me})
+
+    def _last_success(self, member: str, name: str) -> float:
+        self._outcomes.clock_reads(self._now())
+        return self._outcomes[name].succeeded_at
