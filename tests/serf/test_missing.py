@@ -37,6 +37,15 @@ def test_a_cluster_that_misses_nobody_adds_nothing_to_a_state(missing):
     assert missing.encoded() == b""
 
 
+@pytest.mark.slow
+def test_a_node_that_is_cut_off_passes_on_none_of_the_failures_that_it_sees():
+    cluster = Cluster(4, seed=1)
+    missing = cluster.processes["n0"].node.layer.missing
+    with cluster.partition({"n0"}):
+        cluster.run_until(lambda: len(missing.by_name) == 3, 120)
+        assert missing.encoded() == b""
+
+
 def test_living_members_old_rows_and_times_ahead_of_the_clock_are_ignored(missing):
     rows = [row(b"n0"), row(b"n1"), row(b"old", age=1e6), row(b"x", 999), row(b"y" * 999)]
     assert merge(missing, [*rows, row(b"\xffgone")]) == ["\udcffgone"]

@@ -137,11 +137,15 @@ def test_a_node_that_wakes_from_a_pause_judges_nothing_from_its_old_view(shop):
     shop.cluster.set_service("n3", "shop", "critical")
     seen, agent = [], shop.agent("n1")
     agent.every(0.05, lambda: seen.append(agent.outages()))
-    shop.cluster.simulation.pause("n1", 120)
-    shop.cluster.run(90)
-    shop.agent("n3").registry.register("shop", {"port": 8081})  # n1 must also fetch this
+    simulation = shop.cluster.simulation
+    simulation.pause("n1", 120)
+    with simulation.partition({"n1"}):  # as for a suspended machine, no packets wait for n1
+        shop.cluster.run(90)
+        shop.agent("n3").registry.register("shop", {"port": 8081})  # n1 must also fetch this
+        shop.cluster.run(29)
     seen.clear()
-    shop.cluster.run(45)
+    with simulation.slow("n1", 0.1):
+        shop.cluster.run(15)
     assert (seen[0], seen[-1], set(seen)) == (None, (), {None, ()})
     assert shop.follower("n1").lists[-1] == ()
 
