@@ -51,7 +51,7 @@ class Diagnosis(Struct, frozen=True):
 
     findings: list[NodeProblem]
     tested: list[str]
-    """Members and seeds."""
+    """The members and seeds that the doctor has tested."""
     untested: list[str]
     """What could not be tested, and why."""
 
@@ -66,11 +66,11 @@ class Reloaded(Struct, frozen=True):
 
 
 Report: TypeAlias = Callable[[NodeProblem], Callable[[], None]]
-"""Lists a problem until its result is called."""
+"""A function that lists a problem, and returns another function that takes it off the list."""
 
 
 class ProblemSlot:
-    """The one problem that a part may have at a time."""
+    """Lists at most one problem of a component at a time; a new problem replaces the last one."""
 
     def __init__(self, report: Report | None = None) -> None:
         self._report = report
@@ -78,7 +78,7 @@ class ProblemSlot:
         self.current: NodeProblem | None = None
 
     def connect(self, report: Report) -> None:
-        """For a part that is built before the list: report from now on."""
+        """List this slot's problem with `report` from now on, if the slot was made without one."""
         self._report = report
         self._withdraw = None if self.current is None else report(self.current)
 
@@ -125,7 +125,7 @@ class ProblemSet:
 
 
 def printable(text: str) -> str:
-    """Return a cause, a remedy or an entry as it is kept."""
+    """Return the text as one line without control characters, cut to `TEXT_MAX` characters."""
     is_fine = len(text) <= TEXT_MAX and is_printable(text)
     return text if is_fine else cut(escape_line(text), TEXT_MAX)
 

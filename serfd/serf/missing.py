@@ -49,7 +49,8 @@ class Missing(NamedTuple):
     """The member as it was last seen, with the status failed."""
     meta: bytes
     ltime: int
-    """The lowest Lamport time of a leave that ends this life of the member."""
+    """A leave with this Lamport time, or a later one, ends the absence. An earlier leave is from
+    before the member last joined."""
     at: float
     """When the member went missing, in monotonic seconds."""
     is_presumed: bool = False
@@ -107,7 +108,10 @@ class MissingMembers:
     # What the membership reports.
 
     def member_is_back(self, name: str) -> None:
-        """A member is alive. Its last leave stays, because its next life must count as later."""
+        """End the absence of a member that is alive again.
+
+        Its last leave stays remembered, so that its next absence gets a later Lamport time.
+        """
         self._given_up.pop(name, None)
         if self.by_name.pop(name, None) is not None:
             self.version += 1
@@ -276,7 +280,7 @@ class MissingMembers:
         return [LeaveRow(as_bytes(name), it.ltime, max(0.0, now - it.at)) for name, it in leaves]
 
     def _life_of(self, record: Record) -> int:
-        """Return the lowest Lamport time of a leave that ends a member's present life."""
+        """Return a Lamport time later than the member's last intent and its last known leave."""
         leave = self._leaves.get(record.peer.name)
         return min(max(record.status_ltime, leave.ltime if leave else 0) + 1, LEAP_MAX)
 
@@ -286,7 +290,7 @@ class MissingMembers:
         self.version += 1
 
     def _end(self, name: str, ltime: int, at: float) -> None:
-        """Note a leave, and end the absence of the member unless that began in a later life."""
+        """Note a leave, and end the member's absence unless that has a later Lamport time."""
         ltime = min(ltime, LEAP_MAX)
         if name in self.by_name and self.by_name[name].ltime <= ltime:
             del self.by_name[name]

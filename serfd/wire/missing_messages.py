@@ -37,7 +37,7 @@ class MemberRow(Struct, frozen=True, omit_defaults=True, gc=False):
 
     name: bytes
     ltime: _Ltime
-    """The lowest Lamport time of a leave that ends this life of the member."""
+    """A leave with this Lamport time, or a later one, ends the member's absence."""
     addr: Annotated[bytes, Meta(max_length=16)]
     port: _Port
     meta: Annotated[bytes, Meta(max_length=512)] = b""

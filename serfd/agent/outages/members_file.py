@@ -100,7 +100,7 @@ class MembersFile:
 
 
 def _gist(catalog: Catalog, member: Member) -> object:
-    """Return what decides about the outages if this member goes missing; not its health."""
+    """Return the facts about a member on which its outages would depend if it went missing."""
     instances = [
         (each.id, each.name, each.port, each.address, each.health == "maint")
         for each in catalog.services_of(member)

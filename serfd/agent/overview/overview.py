@@ -40,14 +40,14 @@ class _Ask(Struct, frozen=True, array_like=True):
 
 
 class Overview:
-    """Answers other members from the moment it is built."""
+    """Collects the status of the cluster, and answers the members that collect it elsewhere."""
 
     def __init__(self, agent: _Agent) -> None:
         self._agent = agent
         self._deploys: BoundedMap[Retraction, DeployStep] = BoundedMap(DEPLOYS_MAX)
         self._topic = LongTopic(agent, "/status", _Ask, MemberReport, self._reply)
         self.read = SharedSurvey(self._survey).read
-        """Asks the living members; silent ones cost about a second, however many they are."""
+        """Returns the cluster's status. Silent members delay it by about a second in all."""
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
         """List this node's step in a deploy until the result is called."""

@@ -20,7 +20,7 @@ from serfd.events import Member
 from serfd.problems import NodeProblem, printable, urgency, with_printable_text
 
 LISTED_MAX = 64
-"""Problems, withdrawals and deploys, of each, in one member's answer."""
+"""The most problems in one member's answer, and also the most withdrawals and deploys."""
 
 
 class Withdrawn(Struct, frozen=True, omit_defaults=True):
@@ -42,7 +42,7 @@ class DeployStep(Struct, frozen=True):
 
 
 class MemberReport(Struct, frozen=True, omit_defaults=True):
-    """One member's answer."""
+    """What one member says about itself when another collects the status of the cluster."""
 
     problems: list[NodeProblem] = []
     withdrawn: list[Withdrawn] = []
@@ -53,7 +53,7 @@ class MemberReport(Struct, frozen=True, omit_defaults=True):
 def own_report(
     problems: list[NodeProblem], registry: Registry, deploys: list[DeployStep]
 ) -> MemberReport:
-    """Return this node's answer."""
+    """Return this node's problems, withdrawals and deploys, each cut to `LISTED_MAX` entries."""
     withdrawals, runs = registry.withdrawals(), {each.run for each in deploys}
     withdrawn = [
         Withdrawn(each.scope.name, each.author, each.by, each.reason, each.is_ending)
@@ -71,7 +71,7 @@ def own_report(
 def conclude(
     members: Sequence[Member], answers: Mapping[str, MemberReport | NoAnswer]
 ) -> ClusterStatus:
-    """Put together the answers of those members that were asked. The caller adds the others."""
+    """Combine the members' answers into one status, which still lacks `failed` and `outages`."""
     reports = {name: it for name, it in sorted(answers.items()) if isinstance(it, MemberReport)}
     unanswered = sorted(answers.keys() - reports.keys())
     withdrawn = {name: report.withdrawn for name, report in reports.items()}

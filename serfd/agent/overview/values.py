@@ -14,7 +14,7 @@ class ClusterProblem(Struct, frozen=True):
     remedy: str
     severity: Severity
     members: list[str]
-    """Those that report it."""
+    """The members that report the problem."""
     nodes: list[str]
     """Where to apply the remedy, if either may be at fault; empty: on each of `members`."""
     subject: str = ""
@@ -53,9 +53,9 @@ class ClusterStatus(Struct, frozen=True):
     """What the members say about themselves. All lists of names are sorted."""
 
     problems: list[ClusterProblem]
-    """Errors first."""
+    """The problems that members report about themselves; errors first, then outages."""
     maintenance: list[ClusterMaintenance]
-    """Without what `deploys` have withdrawn."""
+    """What is in maintenance, except for what the deploys under way have withdrawn."""
     deploys: list[ClusterDeploy]
     answered: int
     """How many members have answered, this node included."""
