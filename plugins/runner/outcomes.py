@@ -155,7 +155,7 @@ class Outcomes:
         if outcome.failure:
             output = "its unit's journal" if job.unit else f"its output in {self._directory}/runs"
             remedy = f"read {output}, and correct the cause; {until}"
-            return NodeProblem("job", outcome.failure, remedy, subject=name, is_outage=True)
+            return NodeProblem("job", outcome.failure, remedy, subject=name)
         if outcome.miss:
             remedy = f"the log names the time; make up for it with serfctl run, or wait: {until}"
             return NodeProblem("job", outcome.miss, remedy, subject=name)

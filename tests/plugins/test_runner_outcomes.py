@@ -61,7 +61,7 @@ def test_failures_are_one_problem_and_one_entry_until_a_run_succeeds(jobs):
     cluster = jobs(status=3)
     run_until(cluster, 350)
     (problem,) = problems(cluster)
-    assert (problem.cause, problem.subject, problem.is_outage) == (FAILED, "work", True)
+    assert (problem.cause, problem.subject, problem.is_outage) == (FAILED, "work", False)
     assert (problem.severity, "swordfish" in repr(problem)) == ("warning", False)
     set_status(cluster, 0)
     run_until(cluster, 450)
