@@ -143,12 +143,14 @@ def test_with_once_only_a_later_success_on_another_member_ends_the_problem(jobs,
     first.clock_error = clock_error
     leave_the_job_to_others(cluster, first._agent.name)
     set_status(cluster, 3)
+    run_until(cluster, 230)
+    cluster.update_tags(first._agent.name, **NOT_EXCUSED)  # so it is asked for its old success
     run_until(cluster, 270)
     second = holder(cluster)
     assert (second != first._agent.name, causes(cluster, second)) == (True, [FAILED])
     set_status(cluster, 0)
     leave_the_job_to_others(cluster, second)
-    run_until(cluster, 300 + JOB_TIME + INQUIRY_INTERVAL + 5)
+    run_until(cluster, 320 + JOB_TIME + INQUIRY_INTERVAL + 5)
     assert causes(cluster, second) == []
     assert history(cluster, second) == [FAILED, f"job 'work' has succeeded on {holder(cluster)}"]
 
