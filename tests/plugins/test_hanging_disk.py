@@ -29,6 +29,7 @@ def hung_files(agent):
     return [each.cause for each in agent.problems() if HANGS in each.cause]
 
 
+@pytest.mark.slow
 def test_a_job_with_once_goes_on_while_the_disk_of_its_holder_hangs(serf_cluster):
     cluster = serf_cluster(3)
     jobs = {"work": {"command": ["true"], "every": "20s", "once": True}}

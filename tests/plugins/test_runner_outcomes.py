@@ -135,6 +135,7 @@ def test_an_occurrence_that_a_failure_elsewhere_has_stopped_is_missed(jobs):
     assert causes(cluster, "n2") == ["job 'work' has missed a run: it failed on n1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clock_error", [-20.0, 0.0, 20.0])
 def test_with_once_only_a_later_success_on_another_member_ends_the_problem(jobs, clock_error):
     cluster = jobs(3, once=True, tags=NOT_EXCUSED)
@@ -155,6 +156,7 @@ def test_with_once_only_a_later_success_on_another_member_ends_the_problem(jobs,
     assert history(cluster, second) == [FAILED, f"job 'work' has succeeded on {holder(cluster)}"]
 
 
+@pytest.mark.slow
 def test_a_member_that_was_cut_off_learns_that_the_occurrence_has_run_after_all(jobs):
     cluster = jobs(3, once=True, quorum="majority of 3", catch_up="0s")
     run_until(cluster, 150)
@@ -166,6 +168,7 @@ def test_a_member_that_was_cut_off_learns_that_the_occurrence_has_run_after_all(
     assert [causes(cluster, name) for name in cluster.names] == [[]] * 3
 
 
+@pytest.mark.slow
 def test_a_failure_that_was_dated_by_a_clock_far_ahead_is_ended_too(jobs):
     cluster = jobs(3, once=True, catch_up="0s", tags=NOT_EXCUSED)
     run_until(cluster, 150)
