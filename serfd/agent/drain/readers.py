@@ -6,27 +6,32 @@ docs/spec/draining.md has the protocol.
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from itertools import count
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
+from serfd.agent import asking
+from serfd.agent.drain.rounds import RENEWAL
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.node_health import MAINTENANCE, TAG
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.watches import Watches
 from serfd.checks.verdict import one_line
 from serfd.events import Member, Service, Status, Trust
+from serfd.net.timer import Timer
 from serfd.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
 
 REQUESTS_MAX = 1024
 """Drains of other members that a reader works for at the same time; further ones wait."""
-SILENCE_MAX = 5.0
-"""Seconds after which a reader stops working for a drain that has not asked again."""
+SILENCE_MAX = 2 * asking.TIMEOUT + RENEWAL
+"""Seconds after which a reader stops working for a drain that has not asked again. That leaves
+time for the pause between two questions, and for two questions to be lost."""
 REVIEW_INTERVAL = 0.1
-"""Seconds between two looks at the requests, while there are any."""
+"""Seconds between two reviews of the progress of all requests, while there are any."""
 
 Listener: TypeAlias = Callable[[int, str, Apply | None], object]
-"""Gets the number of a job, a member and its request; the same with None when the job is over."""
+"""A reader's function. It is called with the number of a job, the name of the draining member and
+that member's request, and again with None in place of the request when the job is over."""
 
 
 class _Reader(NamedTuple):
@@ -56,7 +61,7 @@ class _Request(Struct, eq=False):
 
 
 class _Index:
-    """A member's instances, as each of the requests about them looks them up."""
+    """A member's instances, indexed so that each request about one of them finds it at once."""
 
     def __init__(self, services: tuple[Service, ...]) -> None:
         self.services = services
@@ -79,10 +84,10 @@ class Readers:
         self._requests: dict[tuple[str, Apply], _Request] = {}
         self._jobs: dict[int, _Job] = {}
         self._numbers = count()
-        self._timer: Any = None
+        self._timer = Timer(node.reactor, self._review_all)
         self._reported: dict[_Request, None] = {}
         """The requests whose jobs have reported since they were reviewed."""
-        self._report_timer: Any = None
+        self._report_timer = Timer(node.reactor, self._review_reported)
         self._last_index = _Index(())
 
     # For the plugins' host, and for RPC.
@@ -103,7 +108,7 @@ class Readers:
         return lambda: self._attached.pop(reader, None)
 
     def retire(self, plugin: str) -> None:
-        """A running plugin has ended a reader: it reads only what its other readers do."""
+        """After a running plugin has ended a reader, announce only what its other readers read."""
         self._declared[plugin] = {it.service for it in self._attached if it.plugin == plugin}
         self._announce()
 
@@ -111,12 +116,11 @@ class Readers:
         """Take a listener's progress with a job."""
         if (found := self._jobs.get(job)) is not None:
             found.outcome, found.why = outcome, one_line(why)
-            if not self._reported:
-                self._report_timer = self._node.reactor.callLater(0, self._review_reported)
+            self._report_timer.set_within(0)
             self._reported[found.request] = None
 
     def read_for_clients(self, service: str) -> None:
-        """A client follows a service: from now on, drains wait until this node has their change."""
+        """Make drains of a service wait for this node from now on, because a client follows it."""
         if self._announced(self._for_clients) != READS_ALL:
             self._for_clients.add(service.lower())
             self._announce()
@@ -133,15 +137,14 @@ class Readers:
             request = self._requests[member, apply] = _Request(member, apply, tell)
         request.asked_at = self._node.reactor.seconds()
         request.told = self._progress(request)
-        self._review_soon()
+        self._timer.set_within(REVIEW_INTERVAL)
         return request.told
 
     def stop(self) -> None:
-        """End all work."""
+        """Forget all requests, because the daemon is stopping."""
         self._requests.clear()
-        for timer in self._timer, self._report_timer:
-            if timer is not None and timer.active():
-                timer.cancel()
+        self._timer.cancel()
+        self._report_timer.cancel()
 
     # Steps.
 
@@ -153,10 +156,6 @@ class Readers:
         services = self._for_clients.union(*self._declared.values())
         self._node.announce_readers((self._announced(services), READS_ALL))
 
-    def _review_soon(self) -> None:
-        if self._timer is None or not self._timer.active():
-            self._timer = self._node.reactor.callLater(REVIEW_INTERVAL, self._review_all)
-
     def _review_all(self) -> None:
         now = self._node.reactor.seconds()
         for key, request in tuple(self._requests.items()):
@@ -165,7 +164,7 @@ class Readers:
             else:
                 self._review(request)
         if self._requests:
-            self._review_soon()
+            self._timer.set_within(REVIEW_INTERVAL)
 
     def _review_reported(self) -> None:
         reported, self._reported = self._reported, {}
@@ -186,7 +185,7 @@ class Readers:
                 reader.listener(number, request.member, None)
 
     def _progress(self, request: _Request) -> Progress:
-        """Start the jobs that can start, and return the state of the one that is furthest back."""
+        """Start the request's jobs that can start, and return the progress of the slowest one."""
         progress = partial(Progress, request.apply.wait, request.apply.incarnation)
         trust = self._node.trust
         if request.told is not None and request.told.outcome is Outcome.APPLIED:
@@ -231,14 +230,17 @@ class Readers:
         return is_withdrawn and apply.service not in index.not_withdrawn
 
     def _affected(self, member: Member, apply: Apply) -> set[str]:
-        """Return the names by which readers are affected, the empty one among them."""
+        """Return the services that a change affects, and the empty name, which stands for all."""
         if apply.instance:
             instance = self._index_of(member).by_id.get(apply.instance)
             return {"", apply.service, "" if instance is None else instance.name.lower()}
         return {"", *Catalog(self._watches.rules).names_of(member)}
 
     def _index_of(self, member: Member) -> _Index:
-        """The last one is kept: the drain of a service sends a request for each instance."""
+        """Return the index of a member's instances.
+
+        The latest index is kept, because the drain of a service sends a request for each instance.
+        """
         if member.services is not self._last_index.services:
             self._last_index = _Index(member.services)
         return self._last_index

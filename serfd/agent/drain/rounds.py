@@ -18,7 +18,7 @@ RENEWAL = 1.0
 SPARE_PEERS = 2
 """Peers that are asked besides those that would suffice, since some may not answer."""
 BURST_MAX = 128
-"""Readers that a drain asks at once; it asks more 10 ms later."""
+"""Readers that a drain asks at once; it asks the next ones after `BURST_PAUSE`."""
 
 SILENT = "no answer yet"
 """The reason to wait for a member that has said nothing."""
@@ -42,7 +42,7 @@ class PeerRound:
         self._listed = listed
 
     def answered(self, member: str, answer: Message | NoAnswer | None) -> None:
-        """Take the outcome of a question. A member that cannot count has what gossip shows."""
+        """Take a peer's answer. For a peer that is too old to count, use the number from gossip."""
         self._pending.discard(member)
         if isinstance(answer, Counted):
             self._answers[member] = answer
@@ -51,7 +51,7 @@ class PeerRound:
 
     @property
     def staying(self) -> int:
-        """The instances that are known to stay."""
+        """The number of instances that their members have confirmed will stay in service."""
         return sum(it.staying for name, it in self._answers.items() if name in self._listed)
 
     @property
@@ -66,7 +66,7 @@ class PeerRound:
 
     @property
     def waiting(self) -> dict[str, str]:
-        """The members that the decision depends on."""
+        """The members whose answers the decision still needs, each with the reason."""
         found = {name: SILENT for name in self._asked_at if name not in self._answers}
         found |= {name: "it drains too" for name, it in self._answers.items() if it.claimed}
         return {name: why for name, why in found.items() if name in self._listed}

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from serfd.limits import Bucket
+from serfd.net.timer import Timer
 
 ANNOUNCEMENT_RATE, ANNOUNCEMENT_BURST = 10.0, 5.0
 """How often the results of checks are announced, per second and in one moment. Further results
@@ -21,22 +22,23 @@ class BatchedCall:
         self._clock = clock
         self._function = function
         self._allowance = Bucket(ANNOUNCEMENT_RATE, ANNOUNCEMENT_BURST)
-        self._planned: Any = None
+        self._planned = Timer(clock, self._call_planned)
 
     def request(self) -> None:
-        """Call the function now, or soon."""
-        if self._planned is not None:
+        """Call the function now or, during a flood of requests, within a tenth of a second."""
+        if self._planned.is_set:
             return
         if self._allowance.take(self._clock.seconds()):
             self._function()
         else:
-            self._planned = self._clock.callLater(1 / ANNOUNCEMENT_RATE, self.flush)
+            self._planned.set(1 / ANNOUNCEMENT_RATE)
 
     def flush(self) -> None:
         """Make the planned call now, if there is one."""
-        planned, self._planned = self._planned, None
-        if planned is not None:
-            if planned.active():
-                planned.cancel()
-            self._allowance.take(self._clock.seconds())
-            self._function()
+        if self._planned.is_set:
+            self._planned.cancel()
+            self._call_planned()
+
+    def _call_planned(self) -> None:
+        self._allowance.take(self._clock.seconds())
+        self._function()

@@ -6,13 +6,13 @@ meanwhile. They are trusted by the same rule as the checks' last results.
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.last_health import STOP_TIME_MAX, LastResults
 from serfd.agent.services.provisions import ProvidedInstance, Provisions
+from serfd.net.timer import Timer
 
 FILE = "last-instances.json"
 
@@ -35,22 +35,23 @@ class LastProvisions:
         self._unconfirmed = set(earlier)
         """The plugins that have not provided anything since the restart."""
         self._is_used = bool(earlier)
-        self._expiry: Any = node.reactor.callLater(STOP_TIME_MAX, self._expire) if earlier else None
+        self._expiry = Timer(node.reactor, self._expire)
+        if earlier:
+            self._expiry.set(STOP_TIME_MAX)
         for plugin, instances in earlier.items():
             provisions.presume(plugin, instances)
         self._results.keep(earlier)
 
     def provided(self, plugin: str) -> None:
-        """A plugin has provided its instances, and the node has admitted what it can."""
+        """Note that a plugin has provided its instances, and store those that were admitted."""
         self._unconfirmed.discard(plugin)
         lasting = self._provisions.outlasting_restart()
         self._is_used |= bool(lasting)
         self._results.keep(lasting)
 
     def stop(self) -> Deferred[str]:
-        """Store the time, unless there never was anything to store; fires when that is done."""
-        if self._expiry is not None and self._expiry.active():
-            self._expiry.cancel()
+        """Store the time of the stop, if there ever were instances; fires when that is done."""
+        self._expiry.cancel()
         return self._results.stop() if self._is_used else succeed("")
 
     def _expire(self) -> None:
