@@ -37,7 +37,10 @@ class Offer(NamedTuple):
         ):
             check = {"tcp": str(self.endpoint), "interval": "5s", "status": "passing"}
             table = {**table, "check": check}
-        lasting = partial(ProvidedInstance, keeps_maintenance=True, outlasts_restart=True)
+        lasting = partial(
+            ProvidedInstance, keeps_maintenance=True, outlasts_restart=True,
+            identity=self.container.id,
+        )  # fmt: skip
         if not health:
             return lasting(table)
         note = f"the container is {health}"

@@ -21,6 +21,7 @@ _BEGIN = {
     **_WAIT,
     "force": "`1`: with `wait`, drain even the last instance, which otherwise gets status 409.",
     "until_restart": "`1`: end when serfd has next started and the checks pass.",
+    "until_gone": "`1`: end when the instance goes or is replaced; needs the id of an instance.",
 }
 
 
@@ -68,7 +69,7 @@ class Maintenance:
     async def _maintain(self, call: Call) -> HttpAnswer:
         instance = id_of(call) if call.values else ""
         enable, reason = call.request.method == "PUT", call.body(MaintenanceBody).reason
-        until_restart = _flag(call, "until_restart")
+        ends = {name: _flag(call, name) for name in ("until_restart", "until_gone")}
         times = {
             name: seconds_of(call.option(name), inf)
             for name in ("timeout", "delay")
@@ -79,12 +80,12 @@ class Maintenance:
                 raise Refused(400, f"{min(times)} needs wait=1")
             with refusals():
                 await self._agent.registry.set_maintenance(
-                    instance, enable=enable, reason=reason, until_restart=until_restart
+                    instance, enable=enable, reason=reason, **ends
                 )
             return answer_json(Waited())
         try:
             with refusals():
-                state = await self._wait(call, instance, reason, times)
+                state = await self._wait(call, instance, reason, times, ends)
         except LastInstance as error:
             raise Refused(409, str(error), hint="force=1 drains it anyway") from None
         except DrainIncomplete as error:
@@ -93,13 +94,11 @@ class Maintenance:
             Waited(state.confirmed, state.unconfirmed, state.kept, state.warnings or None)
         )
 
-    async def _wait(self, call: Call, instance: str, reason: str, times: Any) -> DrainState:
+    async def _wait(self, call: Call, instance: str, reason: str, times: Any, ends: Any) -> DrainState:
         if call.request.method != "PUT":
             return await self._agent.undrain(instance, **times)
-        force, until_restart = _flag(call, "force"), _flag(call, "until_restart")
-        return await self._agent.drain(
-            instance, reason=reason, force=force, until_restart=until_restart, **times
-        )
+        force = _flag(call, "force")
+        return await self._agent.drain(instance, reason=reason, force=force, **times, **ends)
 
 
 def _flag(call: Call, name: str) -> bool:

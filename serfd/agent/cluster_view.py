@@ -174,7 +174,7 @@ class ClusterAgent(ClusterView):
     def drain(
         self, instance: "str | Withdrawal" = "", *, reason: str = "", keep: int = 1,
         force: bool = False, until_restart: bool = False, timeout: float = 60.0, delay: float = 2.0,
-        progress: "Callable[[DrainState], object] | None" = None,
+        progress: "Callable[[DrainState], object] | None" = None, until_gone: bool = False,
     ) -> "Deferred[DrainState]":  # fmt: skip
         """Begin maintenance; fires when all readers have applied that, and `delay` has passed.
 
@@ -185,7 +185,7 @@ class ClusterAgent(ClusterView):
         Args:
             instance: the id of an instance of this node, or the name of a service; empty: the whole
                 node, which also hands over the resources that it holds. A `Withdrawal` also names
-                its author, and stands for `reason` and `until_restart`.
+                its author, and stands for `reason`, `until_restart` and `until_gone`.
             reason: why, for people.
             keep: how many other healthy instances of each service must stay.
             force: ignore `keep`, and do not wait for readers that keep a last instance.
@@ -193,10 +193,12 @@ class ClusterAgent(ClusterView):
             timeout: seconds to wait, without `delay`.
             delay: seconds for requests in flight.
             progress: is called with the state when that has changed, at most every 0.25 s.
+            until_gone: end maintenance when the instance goes or is replaced, so that a new
+                container of the same name does not inherit it. `instance` must be an id.
         """
         return self._agent.drains.drain(
             instance, reason=reason, keep=keep, force=force, until_restart=until_restart,
-            timeout=timeout, delay=delay, progress=progress,
+            until_gone=until_gone, timeout=timeout, delay=delay, progress=progress,
         )  # fmt: skip
 
     def undrain(
@@ -218,7 +220,7 @@ class ClusterAgent(ClusterView):
     def change_maintenance(
         self, member: str, instance: str = "", *, enable: bool, wait: bool = True, reason: str = "",
         by: str = "", keep: int = 1, force: bool = False, until_restart: bool = False,
-        timeout: float = 60.0, delay: float | None = None,
+        timeout: float = 60.0, delay: float | None = None, until_gone: bool = False,
         progress: "Callable[[DrainState], object] | None" = None,
     ) -> "Deferred[DrainState]":  # fmt: skip
         """Let any member `drain`, or without `enable` `undrain`: `serfctl maint -node`.
@@ -235,7 +237,8 @@ class ClusterAgent(ClusterView):
             delay = 2.0 if enable else 0.0
         order = MaintenanceOrder(
             enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep,
-            force=force, until_restart=until_restart, timeout=timeout, delay=delay,
+            force=force, until_restart=until_restart, until_gone=until_gone, timeout=timeout,
+            delay=delay,
         )  # fmt: skip
         return self._agent.change_maintenance(member, order, progress)
 

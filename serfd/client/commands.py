@@ -288,13 +288,19 @@ def report(check: str, status: str = "passing", note: str = "") -> Request[None,
 
 
 def maintenance(
-    instance: str = "", *, enable: bool, reason: str = "", until_restart: bool = False
-) -> Request[None, None]:
+    instance: str = "", *, enable: bool, reason: str = "", until_restart: bool = False,
+    until_gone: bool = False,
+) -> Request[None, None]:  # fmt: skip
     """Withdraw an instance or bring it back; without `instance`, the agent's whole node.
 
-    With `until_restart`, maintenance ends when serfd has next started and the checks pass.
+    With `until_restart`, maintenance ends when serfd has next started and the checks pass. With
+    `until_gone`, it ends when the instance goes or is replaced, as by a container of the same name.
     """
-    if enable and until_restart:  # a command of its own, which an older agent cannot mistake
+    # Each option has a command of its own, which an older agent cannot mistake.
+    if enable and until_gone:
+        fields = {"ID": instance, "Reason": reason, "UntilRestart": until_restart}
+        return Request("maintenance-until-gone", fields, _nothing, _same)
+    if enable and until_restart:
         body = {"ID": instance, "Reason": reason}
         return Request("maintenance-until-restart", body, _nothing, _same)
     return Request(
@@ -305,19 +311,21 @@ def maintenance(
 def drain(
     instance: str = "", *, reason: str = "", keep: int = 1, force: bool = False,
     until_restart: bool = False, timeout: float = DRAIN_TIMEOUT, delay: float = DRAIN_DELAY,
-    progress: Callable[[Drain], object] | None = None,
+    progress: Callable[[Drain], object] | None = None, until_gone: bool = False,
 ) -> Request[dict[str, Any], Drain]:  # fmt: skip
     """Begin maintenance; return when all readers have applied that, and `delay` has passed.
 
     Raises LastInstance, and changes nothing, if fewer than `keep` other healthy instances would be
     left, unless `force` is given. Raises DrainIncomplete after `timeout`; maintenance stays on.
-    `progress` is called when what the agent waits for has changed.
+    `progress` is called when what the agent waits for has changed. `until_restart` and `until_gone`
+    are as in `maintenance`.
     """
     body = {
         "Delay": round(delay * 1e9), "Force": force, "ID": instance, "Keep": keep,
         "Reason": reason, "Timeout": round(timeout * 1e9), "UntilRestart": until_restart,
     }  # fmt: skip
-    return Request("drain", body, _same, _drain, more_time=timeout + delay, progress=progress)
+    command = "drain-until-gone" if until_gone else "drain"
+    return Request(command, body, _same, _drain, more_time=timeout + delay, progress=progress)
 
 
 def undrain(

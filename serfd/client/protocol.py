@@ -42,7 +42,10 @@ REPLY_SIZE_MAX = 64 << 20
 REPLY_ENTRIES_MAX = 1 << 20
 """Entries of one list or map from the agent."""
 
-_ENDING = frozenset(("query", "doctor", "drain", "undrain", "member-maintenance"))
+_ENDING = frozenset(
+    ("query", "doctor", "drain", "drain-until-gone", "undrain", "member-maintenance",
+     "member-maintenance-until-gone")
+)  # fmt: skip
 """Commands whose records end by themselves."""
 _STREAMING = _ENDING | {"stream", "monitor"}
 _UNFINISHED = object()

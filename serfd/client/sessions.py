@@ -55,7 +55,7 @@ class Session:
 
     async def ask(self, request: Request[Any, Result]) -> Result:
         """Send a request of `serfd.client.commands`; return its result."""
-        if request.command in ("drain", "undrain"):
+        if request.command in ("drain", "drain-until-gone", "undrain"):
             return await self._wait_for(request)
         link = await self.link()
         body = await self._in_time(

@@ -277,6 +277,7 @@ COMMANDS = {
                 Option(
                     "until-restart", help="end when serfd restarts and the checks pass", flag=True
                 ),
+                Option("until-gone", help="end when the instance goes or is replaced", flag=True),
                 _FORMAT,
                 *AGENT_OPTIONS,
             ),

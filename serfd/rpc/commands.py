@@ -380,9 +380,19 @@ async def maintenance_until_restart(session: Session, instance: str, reason: str
         )
 
 
+async def maintenance_until_gone(
+    session: Session, instance: str, reason: str, until_restart: bool  # noqa: FBT001 -- a row's field
+) -> None:  # fmt: skip
+    """Withdraw an instance until it goes or is replaced."""
+    with _argument_errors():
+        await session.agent.registry.set_maintenance(
+            instance, enable=True, reason=reason, until_restart=until_restart, until_gone=True
+        )
+
+
 def drain(
     session: Session, instance: str, reason: str, keep: int, force: bool, until_restart: bool,  # noqa: FBT001 -- a row's fields
-    timeout_ns: int, delay_ns: int,
+    timeout_ns: int, delay_ns: int, *, until_gone: bool = False,
 ) -> None:  # fmt: skip
     """Begin maintenance and wait for the readers; records carry the progress and the result."""
     from serfd.rpc.drain_commands import stream_wait
@@ -391,7 +401,8 @@ def drain(
         session.records.open_wait(session.seq),
         lambda progress: session.agent.drains.drain(
             instance, reason=reason, keep=keep, force=force, until_restart=until_restart,
-            timeout=timeout_ns / 1e9, delay=delay_ns / 1e9, progress=progress,
+            until_gone=until_gone, timeout=timeout_ns / 1e9, delay=delay_ns / 1e9,
+            progress=progress,
         ),
     )  # fmt: skip
 
@@ -412,13 +423,15 @@ def undrain(session: Session, instance: str, timeout_ns: int, delay_ns: int) -> 
 def member_maintenance(
     session: Session, member: str, instance: str, enable: bool, wait: bool, reason: str, by: str,  # noqa: FBT001 -- a row's fields
     keep: int, force: bool, until_restart: bool, timeout_ns: int, delay_ns: int,  # noqa: FBT001
+    *, until_gone: bool = False,
 ) -> None:  # fmt: skip
     """Let any member begin or end maintenance; records as for `drain`."""
     from serfd.rpc.drain_commands import stream_wait
 
     order = MaintenanceOrder(
         enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep, force=force,
-        until_restart=until_restart, timeout=timeout_ns / 1e9, delay=delay_ns / 1e9,
+        until_restart=until_restart, until_gone=until_gone, timeout=timeout_ns / 1e9,
+        delay=delay_ns / 1e9,
     )  # fmt: skip
     records = session.records.open_wait(session.seq)
     stream_wait(records, partial(session.agent.change_maintenance, member, order))
@@ -489,6 +502,16 @@ class RpcCommand(NamedTuple):
     """The fields of the request's body; None if it has no body."""
 
 
+_DRAIN: Final[Fields] = (
+    ("ID", string), ("Reason", string), ("Keep", I32), ("Force", boolean),
+    ("UntilRestart", boolean), ("Timeout", I64), ("Delay", I64),
+)  # fmt: skip
+_MEMBER_MAINTENANCE: Final[Fields] = (
+    ("Node", string), ("ID", string), ("Enable", boolean), ("Wait", boolean), ("Reason", string),
+    ("By", string), ("Keep", I32), ("Force", boolean), ("UntilRestart", boolean),
+    ("Timeout", I64), ("Delay", I64),
+)  # fmt: skip
+
 COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "handshake": RpcCommand(handshake, (("Version", I32),)),
     "auth": RpcCommand(auth, (("AuthKey", string),)),
@@ -535,34 +558,15 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "maintenance-until-restart": RpcCommand(
         maintenance_until_restart, (("ID", string), ("Reason", string))
     ),
-    "drain": RpcCommand(
-        drain,
-        (
-            ("ID", string),
-            ("Reason", string),
-            ("Keep", I32),
-            ("Force", boolean),
-            ("UntilRestart", boolean),
-            ("Timeout", I64),
-            ("Delay", I64),
-        ),
+    "maintenance-until-gone": RpcCommand(
+        maintenance_until_gone, (("ID", string), ("Reason", string), ("UntilRestart", boolean))
     ),
+    "drain": RpcCommand(drain, _DRAIN),
+    "drain-until-gone": RpcCommand(partial(drain, until_gone=True), _DRAIN),
     "undrain": RpcCommand(undrain, (("ID", string), ("Timeout", I64), ("Delay", I64))),
-    "member-maintenance": RpcCommand(
-        member_maintenance,
-        (
-            ("Node", string),
-            ("ID", string),
-            ("Enable", boolean),
-            ("Wait", boolean),
-            ("Reason", string),
-            ("By", string),
-            ("Keep", I32),
-            ("Force", boolean),
-            ("UntilRestart", boolean),
-            ("Timeout", I64),
-            ("Delay", I64),
-        ),
+    "member-maintenance": RpcCommand(member_maintenance, _MEMBER_MAINTENANCE),
+    "member-maintenance-until-gone": RpcCommand(
+        partial(member_maintenance, until_gone=True), _MEMBER_MAINTENANCE
     ),
     "resources": RpcCommand(resources),
     "move-resource": RpcCommand(

@@ -74,6 +74,9 @@ def test_every_command_of_the_vectors_is_served():
         "undrain",
         "member-maintenance",
         "maintenance-until-restart",
+        "maintenance-until-gone",
+        "drain-until-gone",
+        "member-maintenance-until-gone",
     }
     assert named - {"bogus"} == set(COMMANDS) - not_in_serf
 

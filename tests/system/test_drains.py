@@ -11,7 +11,7 @@ import pytest
 from serfd import client
 from serfd.client import aio
 from serfd.ctl.main import main as serfctl
-from tests.releases.sources import old_code
+from tests.releases.sources import code_of, old_code
 from tests.system.processes import LOCAL, all_see, until_is
 
 __all__ = ["old_code"]
@@ -98,6 +98,32 @@ def test_another_member_obeys_once_a_reload_has_allowed_it(agents, tmp_path, cap
     shown = json.loads(capsys.readouterr().out)
     assert (shown["node"], shown["stage"], shown["error"]) == ("b", "done", "")
     until_is("a's view", lambda: healthy(a), ["a", "b"])
+
+
+def test_until_gone_reaches_the_member_in_each_way_and_0_5_0_refuses_it(agents, tmp_path, capsys):
+    def stored():
+        state = json.loads((tmp_path / "state" / "services.json").read_text())["state"]
+        return [each.get("until_gone") for each in state["withdrawals"]["entries"]]
+
+    code_of("0.5.0", tmp_path / "old")
+    config = {**WEB, "remote_maint": True}
+    a = agents.start("serfd", "a", LOCAL, config={**config, "state_dir": str(tmp_path / "state")})
+    b = agents.start("serfd", "b", LOCAL, config=config, env={"PYTHONPATH": f"{tmp_path}/old"})
+    b.join(a)
+    all_see([a, b], a="alive", b="alive")
+    maint, wait = ["maint", "-enable", "-service=web"], ["-wait", "-force", "-delay=0s"]
+    for way in [], wait, ["-node=a"], ["-node=a", *wait]:
+        assert serfctl([*maint, *way, "-until-gone", f"-rpc-addr={a.rpc_addr}"]) == 0
+        assert stored() == [True]
+        assert serfctl([*maint, f"-rpc-addr={a.rpc_addr}"]) == 0
+        assert stored() == [None]
+        assert serfctl([*maint, *way, "-until-gone", f"-rpc-addr={b.rpc_addr}"]) == 1
+    with client.connect(a.rpc_addr) as serf:
+        assert serf.drain("web", force=True, delay=0, until_gone=True).stage == "done"
+    assert stored() == [True]
+    assert serfctl([*maint, "-until-gone", "-node=b", f"-rpc-addr={a.rpc_addr}"]) == 1
+    assert "b runs serfd 0.5.0" in capsys.readouterr().err
+    assert healthy(b) in (["b"], ["a", "b"])
 
 
 def test_0_3_0_is_named_and_opens_what_a_drain_until_restart_has_stored(

@@ -37,16 +37,15 @@ class Drains:
     def drain(
         self, instance: str | Withdrawal, *, reason: str, keep: int, force: bool,
         until_restart: bool, timeout: float, delay: float, progress: ShowProgress | None,
-        by: str = "",
+        by: str = "", until_gone: bool = False,
     ) -> Deferred[DrainState]:  # fmt: skip
         """See `ClusterAgent.drain`, and `Withdrawal.by`."""
         if keep < 0:
             raise ValueError(f"keep is {keep}, expected a number of instances")
-        wait = self._new_wait(instance, timeout, delay, progress)
-        work = wait.drain(
-            reason, 0 if force else keep, by=by, force=force, until_restart=until_restart
-        )
-        return self._run(wait, work)
+        target = DrainTarget(self._context, instance)
+        asked = target.withdrawal(reason, by=by, until_restart=until_restart, until_gone=until_gone)
+        wait = self._new_wait(target, timeout, delay, progress)
+        return self._run(wait, wait.drain(asked, 0 if force else keep, force=force))
 
     def undrain(
         self, instance: str | Withdrawal, *, healthy_for: float | None, timeout: float,
@@ -54,7 +53,7 @@ class Drains:
     ) -> Deferred[DrainState]:  # fmt: skip
         """See `ClusterAgent.undrain`."""
         _check_seconds("healthy_for", healthy_for or 0)
-        wait = self._new_wait(instance, timeout, delay, progress)
+        wait = self._new_wait(DrainTarget(self._context, instance), timeout, delay, progress)
         return self._run(wait, wait.undrain(healthy_for))
 
     def stop(self) -> None:
@@ -83,15 +82,10 @@ class Drains:
         _ = self._context.ask(member, progress, timeout=INTERVAL)
 
     def _new_wait(
-        self,
-        instance: str | Withdrawal,
-        timeout: float,
-        delay: float,
-        progress: ShowProgress | None,
+        self, target: DrainTarget, timeout: float, delay: float, progress: ShowProgress | None
     ) -> DrainWait:
         _check_seconds("timeout", timeout)
         _check_seconds("delay", delay)
-        target = DrainTarget(self._context, instance)
         if len(self._waits) >= WAITS_MAX:
             raise CommandError(f"this node waits for {WAITS_MAX} drains already: the limit")
         return DrainWait(self._context, target, timeout, delay, progress)

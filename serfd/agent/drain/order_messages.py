@@ -22,6 +22,7 @@ class MaintenanceOrder(Struct, frozen=True, kw_only=True, omit_defaults=True):
     until_restart: bool = False
     timeout: float = 0.0
     delay: float = 0.0
+    until_gone: bool = False
 
 
 class Ask(Struct, frozen=True, array_like=True):
@@ -41,3 +42,5 @@ class Reply(Struct, frozen=True, omit_defaults=True):
     error: str = ""
     code: str = ""
     """One of `ERROR_CODES`, or empty."""
+    knows_until_gone: bool = False
+    """With a ticket: whether the member obeys `until_gone`, which 0.5.0 would ignore."""

@@ -75,7 +75,7 @@ class Orders:
             if not ask.ticket:
                 ticket = agent.random.randrange(1, 1 << 63)
                 self._tickets[member, ticket] = now + TICKET_TIME
-                return Reply(ticket=ticket)
+                return Reply(ticket=ticket, knows_until_gone=True)
             if self._tickets.pop(key, now) <= now or ask.order is None:
                 return Reply(error=_UNKNOWN_TICKET)
             self._begun[key] = _Begun(self, member, ask.order)
@@ -104,7 +104,7 @@ class Orders:
             return drains.drain(
                 order.instance, reason=order.reason, by=by, keep=order.keep, force=order.force,
                 until_restart=order.until_restart, timeout=order.timeout, delay=order.delay,
-                progress=progress,
+                until_gone=order.until_gone, progress=progress,
             )  # fmt: skip
         if order.wait:
             return drains.undrain(
@@ -115,7 +115,10 @@ class Orders:
         if order.enable:
             kept = [] if order.instance else self._agent.resources.kept_in_maintenance()
             scope = registry.scope_of(order.instance)
-            asked = requested(scope, order.reason, until_restart=order.until_restart, by=by)
+            asked = requested(
+                scope, order.reason, by=by, until_restart=order.until_restart,
+                until_gone=order.until_gone,
+            )  # fmt: skip
             stored = registry.withdraw(asked)
         else:
             stored = registry.set_maintenance(order.instance, enable=False)

@@ -52,7 +52,7 @@ async def _give(
     agent: _Agent, member: str, order: MaintenanceOrder, progress: ShowProgress | None
 ) -> DrainState:
     _check_alive(agent, member)
-    ticket = await _ticket(agent, member)
+    ticket = await _ticket(agent, member, order)
     try:
         return await _follow(agent, member, Ask(ticket=ticket, order=order), progress)
     except CancelledError:
@@ -69,11 +69,15 @@ def _check_alive(agent: _Agent, name: str) -> None:
         raise CommandError(f"{name} is not alive: its status is {member.status.name.lower()}")
 
 
-async def _ticket(agent: _Agent, member: str) -> int:
+async def _ticket(agent: _Agent, member: str, order: MaintenanceOrder) -> int:
     for _ in range(TICKET_ROUNDS):
         match await agent.maintenance_topic.ask(member, Ask()):
             case Reply(ticket=ticket) as reply:
                 _raise_error(member, reply)
+                if order.enable and order.until_gone and not reply.knows_until_gone:
+                    raise CommandError(
+                        f"{member} runs serfd 0.5.0, which cannot end maintenance with an instance"
+                    )
                 return ticket
             case NoAnswer.ABSENT | NoAnswer.TOO_OLD:
                 raise CommandError(f"{member} runs Serf or an older serfd: use serfctl maint there")

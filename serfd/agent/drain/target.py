@@ -49,10 +49,15 @@ class DrainTarget:
 
     # Withdrawing.
 
-    def withdraw(self, reason: str, *, by: str, until_restart: bool) -> Deferred[None]:
-        """Begin the withdrawal; fires when it is stored."""
-        asked = self.own or requested(self.scope, reason, until_restart=until_restart, by=by)
-        return self._registry.withdraw(asked)
+    def withdrawal(
+        self, reason: str, *, by: str, until_restart: bool, until_gone: bool
+    ) -> Withdrawal:
+        """Return the withdrawal that a drain will begin. Raises as `Registry.withdraw` would."""
+        asked = self.own or requested(
+            self.scope, reason, until_restart=until_restart, until_gone=until_gone, by=by
+        )
+        self._registry.check_withdrawal(asked)
+        return asked
 
     def check_withdrawn(self) -> None:
         """Raise CommandError if one of its instances has been returned."""

@@ -15,7 +15,7 @@ from serfd.agent.drain.rounds import BURST_MAX, RENEWAL, SILENT, PeerRound, Read
 from serfd.agent.drain.target import DrainTarget
 from serfd.agent.drain.values import DrainState, ShowProgress, Stage
 from serfd.agent.services.node_health import MAINTENANCE, TAG
-from serfd.agent.services.withdrawals import WHOLE_NODE
+from serfd.agent.services.withdrawals import WHOLE_NODE, Withdrawal
 from serfd.checks.verdict import one_line
 from serfd.errors import DrainIncomplete, LastInstance
 from serfd.events import Event, MemberEvent, Status, Trust
@@ -69,9 +69,7 @@ class DrainWait:
         """Those whose answer is awaited."""
         self._unsubscribe = node.subscribe(self._happened)
 
-    async def drain(
-        self, reason: str, keep: int, *, by: str, force: bool, until_restart: bool
-    ) -> DrainState:
+    async def drain(self, withdrawal: Withdrawal, keep: int, *, force: bool) -> DrainState:
         """Make sure that others stay, withdraw the instance, and wait for the readers."""
         # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
         # it would only hold up the repair.
@@ -82,7 +80,7 @@ class DrainWait:
                 await self._claim_resources()
             self._context.claims[self.number] = target.scope
             await self._count_peers(keep)
-            stored = target.withdraw(reason, by=by, until_restart=until_restart)
+            stored = self._registry.withdraw(withdrawal)
         finally:
             self._context.claims.pop(self.number, None)
             if is_node:

@@ -9,7 +9,8 @@ from twisted.python.failure import Failure
 
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import Record
-from serfd.agent.services.definitions import NODE
+from serfd.agent.services.definitions import NODE, Definitions
+from serfd.agent.services.provisions import Provisions
 from serfd.agent.services.node_health import NodeHealth
 from serfd.agent.services.services_file import StoredMaintenance
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, WithdrawalSet
@@ -125,6 +126,18 @@ class Maintenance:
         if is_drained != self.is_drained:
             self.is_drained = is_drained
             self.drained_changed()
+
+    def follow_instances(self, defined: Definitions, provisions: Provisions) -> None:
+        """Take the instances that exist now, and end the withdrawals that have lost theirs."""
+        ended = self.withdrawals.follow(
+            {instance: each.name for instance, each in defined.instances.items()},
+            awaited=provisions.awaited,
+            returning=provisions.returning(),
+            identities=provisions.identities(),
+        )
+        for each in ended:
+            if each.until_gone:
+                self._log(each.scope, "ends with the instance")
 
     def follow_tag(self, *, remember: bool) -> None:
         """Notice that somebody has deleted health=maint or, with `remember`, has set it."""

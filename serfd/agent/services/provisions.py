@@ -33,6 +33,9 @@ class ProvidedInstance(msgspec.Struct, frozen=True):
     outlasts_restart: bool = False
     """Whether it is announced right after a quick restart of serfd, until its plugin calls
     `provide` again or a minute has passed. Its table is then stored, and must be JSON."""
+    identity: str = ""
+    """Tells it from an earlier or a later instance with the same id, as a container's id does.
+    Maintenance with `until_gone` ends when this changes, even while serfd is down."""
 
 
 _Key: TypeAlias = tuple[str, str]
@@ -128,6 +131,11 @@ class Provisions:
     def returning(self) -> set[str]:
         """Return the admitted instances whose maintenance stays while they are gone."""
         return {key[1] for key in self._admitted if self._entries[key].provided.keeps_maintenance}
+
+    def identities(self) -> dict[str, str]:
+        """Return the `identity` of each admitted instance that has one, by the instance's id."""
+        found = {key[1]: self._entries[key].provided.identity for key in self._admitted}
+        return {instance: identity for instance, identity in found.items() if identity}
 
     def outlasting_restart(self) -> dict[str, dict[str, ProvidedInstance]]:
         """Return the admitted instances that outlast a restart, by plugin and id."""

@@ -118,16 +118,19 @@ class Registry:
         self._announcement.flush()
 
     def set_maintenance(
-        self, instance: str, *, enable: bool, reason: str = "", until_restart: bool = False
-    ) -> Deferred[None]:
+        self, instance: str, *, enable: bool, reason: str = "", until_restart: bool = False,
+        until_gone: bool = False,
+    ) -> Deferred[None]:  # fmt: skip
         """Withdraw an instance or a service, or bring it back; without `instance`, the whole node.
 
         Bringing it back ends the withdrawals of all authors. With `until_restart`, maintenance ends
-        when serfd has next started and the checks pass.
+        when serfd has next started and the checks pass. With `until_gone`, which needs the id of
+        an instance, it ends when that goes or is replaced, as by a container of the same name.
         """
         scope = self.scope_of(instance)
         if enable:
-            return self.withdraw(requested(scope, reason, until_restart=until_restart))
+            asked = requested(scope, reason, until_restart=until_restart, until_gone=until_gone)
+            return self.withdraw(asked)
         self._maintenance.end_all(scope)
         return self._publish_and_store()
 
@@ -191,8 +194,12 @@ class Registry:
         convert(to_builtins(withdrawal), Withdrawal)
         if withdrawal.instance and withdrawal.service:
             raise ValueError("a withdrawal is of an instance or of a service, not of both")
+        if withdrawal.until_gone and not withdrawal.instance:
+            ids = self.instances_in(withdrawal.scope) if withdrawal.service else []
+            hint = f", such as {ids[0]!r}" if ids else ""
+            raise ValueError(f"maintenance that ends with an instance needs its id{hint}")
         is_known = withdrawal.instance and self._maintenance.withdrawals.of(withdrawal.scope)
-        if not (withdrawal.service or is_known):
+        if withdrawal.until_gone or not (withdrawal.service or is_known):
             self.check_exists(withdrawal.instance)
 
     def scope_of(self, name: str) -> Scope:
@@ -341,12 +348,8 @@ class Registry:
             self._file.save_soon()
 
     def _follow_definitions(self) -> None:
-        provisions, before = self._registrations.provisions, self._maintenance.stored()
-        self._maintenance.withdrawals.follow(
-            {instance: each.name for instance, each in self._all.instances.items()},
-            awaited=provisions.awaited,
-            returning=provisions.returning(),
-        )
+        before = self._maintenance.stored()
+        self._maintenance.follow_instances(self._all, self._registrations.provisions)
         self._checks.follow_definitions()
         self._publish()
         if before != self._maintenance.stored():

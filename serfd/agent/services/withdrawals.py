@@ -67,6 +67,10 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether it is what is left of the node's withdrawal for a shutdown."""
     by: str = ""
     """Who has asked for it through `change_maintenance`, for people: `ada on n1`."""
+    until_gone: bool = False
+    """Whether it ends when `instance` goes or is replaced, even with `keeps_maintenance`."""
+    identity: str = ""
+    """With `until_gone`, the `identity` of the provided instance that it covers; serfd sets it."""
 
     @property
     def scope(self) -> Scope:
@@ -79,12 +83,14 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.author != "shutdown" and not self.is_ending
 
 
-def requested(scope: Scope, reason: str, *, until_restart: bool, by: str = "") -> Withdrawal:
+def requested(
+    scope: Scope, reason: str, *, until_restart: bool, until_gone: bool = False, by: str = ""
+) -> Withdrawal:
     """Return the withdrawal that `serfctl maint -enable` and its equivalents ask for."""
-    author: Author = "shutdown" if until_restart else "operator"
     return Withdrawal(
-        author=author, instance=scope.instance, service=scope.service, reason=reason, by=by
-    )
+        author="shutdown" if until_restart else "operator", instance=scope.instance,
+        service=scope.service, reason=reason, by=by, until_gone=until_gone,
+    )  # fmt: skip
 
 
 class WithdrawalSet:
@@ -99,6 +105,7 @@ class WithdrawalSet:
         """The service of each instance that exists, is awaited, or is outlasted by a withdrawal."""
         self._present: Collection[str] = ()
         self._returning: Collection[str] = ()
+        self._identities: Mapping[str, str] = {}
 
     def __iter__(self) -> Iterator[Withdrawal]:
         """Yield them by scope; an operator's comes first."""
@@ -162,6 +169,9 @@ class WithdrawalSet:
         outlasts = withdrawal.instance in self._returning and not withdrawal.is_from_node
         if withdrawal.instance and withdrawal.instance not in self._present:
             outlasts = any(each.outlasts_instance for each in (withdrawal, *self.of(key[0])))
+        if withdrawal.until_gone:
+            identity = withdrawal.identity or self._identities.get(withdrawal.instance, "")
+            withdrawal, outlasts = replace(withdrawal, identity=identity), False
         self._all[key] = replace(withdrawal, outlasts_instance=outlasts)
 
     def remove(self, withdrawal: Withdrawal) -> bool:
@@ -184,24 +194,31 @@ class WithdrawalSet:
         return found
 
     def follow(
-        self, services: Mapping[str, str], *, awaited: Collection[str], returning: Collection[str]
-    ) -> None:
-        """Take the service of each instance that exists. A withdrawal of one instance ends with it.
+        self, services: Mapping[str, str], *, awaited: Collection[str], returning: Collection[str],
+        identities: Mapping[str, str],
+    ) -> list[Withdrawal]:  # fmt: skip
+        """Take the instances that exist now; remove and return the withdrawals that end with one.
 
         Args:
-            services: by the id of the instance.
+            services: the name of each instance's service, by the id of the instance.
             awaited: instances that their plugin has not provided since serfd's start.
             returning: instances that may go and come back, and whose withdrawals outlast them.
+            identities: the `identity` of each provided instance that has one, by its id.
         """
-        self._present, self._returning = set(services), returning
+        self._present, self._returning, self._identities = set(services), returning, identities
+        ended = []
         for each in [each for each in self._all.values() if each.instance]:
-            if each.instance in services:
-                self.add(each)
-            elif each.instance not in awaited and not each.outlasts_instance:
+            is_replaced = each.identity not in ("", identities.get(each.instance))
+            is_gone = each.instance not in services or is_replaced
+            if is_gone and each.instance not in awaited and not each.outlasts_instance:
                 self.remove(each)
+                ended.append(each)
+            elif each.instance in services:
+                self.add(each)
         named = (*awaited, *(scope.instance for scope, _ in self._all))
         kept = {each: self._services[each] for each in named if each in self._services}
         self._services = kept | {instance: name.lower() for instance, name in services.items()}
+        return ended
 
     def _service_of(self, instance: str) -> str:
         return self._services.get(instance, "")

@@ -33,7 +33,7 @@ def maint(given: Parsed) -> str:
         with connect(given) as client:
             client.maintenance(
                 instance, enable=enable, reason=given.text("reason"),
-                until_restart=given.flag("until-restart"),
+                until_restart=given.flag("until-restart"), until_gone=given.flag("until-gone"),
             )  # fmt: skip
             if enable and not instance:
                 state = {"kept": client.call("problems").get("Kept")}
@@ -68,9 +68,11 @@ def _check(given: Parsed) -> None:
             raise Misuse(f"-{option} needs -wait.")
         if given.seconds(option, 0.0) < 0:
             raise Misuse(f"-{option} is a time to wait: it cannot be negative.")
-    for option in ("force", "until-restart"):
+    for option in ("force", "until-restart", "until-gone"):
         if given.flag(option) and given.flag("disable"):
             raise Misuse(f"-{option} needs -enable.")
+    if given.flag("until-gone") and not given.text("service"):
+        raise Misuse("-until-gone needs -service with the id of an instance.")
 
 
 def _request(given: Parsed) -> Request[Any, Any]:
@@ -80,14 +82,15 @@ def _request(given: Parsed) -> Request[Any, Any]:
         request = commands.drain(
             instance, reason=given.text("reason"), force=given.flag("force"),
             until_restart=given.flag("until-restart"), timeout=timeout,
-            delay=given.seconds("delay", commands.DRAIN_DELAY),
+            delay=given.seconds("delay", commands.DRAIN_DELAY), until_gone=given.flag("until-gone"),
         )  # fmt: skip
     else:
         request = commands.undrain(instance, timeout=timeout, delay=given.seconds("delay", 0.0))
     if node := given.text("node"):  # a command of its own, which an older agent cannot mistake
         user = os.environ.get("SUDO_USER") or os.environ.get("USER", "")
         fields = {"By": user, "Enable": enable, "Node": node, "Wait": given.flag("wait")}
-        request.command, request.body = "member-maintenance", {**(request.body or {}), **fields}
+        command = "member-maintenance" + ("-until-gone" if given.flag("until-gone") else "")
+        request.command, request.body = command, {**(request.body or {}), **fields}
     return request
 
 
