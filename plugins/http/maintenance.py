@@ -94,7 +94,9 @@ class Maintenance:
             Waited(state.confirmed, state.unconfirmed, state.kept, state.warnings or None)
         )
 
-    async def _wait(self, call: Call, instance: str, reason: str, times: Any, ends: Any) -> DrainState:
+    async def _wait(
+        self, call: Call, instance: str, reason: str, times: Any, ends: Any
+    ) -> DrainState:
         if call.request.method != "PUT":
             return await self._agent.undrain(instance, **times)
         force = _flag(call, "force")

@@ -40,9 +40,9 @@ class DrainContext:
         self.registry = registry
         self.parts = parts
         self.catalog = Catalog()
-        """Without this node's rules, so that all members count the same instances."""
+        """A catalog without this node's rules for tags, so that all members count alike."""
         self.claims: dict[int, Scope] = {}
-        """By wait, what it is about to withdraw: no other drain may count on it."""
+        """What each wait, by its number, is about to withdraw. No other drain may count on that."""
 
     def ask(
         self, member: str, message: wire.Message,
@@ -54,7 +54,10 @@ class DrainContext:
         )
 
     def count(self, service: str, *, without: int | None = None) -> Counted:
-        """Return this node's healthy instances of a service, except those of one wait."""
+        """Count this node's healthy instances of a service: those that stay and those claimed.
+
+        The instances that the wait with the number `without` is about to withdraw are left out.
+        """
         claims = dict(self.claims)
         ids = {each.service.id for each in self.own(WHOLE_NODE, service) if each.is_healthy}
         if without is not None:
@@ -64,7 +67,10 @@ class DrainContext:
         return Counted(len(ids - claimed), len(claimed))
 
     def own(self, scope: Scope, service: str = "") -> list[Instance]:
-        """Return this node's instances in a scope. Those that tags imply are only in the node's."""
+        """Return this node's instances in a scope, or only those of `service`.
+
+        An instance that the node's tags imply belongs only to the scope of the whole node.
+        """
         me = self.node.member(self.node.name)
         assert me is not None
         found = self.catalog.instances([me], service)

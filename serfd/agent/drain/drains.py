@@ -78,7 +78,7 @@ class Drains:
     # Steps.
 
     def _tell(self, member: str, progress: Progress) -> None:
-        """Send progress only once: a repetition could overtake later progress."""
+        """Send a draining member a reader's progress, once: a copy could overtake later news."""
         _ = self._context.ask(member, progress, timeout=INTERVAL)
 
     def _new_wait(

@@ -26,7 +26,11 @@ class MaintenanceOrder(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Ask(Struct, frozen=True, array_like=True):
-    """Without a ticket, asks for one. With a ticket but no order, ends the order's wait."""
+    """A request to the member whose maintenance is to change.
+
+    Without a ticket, it asks for one. With a ticket and an order, it begins the order or asks for
+    its state. With a ticket alone, it ends the order's wait.
+    """
 
     serial: int = 0
     offset: Annotated[int, Meta(ge=0)] = 0

@@ -66,7 +66,11 @@ class Orders:
         self._begun: BoundedMap[tuple[str, int], _Begun] = BoundedMap(ORDERS_MAX)
 
     def reply(self, member: str, ask: Ask) -> Reply:
-        """Issue a ticket; or begin the order of one, tell its state, or end its wait."""
+        """Answer a member that asks for a ticket, or that presents one.
+
+        A new ticket begins its order. A used one gets that order's state, and ends the order's wait
+        if it comes without the order.
+        """
         agent, key = self._agent, (member, ask.ticket)
         now = agent.reactor.seconds()
         if key not in self._begun:
@@ -127,7 +131,7 @@ class Orders:
 
 
 class _Begun:
-    """One order, with what its member is told when it asks."""
+    """An order that has begun, and the reply that its sender gets when it asks again."""
 
     def __init__(self, orders: Orders, member: str, order: MaintenanceOrder) -> None:
         self.reply = Reply()

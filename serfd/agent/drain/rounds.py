@@ -72,7 +72,10 @@ class PeerRound:
         return {name: why for name, why in found.items() if name in self._listed}
 
     def to_ask(self, now: float) -> list[str]:
-        """Return the members to ask now: of those that are in doubt, the longest unasked."""
+        """Return the peers to ask now, beginning with those that were asked longest ago.
+
+        A peer is asked if it has not answered yet, or has said that it is about to drain too.
+        """
         if now < self._due:
             return []
         self._due = now + ROUND_INTERVAL
@@ -108,9 +111,9 @@ class ReaderRound:
         self.unconfirmed: dict[str, str] = {}
         self._stuck: dict[str, str] = {}
         self._awaited: set[str] = set()
-        """All that have been in `waiting`."""
+        """The readers that have been in `waiting` at any time."""
         self._gone: set[str] = set()
-        """Those in `waiting` that are not alive."""
+        """The readers in `waiting` that are not alive."""
         self._due: dict[str, float] = {}
         """When each reader may be asked again, if no answer of it is awaited."""
         self._pending: set[str] = set()

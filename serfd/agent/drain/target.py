@@ -11,14 +11,15 @@ from serfd.events import Instance
 
 
 class DrainTarget:
-    """A scope, with the instances that it has at each moment.
+    """The instance, service or node that a drain or a return acts on. Its instances may change.
 
-    An operator gives a name, and ends the withdrawals of all authors. Any other author gives its
-    `Withdrawal`, ends only that, and does not wait for instances that others keep withdrawn.
+    An operator names the target, and the return then ends the withdrawals of all authors. Any other
+    author, such as a deploy, passes its `Withdrawal`. Its return ends only that withdrawal, and
+    does not wait for instances that other authors keep withdrawn.
     """
 
     def __init__(self, context: DrainContext, subject: str | Withdrawal) -> None:
-        """Raises as `Registry.set_maintenance`."""
+        """`subject` is a name or a withdrawal. Raises LookupError for an unknown instance."""
         self._context = context
         self._registry = registry = context.registry
         self.own = subject if isinstance(subject, Withdrawal) else None
@@ -29,19 +30,22 @@ class DrainTarget:
             self.scope = registry.scope_of(subject)
         kind = "the service " if self.scope.service else ""
         self.what = f"{kind}{self.scope.name!r}" if self.scope.name else "this node"
-        """Its name in a sentence."""
+        """The words by which a message to the operator names the target."""
 
     def instances(self) -> list[Instance]:
-        """Return its instances as this node announces them."""
+        """Return the target's instances as this node announces them."""
         return self._context.own(self.scope)
 
     def is_broken(self) -> bool:
-        """Whether it serves no request anyway, even if a reader with nothing better keeps it."""
+        """Whether the target's instances fail their checks already, so that they serve nobody.
+
+        A drain then need not wait for a reader that keeps listing them for lack of better ones.
+        """
         healths = {each.health for each in self.instances()}
         return healths <= {"critical", "maint"} if self.scope.service else healths == {"critical"}
 
     def changed(self, *, is_withdrawn: bool) -> list[str]:
-        """Return the ids that readers are asked about; the node's is empty."""
+        """Return the ids of the instances whose change readers must confirm, or `NODE`."""
         if is_withdrawn:
             # Readers may still list an instance that has gone a moment ago.
             return self._ids() or [self.scope.name]
@@ -60,7 +64,7 @@ class DrainTarget:
         return asked
 
     def check_withdrawn(self) -> None:
-        """Raise CommandError if one of its instances has been returned."""
+        """Raise CommandError if somebody has ended the maintenance of one of the instances."""
         if not all(map(self._registry.authors, self._ids())):
             raise CommandError(f"the maintenance of {self.what} was ended meanwhile")
 
@@ -73,13 +77,20 @@ class DrainTarget:
         return self._registry.set_maintenance(self.scope.name, enable=False)
 
     def checked(self) -> list[str]:
-        """Return the ids whose checks must pass. What an operator holds may be broken."""
+        """Return the ids of the instances whose checks must pass before the target returns.
+
+        A deploy leaves out the instances that an operator has withdrawn too: they stay withdrawn
+        anyway, and the operator may have stopped them.
+        """
         if self.own is None:
             return self._ids()
         return [each for each in self._ids() if "operator" not in self._others(each)]
 
     def fault(self) -> str:
-        """Return why its checks do not pass; empty if they do. Raises CommandError."""
+        """Return why the target's checks do not pass, or an empty string if they do.
+
+        Raises CommandError if the target is an instance that has been removed.
+        """
         if not self._ids():
             if self.scope.service:
                 return f"there is no instance of {self.scope.service}"
@@ -89,7 +100,10 @@ class DrainTarget:
         return next(filter(None, map(self._registry.check_fault, self.checked())), "")
 
     def obstacle(self) -> str:
-        """Return why readers would not use its instances now. Raises CommandError."""
+        """Return why readers would not use the target's instances now, or an empty string.
+
+        Raises CommandError if the target has been removed or withdrawn again during its return.
+        """
         fault, registry = self.fault(), self._registry
         ids = self.changed(is_withdrawn=False)
         if any(map(registry.authors, ids)):
@@ -109,7 +123,10 @@ class DrainTarget:
         return ""
 
     def consequence(self, *, has_begun: bool = True) -> str:
-        """Return the end of an error's message: what holds now. An author decides that itself."""
+        """Return a sentence for the end of an error message: whether maintenance is on now.
+
+        It is empty for an author such as a deploy, which decides that itself after the error.
+        """
         if self.own is not None:
             return ""
         if not has_begun:
@@ -125,7 +142,7 @@ class DrainTarget:
         return self._registry.instances_in(self.scope)
 
     def _others(self, instance: str) -> set[str]:
-        """Return the other authors who keep an instance away, also with its whole node."""
+        """Return the other authors who have withdrawn an instance, or the whole node."""
         assert self.own is not None
         return (self._registry.authors(instance) | self._registry.authors(NODE)) - {self.own.author}
 

@@ -11,7 +11,14 @@ from twisted.python.failure import Failure
 
 from serfd.agent.asking import INTERVAL
 from serfd.agent.drain.context import DrainContext
-from serfd.agent.drain.rounds import BURST_MAX, RENEWAL, SILENT, PeerRound, ReaderRound
+from serfd.agent.drain.rounds import (
+    BURST_MAX,
+    RENEWAL,
+    ROUND_INTERVAL,
+    SILENT,
+    PeerRound,
+    ReaderRound,
+)
 from serfd.agent.drain.target import DrainTarget
 from serfd.agent.drain.values import DrainState, ShowProgress, Stage
 from serfd.agent.services.node_health import MAINTENANCE, TAG
@@ -27,8 +34,9 @@ NAMES_SHOWN_MAX = 20
 """Members that one line about a drain names; it counts the others."""
 BURST_PAUSE = 0.01
 """Seconds between two bursts of questions to readers."""
-PROGRESS_INTERVAL = 0.25
-"""Seconds between two reports of progress within one stage, and the longest pause."""
+PROGRESS_INTERVAL = ROUND_INTERVAL
+"""Seconds between two reports of progress within one stage. A wait also never sleeps for longer, so
+it is awake for each round of questions."""
 RECHECK_INTERVAL = 1.0
 """Seconds between the runs of a failing check while somebody waits for it."""
 
@@ -36,7 +44,7 @@ _log = logging.getLogger("serfd.services")
 
 
 class DrainWait:
-    """One call of `drain` or `undrain`."""
+    """Carries out one call of `drain` or `undrain`, and reports its progress to the caller."""
 
     def __init__(
         self, context: DrainContext, target: DrainTarget, timeout: float, delay: float,
@@ -59,18 +67,19 @@ class DrainWait:
         self._readers: dict[Apply, ReaderRound] = {}
         """One round for each instance of the change that the readers are asked about."""
         self._kept: list[str] | None = []
-        """None while the node hands over its resources."""
+        """A sentence for each resource that the node could not hand over; None during a handover."""
         self._warnings: list[str] = []
         self._handover_delay = "handing over what it holds"
         self._is_handing_over = False
-        """The handover has the same deadline, and only then says what it lacks."""
+        """Whether the node is handing over its resources. The wait does not time out meanwhile: the
+        handover ends at the same deadline, and only its result names the resources that stayed."""
         self._wakeup = Wakeup(node.reactor)
         self._questions: set[Deferred[None]] = set()
-        """Those whose answer is awaited."""
+        """The questions to other members that have not been answered yet."""
         self._unsubscribe = node.subscribe(self._happened)
 
     async def drain(self, withdrawal: Withdrawal, keep: int, *, force: bool) -> DrainState:
-        """Make sure that others stay, withdraw the instance, and wait for the readers."""
+        """Make sure that `keep` other instances stay, withdraw the target, and wait for readers."""
         # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
         # it would only hold up the repair.
         target = self._target
@@ -125,7 +134,7 @@ class DrainWait:
                 self._wake_if_done(readers)
 
     def close(self) -> None:
-        """Ask and listen no more, because the wait has ended."""
+        """Cancel the open questions and stop following events, because the wait has ended."""
         self._end_questions()
         self._unsubscribe()
 
@@ -150,7 +159,11 @@ class DrainWait:
         _ = question.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(ended)
 
     def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
-        """Of the grants and of the readers, which may be very many, only the last one wakes."""
+        """Wake the wait if an answer in this round may let it go on.
+
+        There may be thousands of answers. So a reader's answer wakes the wait only when all readers
+        have confirmed, and a round of peers that allows the drain only when all rounds allow it.
+        """
         if isinstance(round_, ReaderRound):
             rounds = reversed(self._readers.values())  # The one that began last usually ends last.
             is_due = not any(each.waiting for each in rounds)
@@ -169,7 +182,10 @@ class DrainWait:
     # The peers.
 
     async def _claim_resources(self) -> None:
-        """Return when no member counts on this node as its successor, and none can begin to."""
+        """Wait until no member counts on this node to take over a resource.
+
+        The claim that this leaves in `resources.deciding` keeps others from beginning to do so.
+        """
         resources = self._context.parts.resources
         while self.number not in resources.deciding:
             resources.deciding.add(self.number)
@@ -225,7 +241,10 @@ class DrainWait:
     # The checks.
 
     async def _await_steady_checks(self, seconds: float) -> None:
-        """Return when the checks have passed at the start and the end of that time, and between."""
+        """Wait until the target's checks have passed for `seconds` without a failure.
+
+        The checks are run afresh at the start and at the end of that time.
+        """
         target, registry = self._target, self._registry
         self._recheck()
         while True:
@@ -271,7 +290,10 @@ class DrainWait:
         return over.addErrback(lambda failure: [failure.getErrorMessage()]).addCallback(done)
 
     async def _await_readers(self, *, is_withdrawn: bool, is_forced: bool) -> bool:
-        """Return True when all have applied the change, False if the instance is unwell again."""
+        """Wait until all readers have applied the change, and return True.
+
+        Return False instead if a returning instance fails its checks again meanwhile.
+        """
         node, version, target = self._node, None, self._target
         incarnation = node.incarnation(node.name)
         service = target.scope.service if is_withdrawn else ""
@@ -302,7 +324,7 @@ class DrainWait:
         return False
 
     def _ask_readers(self) -> bool:
-        """Ask those that are due; return whether more are due than one burst may have."""
+        """Ask one burst of the readers that are due, and return whether more may be due."""
         count = 0
         for apply, readers in self._readers.items():
             for member in readers.to_ask(self._now) if count < BURST_MAX else ():
@@ -352,7 +374,10 @@ class DrainWait:
         return now
 
     async def _pause(self, stage: Stage, waiting: Mapping[str, str], *, until: float = inf) -> None:
-        """Show the progress, and wait for a change or `until` a time. Raises DrainIncomplete."""
+        """Report the progress, then sleep until something changes or the clock reaches `until`.
+
+        Raises DrainIncomplete if the wait's timeout has passed.
+        """
         is_over = self._now >= self._deadline and not self._is_handing_over
         is_due = self._now >= self._shown_at + PROGRESS_INTERVAL
         if stage != self._stage:
@@ -374,7 +399,10 @@ class DrainWait:
         await self._wakeup.wait(min(PROGRESS_INTERVAL, min(until, deadline) - self._now))
 
     def _outcome_of(self, stored: Deferred[None]) -> list[Failure | None]:
-        """Return a list that gets the outcome, so that a slow disk holds up no question."""
+        """Return a list to which the outcome of a write will be appended: None, or its failure.
+
+        The wait goes on asking the readers meanwhile, so a slow disk does not delay them.
+        """
         outcome: list[Failure | None] = []
         _ = stored.addBoth(outcome.append).addCallback(self._wakeup.wake)
         return outcome
@@ -398,7 +426,7 @@ class DrainWait:
 
 
 def _named(members: Collection[str]) -> str:
-    """Return `n1, n2 (no answer)`; a mapping has the reasons."""
+    """List members in a phrase such as `n1, n2 (no answer)`; a mapping gives each a reason."""
     by_reason: dict[str, list[str]] = {}
     for name in islice(sorted(members), NAMES_SHOWN_MAX):
         why = f" ({one_line(members[name])})" if isinstance(members, Mapping) else ""

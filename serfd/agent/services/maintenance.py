@@ -10,8 +10,8 @@ from twisted.python.failure import Failure
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import Record
 from serfd.agent.services.definitions import NODE, Definitions
-from serfd.agent.services.provisions import Provisions
 from serfd.agent.services.node_health import NodeHealth
+from serfd.agent.services.provisions import Provisions
 from serfd.agent.services.services_file import StoredMaintenance
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, WithdrawalSet
 from serfd.checks.verdict import one_line
@@ -20,7 +20,7 @@ _log = logging.getLogger("serfd.services")
 
 
 class Maintenance:
-    """The registry stores `withdrawals`, and publishes the instances.
+    """Changes `withdrawals`, which the registry then announces and stores.
 
     The node is in maintenance while it has the tag health=maint, which people can also set and
     delete by hand. A tag set by hand becomes an operator's withdrawal, and so outlasts a restart,
@@ -34,7 +34,7 @@ class Maintenance:
         record: Record,
         changed_by_hand: Callable[[], None],
     ) -> None:
-        """`changed_by_hand` is called when `withdrawals` follows the tag, and must be stored."""
+        """`changed_by_hand` is called when a person's edit of the tag has changed `withdrawals`."""
         self._node = node
         self._health = health
         self._record = record
@@ -47,7 +47,7 @@ class Maintenance:
         """The empty files by which the health plugin of 0.2.0 and 0.3.0 remembered the tag."""
 
     def current(self) -> Mapping[str, str]:
-        """Return the reason by the id of the instance, or `NODE`; a reason may be empty."""
+        """Map each withdrawn instance's id, and `NODE`, to the reason, which may be empty."""
         by_hand = {NODE: ""} if self._health.is_in_maintenance else {}
         return by_hand | {k: it.reason for k, it in self.withdrawals.by_instance().items()}
 
@@ -69,7 +69,7 @@ class Maintenance:
         return StoredMaintenance(tuple(withdrawals), services, is_drained=self.is_drained)
 
     def resume(self, stored: StoredMaintenance) -> None:
-        """Continue what was stored. A shutdown is over, so its withdrawals begin to end."""
+        """Restore the stored withdrawals. Those of a shutdown now end when the checks pass."""
         resumed = [replace(each, is_ending=not each.is_lasting) for each in stored.withdrawals]
         self.withdrawals = WithdrawalSet(resumed, stored.services)
         if self.withdrawals.of(WHOLE_NODE):
@@ -94,18 +94,18 @@ class Maintenance:
             self._write_tag()
 
     def end(self, withdrawal: Withdrawal) -> None:
-        """End its author's withdrawal for that scope, if there is one, and no other."""
+        """End the withdrawal that has the same author and scope as this one, if there is one."""
         if self.withdrawals.remove(withdrawal):
             self._ended(withdrawal.scope)
 
     def hand_down(self, shutdown: Withdrawal, instances: Iterable[str]) -> None:
-        """End the node's withdrawal for a shutdown, except for these instances."""
+        """Replace the node's withdrawal for a shutdown by one for each of these instances."""
         for instance in instances:
             self.begin(replace(shutdown, instance=instance, is_from_node=True))
         self.end(shutdown)
 
     def end_all(self, scope: Scope) -> None:
-        """Let the checks decide again, whoever has withdrawn the scope."""
+        """End the withdrawals of all authors within a scope, whatever the checks say."""
         self.withdrawals.exempt(scope.instance)
         for each in self.withdrawals.within(scope):
             self.withdrawals.remove(each)
@@ -140,7 +140,10 @@ class Maintenance:
                 self._log(each.scope, "ends with the instance")
 
     def follow_tag(self, *, remember: bool) -> None:
-        """Notice that somebody has deleted health=maint or, with `remember`, has set it."""
+        """End the node's withdrawals if somebody has deleted the tag health=maint.
+
+        With `remember`, also begin an operator's withdrawal if somebody has set the tag.
+        """
         is_withdrawn = bool(self.withdrawals.of(WHOLE_NODE)) or self.is_drained
         if is_withdrawn and not self._health.is_in_maintenance:
             self.end_all(WHOLE_NODE)

@@ -67,7 +67,11 @@ class NodeChecks:
         """Whether every check has had a result. One that is added later counts from its first."""
 
     def first_tags(self) -> Mapping[str, str]:
-        """For that hook: as before a restart of serfd, or critical until every check has run."""
+        """Return the tag `health` for the plugin's hook `first_tags`.
+
+        It is `maint` during maintenance, the last status after a quick restart of serfd, and
+        otherwise `critical` until every check has run.
+        """
         self._is_awaited = True
         earlier = self._last_health.take(NODE)
         if self._health.is_in_maintenance or self._old_maintenance_file() is not None:
@@ -165,7 +169,7 @@ class NodeChecks:
         return self._is_expected
 
     def removed(self) -> None:
-        """The plugin is no longer in the configuration."""
+        """Stop waiting for these checks, because their plugin is no longer configured."""
         self._is_awaited = self._is_expected = False
 
     def reread_authorities(self) -> None:

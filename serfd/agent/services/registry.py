@@ -150,7 +150,7 @@ class Registry:
         return self._publish_and_store()
 
     def release(self, withdrawal: Withdrawal) -> Deferred[None]:
-        """End its author's withdrawal for that scope, if there is one. Those of others stay."""
+        """End the withdrawal with this one's author and scope, if any. Other authors' stay."""
         self._maintenance.end(withdrawal)
         return self._publish_and_store()
 
@@ -190,7 +190,7 @@ class Registry:
             raise LookupError(f"this node has no instance {one_line(instance)!r}")
 
     def check_withdrawal(self, withdrawal: Withdrawal) -> None:
-        """Raise what `withdraw` would, so that nothing is stored that cannot be read again."""
+        """Raise the error that `withdraw` would raise for a withdrawal, but change nothing."""
         convert(to_builtins(withdrawal), Withdrawal)
         if withdrawal.instance and withdrawal.service:
             raise ValueError("a withdrawal is of an instance or of a service, not of both")
@@ -274,7 +274,7 @@ class Registry:
         return lambda: self._check_listeners.remove(listener)
 
     def need_health_tag(self) -> Callable[[], None]:
-        """Note that a resource is not taken with health=maint, until the result is called."""
+        """Note that health=maint keeps this node from a resource, until the result is called."""
         self._returns.health_tag_users.append(user := object())
         self._review_ending()
         return lambda: self._returns.health_tag_users.remove(user)

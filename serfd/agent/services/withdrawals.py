@@ -33,7 +33,7 @@ class Scope(NamedTuple):
         return self.instance or self.service
 
     def includes(self, instance: str, service: str) -> bool:
-        """Whether it names this instance or its service. The node includes only `NODE`."""
+        """Whether the scope names this instance or its service. The node's names only `NODE`."""
         return service.lower() == self.service if self.service else instance == self.instance
 
 
@@ -108,15 +108,15 @@ class WithdrawalSet:
         self._identities: Mapping[str, str] = {}
 
     def __iter__(self) -> Iterator[Withdrawal]:
-        """Yield them by scope; an operator's comes first."""
+        """Yield all withdrawals, sorted by scope; within a scope, an operator's comes first."""
         return iter(sorted(self._all.values(), key=lambda each: (each.scope, _rank(each))))
 
     def of(self, scope: Scope) -> list[Withdrawal]:
-        """Return those that have exactly this scope."""
+        """Return the withdrawals that have exactly this scope."""
         return [self._all[scope, by] for by in _PRECEDENCE if (scope, by) in self._all]
 
     def covering(self, instance: str) -> list[Withdrawal]:
-        """Return those of an instance and of its service, or those of `NODE`; lasting first."""
+        """Return the withdrawals of an instance and its service, or of `NODE`; lasting first."""
         found = self.of(Scope(instance))
         if service := self._services.get(instance):
             found += [it for it in self.of(Scope(service=service)) if instance not in it.returned]
@@ -141,14 +141,18 @@ class WithdrawalSet:
         return sorted(each for each in self._present if scope.includes(each, self._services[each]))
 
     def scope_named(self, name: str) -> Scope | None:
-        """Return what a name stands for: an id goes before a service, and what exists first."""
+        """Return the instance or the service that a name stands for; None if it is unknown.
+
+        A scope that has instances wins over one that is only withdrawn, and then an instance's id
+        wins over a service's name.
+        """
         instance, service = Scope(name), Scope(service=name.lower())
         existing = [scope for scope in (instance, service) if self.instances_in(scope)]
         withdrawn = [scope for scope in (instance, service) if self.of(scope)]
         return next(iter(existing + withdrawn), None)
 
     def within(self, scope: Scope) -> list[Withdrawal]:
-        """Return those of a scope, and those of single instances that are part of it."""
+        """Return the withdrawals of a scope, and those of single instances that belong to it."""
         return [
             each
             for each in self
@@ -162,7 +166,7 @@ class WithdrawalSet:
         return any(it.author == "shutdown" and it.is_ending for it in self.within(WHOLE_NODE))
 
     def add(self, withdrawal: Withdrawal) -> None:
-        """Add one, or replace its author's for that scope. Raises CommandError."""
+        """Add a withdrawal in place of any with its author and scope. Raises CommandError."""
         key = withdrawal.scope, withdrawal.author
         if key not in self._all and len(self._all) >= WITHDRAWALS_MAX:
             raise CommandError(f"this node has {WITHDRAWALS_MAX} withdrawals already: the limit")
@@ -175,7 +179,7 @@ class WithdrawalSet:
         self._all[key] = replace(withdrawal, outlasts_instance=outlasts)
 
     def remove(self, withdrawal: Withdrawal) -> bool:
-        """Remove its author's withdrawal for that scope; return whether there was one."""
+        """Remove the withdrawal with this one's author and scope; return whether there was one."""
         return self._all.pop((withdrawal.scope, withdrawal.author), None) is not None
 
     def exempt(self, instance: str) -> list[Withdrawal]:
