@@ -31,7 +31,7 @@ class Flapping:
                 f"{FALLS_TIME / 60:g} minutes, last with: {note or 'no output'}"
             )
             remedy = "see serfctl history; repair what it checks, or raise failures and successes"
-            self._problem.set(NodeProblem("flapping", cause, remedy))
+            self._problem.set(NodeProblem("flapping", cause, remedy, subject=self._name))
             self._cancel_timer()
             self._cancel_timer = self._agent.later(left, self._problem.set, None)
 

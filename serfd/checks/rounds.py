@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from math import inf
 from pathlib import Path
 
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
@@ -15,7 +16,7 @@ from serfd.checks.plan import CheckPlan
 from serfd.checks.reports import Reports
 from serfd.checks.verdict import Finding, Health, Verdict, one_line
 from serfd.limits import Backoff
-from serfd.problems import NodeProblem, ProblemSlot
+from serfd.problems import NodeProblem, ProblemSet
 
 EARLY_RETRY = Backoff(first=10.0, longest=inf)
 """When a check that has been critical from its start runs again, if that is sooner than its
@@ -49,11 +50,13 @@ class Rounds:
         self._running: dict[str, Deferred[Finding]] = {}
         self._early_failures: dict[str, int] = {}
         """For each check that has been critical from its start, how often it has run."""
-        self._problems: dict[str, ProblemSlot] = {}
+        self._problems = ProblemSet(agent.report_problem)
         self._flapping: dict[str, Flapping] = {}
         """For each check whose status has ever become worse."""
         self.is_in_maintenance: Callable[[str], bool] = lambda _: False
         """Whether a check's subject is withdrawn, so that its failures are no flapping."""
+        self.is_outage: Callable[[str], bool] = lambda _: False
+        """Whether it is an outage if a check is critical; see `review_outages`."""
         self._reports = Reports(agent, file)
         self._checks: dict[str, Check] = {}
         """Those that serfd runs."""
@@ -69,7 +72,7 @@ class Rounds:
         self._checks = {k: v for k, v in self._checks.items() if plans.get(k) == before[k]}
         for name in before.keys() - plans.keys():
             self._halt(name)
-            self._problems.pop(name, ProblemSlot()).set(None)
+            self._problems.set(name, None)
             if name in self._flapping:
                 self._flapping.pop(name).stop()
         self._reports.keep_only(self.is_reported)
@@ -108,6 +111,11 @@ class Rounds:
             return f"check {name!r} has not passed often enough"
         return ""
 
+    def review_outages(self) -> None:
+        """Update the problems of the critical checks, because `is_outage` may answer otherwise."""
+        for name, problem in self._problems.current.items():
+            self._problems.set(name, replace(problem, is_outage=self.is_outage(str(name))))
+
     def reread_authorities(self) -> None:
         """Let the checks read their `ca_file` again."""
         self._contexts.clear()
@@ -116,8 +124,7 @@ class Rounds:
         """End all checks; fires when the reports are stored."""
         for name in self._plans:
             self._halt(name)
-        while self._problems:
-            self._problems.popitem()[1].set(None)
+        self._problems.replace(())
         while self._flapping:
             self._flapping.popitem()[1].stop()
         self._plans, self._checks = {}, {}
@@ -202,12 +209,12 @@ class Rounds:
         self._changed(name)
 
     def _list_problem(self, name: str) -> None:
-        finding = self.verdicts[name].latest
+        finding, problem = self.verdicts[name].latest, None
         if finding.health is Health.CRITICAL:
-            problem = NodeProblem("check", _described(name, finding), "repair what it checks")
-            self._problems.setdefault(name, ProblemSlot(self._agent.report_problem)).set(problem)
-        elif name in self._problems:
-            self._problems.pop(name).set(None)
+            cause, remedy = _described(name, finding), "repair what it checks"
+            is_outage = self.is_outage(name)
+            problem = NodeProblem("check", cause, remedy, subject=name, is_outage=is_outage)
+        self._problems.set(name, problem)
 
     # Reports.
 

@@ -67,7 +67,7 @@ class DrainWait:
         self._readers: dict[Apply, ReaderRound] = {}
         """One round for each instance of the change that the readers are asked about."""
         self._kept: list[str] | None = []
-        """A sentence for each resource that the node could not hand over; None during a handover."""
+        """A sentence for each resource that stayed on the node; None while it hands them over."""
         self._warnings: list[str] = []
         self._handover_delay = "handing over what it holds"
         self._is_handing_over = False

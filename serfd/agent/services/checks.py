@@ -110,6 +110,7 @@ class Checks:
         """The status of each defined check at the latest call of `update_statuses`."""
         self._outdated: dict[str, None] = {}
         """The checks that have come, gone or changed since that call."""
+        self._was_in_maintenance = False
         self._removals: dict[tuple[str, float], Callable[[], None]] = {}
         """Functions that cancel the removal of an instance, by check and its `deregister_after`."""
 
@@ -128,6 +129,7 @@ class Checks:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
             self._rounds.is_in_maintenance = self._is_withdrawn
+            self._rounds.is_outage = self._takes_node_down
         if self._rounds is not None:
             self._rounds.run({check: each.plan for check, each in self._defined.items()})
             for check, finding in self._registrations.provisions.findings().items():
@@ -182,6 +184,14 @@ class Checks:
         for checks in self._of_plugins.values():
             checks.reread_authorities()
 
+    def review_outages(self) -> None:
+        """Update the problems of the node's own checks, which are no outages in maintenance."""
+        if self._was_in_maintenance != self._health.is_in_maintenance:
+            self._was_in_maintenance = self._health.is_in_maintenance
+            for rounds in (self._rounds, *(each.rounds for each in self._of_plugins.values())):
+                if rounds is not None:
+                    rounds.review_outages()
+
     def update_statuses(self) -> None:
         """Bring `statuses` up to date, and with it the tag `health` and the stored results."""
         defined, statuses = self._defined, self.statuses
@@ -227,6 +237,11 @@ class Checks:
             texts = settings.name, settings.notes
             found.append(CheckStatus(check, instance, plan.kind, status, output, *texts))
         return found
+
+    def is_critical(self, instance: str) -> bool:
+        """Whether one of an instance's checks has the status critical in `statuses`."""
+        checks = self._instances.checks.get(instance, ())
+        return any(self.statuses.get(check) is Health.CRITICAL for check in checks)
 
     def is_rechecking(self, instances: Iterable[str]) -> bool:
         """Whether a check of these instances has had no result since `recheck`."""
@@ -332,6 +347,10 @@ class Checks:
     def _is_withdrawn(self, check: str) -> bool:
         authors = self._maintenance.authors
         return bool(authors(self._defined[check].instance) or authors(NODE))
+
+    def _takes_node_down(self, check: str) -> bool:
+        """The outage of a single instance needs no report, because gossip shows it to everybody."""
+        return self._defined[check].instance == NODE and not self._health.is_in_maintenance
 
     def _result_came(self, check: str) -> None:
         is_first = self._before_result.pop(check, None) is not None

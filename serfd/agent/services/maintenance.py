@@ -15,6 +15,10 @@ from serfd.agent.services.provisions import Provisions
 from serfd.agent.services.services_file import StoredMaintenance
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, WithdrawalSet
 from serfd.checks.verdict import one_line
+from serfd.events import OVERDUE
+
+_UNATTENDED = {"shutdown": "shutdown", "deploy": "deploy", "operator": "ending"}
+"""The value of the tag `maint~` for an unattended withdrawal of the node, by its author."""
 
 _log = logging.getLogger("serfd.services")
 
@@ -43,6 +47,7 @@ class Maintenance:
         self.is_drained = False
         """Whether the node holds no resources for as long as its maintenance lasts."""
         self.drained_changed: Callable[[], None] = lambda: None
+        self._is_overdue = False
         self._old_files: set[Path] = set()
         """The empty files by which the health plugin of 0.2.0 and 0.3.0 remembered the tag."""
 
@@ -120,12 +125,21 @@ class Maintenance:
             ending.append(replace(each, instance=scope.instance, service="", returned=()))
         for each in ending:
             self.withdrawals.add(replace(each, is_ending=True))
+        if scope == WHOLE_NODE and self.withdrawals.of(scope):
+            self._write_tag()
 
     def set_drained(self, *, is_drained: bool) -> None:
         """Let the node give up its resources, or take them again."""
         if is_drained != self.is_drained:
             self.is_drained = is_drained
             self.drained_changed()
+
+    def set_overdue(self, *, is_overdue: bool) -> None:
+        """Tell the other members whether the node's maintenance has outlasted `return_timeout`."""
+        if is_overdue != self._is_overdue:
+            self._is_overdue = is_overdue
+            if self.withdrawals.of(WHOLE_NODE):
+                self._write_tag()
 
     def follow_instances(self, defined: Definitions, provisions: Provisions) -> None:
         """Take the instances that exist now, and end the withdrawals that have lost theirs."""
@@ -163,8 +177,13 @@ class Maintenance:
         return self._health.is_in_maintenance and not self.withdrawals.of(WHOLE_NODE)
 
     def _write_tag(self) -> None:
-        is_lasting = any(each.is_lasting for each in self.withdrawals.of(WHOLE_NODE))
-        self._health.begin_maintenance(is_lasting=is_lasting)
+        withdrawals = self.withdrawals.covering(NODE)
+        unattended = ""
+        if all(each.is_unattended for each in withdrawals):
+            author = withdrawals[0].author
+            unattended = OVERDUE if self._is_overdue else _UNATTENDED[author]
+        is_lasting = any(each.is_lasting for each in withdrawals)
+        self._health.begin_maintenance(is_lasting=is_lasting, unattended=unattended)
 
     def _ended(self, scope: Scope) -> None:
         if others := self.withdrawals.of(scope):

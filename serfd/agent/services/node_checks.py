@@ -92,6 +92,7 @@ class NodeChecks:
             lambda _: self._announcement.request(), rate=rate, file=file
         )
         self._rounds.is_in_maintenance = lambda _: self._health.is_in_maintenance
+        self._rounds.is_outage = lambda _: not self._health.is_in_maintenance
         self._maintenance.follow_tag(remember=True)
         if (old_file := self._old_maintenance_file()) is not None:
             self._maintenance.take_over(old_file)

@@ -1,8 +1,9 @@
-"""`NodeHealth`: nothing else in serfd writes the tags `health` and `health-NAME`."""
+"""`NodeHealth`: nothing else in serfd writes the tags `health`, `health-NAME` and `maint~`."""
 
 import logging
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple
+from contextlib import suppress
+from typing import Final, NamedTuple
 
 from twisted.python.failure import Failure
 
@@ -10,6 +11,8 @@ from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.checks.verdict import Health
 from serfd.errors import CommandError, NotStored
+from serfd.events import UNATTENDED_TAG
+from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 
 TAG = "health"
@@ -25,7 +28,7 @@ class PluginResults(NamedTuple):
     """What the checks of one plugin have found, and how the plugin wants it announced."""
 
     worst: Health
-    """Of the checks that have had a result."""
+    """The worst status among the checks that have had a result."""
     is_complete: bool
     """Whether each check that the plugin started with has had a result."""
     tagged: Mapping[str, Health]
@@ -51,9 +54,11 @@ class NodeHealth:
         self._plugins: dict[str, PluginResults] = {}
         self._listeners: list[Callable[[str], object]] = []
         self._was_in_maintenance = False
+        self._unattended = ""
+        """The value that the tag `maint~` should have; empty if it should be absent."""
         self._announced: Mapping[str, str] = {}
         self._announced_at: float | None = None
-        self._held: Any = None
+        self._held = Timer(node.reactor, self._review)
         """The timer of an announcement that waits for the end of `hold`."""
         self._lacks_room = False
         """Whether a tag was left out of the last announcement, which is then tried again."""
@@ -87,32 +92,45 @@ class NodeHealth:
         self._review()
 
     def forget_results(self, plugin: str) -> None:
-        """A plugin has stopped. The tags stay, because its successor or a restart may follow."""
+        """Forget a stopped plugin's results. The tags stay, as a reload or restart may follow."""
         self._plugins.pop(plugin, None)
         if not self._plugins:
-            self._cancel_held()
+            self._held.cancel()
             self._announced_at = None
 
-    def begin_maintenance(self, *, is_lasting: bool = True) -> None:
-        """Set health=maint; unless it `is_lasting`, a tags file does not get it."""
-        self._was_in_maintenance = True
+    def begin_maintenance(self, *, is_lasting: bool = True, unattended: str = "") -> None:
+        """Set health=maint; unless it `is_lasting`, a tags file does not get it.
+
+        `unattended` is the value of the tag `maint~`, and empty for a person's maintenance.
+        """
+        self._was_in_maintenance, self._unattended = True, unattended
         was_lasting = TAG not in self._node.unstored_tags
-        self._node.unstored_tags = set() if is_lasting else {TAG}
-        if not self.is_in_maintenance or is_lasting != was_lasting:
-            self._write({TAG: MAINTENANCE}, {})
+        self._node.unstored_tags = {UNATTENDED_TAG} if is_lasting else {UNATTENDED_TAG, TAG}
+        tags = self._tags_in_maintenance()
+        if tags != self._own_tags(TAG, UNATTENDED_TAG) or is_lasting != was_lasting:
+            self._write(tags, {})
 
     def end_maintenance(self) -> None:
         """Replace health=maint by what the checks say, without waiting for `hold`."""
-        self._node.unstored_tags = set()
+        self._node.unstored_tags, self._unattended = set(), ""
         was_in_maintenance, self._was_in_maintenance = self._was_in_maintenance, False
         if self.is_in_maintenance or (was_in_maintenance and self.status is not None):
             self._announced_at = None
             self._announce()
+        if UNATTENDED_TAG in self._node.tags:  # somebody has changed the tag `health` by hand
+            self._write({}, {})
 
     def tags_changed(self) -> None:
-        """People can set and delete the tag too: notice the end of maintenance, restore the tag."""
+        """React to a change of this node's tags, which a person may have made.
+
+        Maintenance ends if health=maint is gone, and a tag that is missing is set again.
+        """
         if self.is_in_maintenance:
             self._was_in_maintenance = True
+            if self._unattended and UNATTENDED_TAG not in self._node.tags:
+                self.begin_maintenance(
+                    is_lasting=TAG not in self._node.unstored_tags, unattended=self._unattended
+                )
         elif self._was_in_maintenance:
             self.end_maintenance()
         elif self.status is not None and (TAG not in self._node.tags or self._lacks_room):
@@ -130,6 +148,18 @@ class NodeHealth:
     def _registered_text(self) -> str:
         return "" if self._registered is None else self._registered.text
 
+    def _tags_in_maintenance(self) -> dict[str, str]:
+        """Return health=maint, with `maint~` if that is due and the other tags leave it room."""
+        tags = {TAG: MAINTENANCE, UNATTENDED_TAG: self._unattended}
+        with suppress(CommandError):
+            if self._unattended:
+                self._node.check_tags(tags)
+                return tags
+        return {TAG: MAINTENANCE}
+
+    def _own_tags(self, *names: str) -> dict[str, str]:
+        return {tag: value for tag, value in self._node.tags.items() if tag in names}
+
     def _worst_known(self) -> Health | None:
         statuses = [each.worst for each in self._plugins.values()]
         if self._registered is not None:
@@ -145,7 +175,7 @@ class NodeHealth:
 
     def _announce(self) -> None:
         """Bring the tags up to date, now or when `hold` is over."""
-        self._cancel_held()
+        self._held.cancel()
         before = {tag: value for tag, value in self._node.tags.items() if self._is_own(tag, value)}
         self._lacks_room = False
         tags = self._wanted(before)
@@ -161,7 +191,7 @@ class NodeHealth:
         if not is_urgent and self._announced_at is not None:
             hold = max((each.hold for each in self._plugins.values()), default=0.0)
             if (wait := self._announced_at + hold - now) > 0:
-                self._held = self._node.reactor.callLater(wait, self._review)
+                self._held.set(wait)
                 return
         self._announced, self._announced_at = tags, now
         for each in self._plugins.values():
@@ -203,14 +233,10 @@ class NodeHealth:
             tags = more
         return tags
 
-    def _cancel_held(self) -> None:
-        if self._held is not None and self._held.active():
-            self._held.cancel()
-
     def _write(self, tags: Mapping[str, str], before: Mapping[str, str]) -> None:
         self._problem.set(self._why_no_room(tags, before))
         self._lacks_room |= self._problem.current is not None
-        written = self._node.update_tags(tags, delete=[*before], store_first=False)
+        written = self._node.update_tags(tags, delete=[*before, UNATTENDED_TAG], store_first=False)
         _ = written.addErrback(self._not_written)
 
     def _why_no_room(

@@ -1,9 +1,10 @@
 """`Registry`: this node's instances of services, its checks and its maintenance, as one interface.
 
 `Registrations` knows what is defined, `Checks` runs the checks, `Maintenance` knows what is
-withdrawn on purpose, and `Returns` ends withdrawals when checks pass. The registry connects these
-parts, and announces and stores their state. Every change is announced first and stored afterwards,
-so a disk that is full or hangs never holds back a withdrawal.
+withdrawn on purpose, `Returns` ends withdrawals when checks pass, and `ReturnLimit` notices those
+that last too long. The registry connects these parts, and announces and stores their state. Every
+change is announced first and stored afterwards, so a disk that is full or hangs never holds back a
+withdrawal.
 """
 
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -25,6 +26,7 @@ from serfd.agent.services.node_checks import NodeChecks
 from serfd.agent.services.node_health import TAG, NodeHealth
 from serfd.agent.services.provisions import ProvidedInstance
 from serfd.agent.services.registrations import Registrations
+from serfd.agent.services.return_limit import ReturnLimit
 from serfd.agent.services.returns import Returns
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, requested
 from serfd.checks.verdict import Health, one_line
@@ -47,8 +49,6 @@ class Registry:
 
     def __init__(self, node: RunningNode, record: Record) -> None:
         self._node = node
-        self.return_timeout = 600.0
-        """That setting, in seconds; the daemon sets it at the start and at each reload."""
         self._health = NodeHealth(node)
         self._registrations = Registrations(node, self._follow_definitions)
         self._maintenance = Maintenance(node, self._health, record, self._changed_by_hand)
@@ -61,6 +61,7 @@ class Registry:
         self._returns = Returns(
             self._registrations, self._checks, self._maintenance, lambda: self._file.save_soon()
         )
+        self._limit = ReturnLimit(node, self._maintenance, self._returns, self._publish)
         self._first_review = Timer(node.reactor, self._publish)
         """Set until plugins have declared their checks: no stored maintenance ends before that."""
         self._converted = services_file.Converted()
@@ -293,6 +294,17 @@ class Registry:
         """
         return self._health.leave_tag_to(listener)
 
+    @property
+    def return_timeout(self) -> float:
+        """The setting of that name, in seconds; the daemon sets it at its start and at a reload."""
+        return self._limit.timeout
+
+    @return_timeout.setter
+    def return_timeout(self, seconds: float) -> None:
+        self._limit.timeout = seconds
+        if self.withdrawals():
+            self._announcement.request()
+
     def keep_providers(self, plugins: Container[str]) -> None:
         """Withdraw the instances of all plugins but these."""
         self._registrations.keep_providers(plugins)
@@ -308,11 +320,14 @@ class Registry:
         parse = partial(services_file.from_json, converted=self._converted)
         if (stored := load_with_unknowns(self._file, parse)) is not None:
             registrations.registered, maintenance, registrations.provisions.awaited = stored
+            self._limit.resume(maintenance.since)
             self._maintenance.resume(maintenance)
         registrations.resume(folder)
         if self._maintenance.ending():
             self._first_review.set(0)
         self.prepare(tables)()
+        if stored is not None and stored[1].since != self._limit.dates():
+            self._file.save_soon()  # an earlier release has stored no dates
         _ = node.subscribe(self._happened)
         node.built_in_queries.add("_checks", self._checks.answer)
 
@@ -324,6 +339,7 @@ class Registry:
         """End all checks; fires when their reports are stored."""
         self._announcement.flush()
         self._first_review.cancel()
+        self._limit.stop()
         return gatherResults([self._checks.stop(), self._file.stop(), self._registrations.stop()])
 
     # Steps.
@@ -335,7 +351,7 @@ class Registry:
     def _stored(self) -> Any:
         registrations = self._registrations
         plugins = registrations.provisions.owners(self._maintenance.withdrawals.by_instance())
-        maintenance = self._maintenance.stored()
+        maintenance = self._maintenance.stored()._replace(since=self._limit.dates())
         return services_file.as_json(
             registrations.registered, maintenance, plugins, self._converted
         )
@@ -378,13 +394,22 @@ class Registry:
         self._publish()
         return self._file.commit()
 
+    def _announced_as_withdrawn(self) -> list[str]:
+        return [
+            instance
+            for instance in self._maintenance.withdrawals.by_instance()
+            if not (self._limit.is_given_up(instance) and self._checks.is_critical(instance))
+        ]
+
     def _publish(self) -> None:
         self._checks.update_statuses()
         if not self._first_review.is_set:
             self._returns.review()
+        self._limit.review()
         services = self._registrations.instances.with_health(
-            self._checks.statuses, self._maintenance.withdrawals.by_instance()
+            self._checks.statuses, self._announced_as_withdrawn()
         )
+        self._limit.report(services)
         if services != self._published:
             self._published = services
             self._node.publish_services(services)
@@ -403,6 +428,7 @@ class Registry:
         ):
             self._maintenance.follow_tag(remember=self._checks.is_plugin_running)
             self._health.tags_changed()
+            self._checks.review_outages()
 
 
 def _logged_already(failure: Any) -> None:

@@ -45,6 +45,8 @@ class StoredMaintenance(NamedTuple):
     """The service of each instance that they cover: a plugin provides its instances only later."""
     is_drained: bool = False
     """Whether the node has given up its resources."""
+    since: Mapping[str, float] = {}
+    """When each withdrawal with a `return_timeout` began; see `ReturnLimit.dates`."""
 
 
 class _StoredWithdrawals(msgspec.Struct):
@@ -67,6 +69,8 @@ class _Stored(msgspec.Struct, omit_defaults=True):
     is_drained: bool = False
     withdrawals: Any = None
     """A `_StoredWithdrawals`. 0.4.0 drops it at its first write."""
+    since: Mapping[str, float] = {}
+    """Releases up to 0.5.0 drop it, after which the times begin anew."""
 
 
 class _Table(Generic[T]):
@@ -127,7 +131,7 @@ def as_json(
         if instance in registered.instances:  # It was registered anew, with checks of its own.
             unknown.forget("checks", check)
             del converted.checks_left_out[check]
-    withdrawals, services, is_drained = maintenance
+    withdrawals, services, is_drained, since = maintenance
     whole = _StoredWithdrawals(_WITHDRAWALS_VERSION, withdrawals, services)
     covered = WithdrawalSet(withdrawals, services).by_instance()
     has_whole = withdrawals or unknown.has("withdrawals")
@@ -139,6 +143,7 @@ def as_json(
         until_restart={escaped(k): it.reason for k, it in covered.items() if not it.is_lasting},
         is_drained=is_drained,
         withdrawals=escaped(msgspec.to_builtins(whole)) if has_whole else None,
+        since=since,
     )
     fields = converted.fields.of(registered.instances, unknown)
     return msgspec.to_builtins(stored) | {
@@ -228,7 +233,7 @@ def _maintenance_of(
         replace(each, outlasts_instance=True) if each.instance in left_out else each
         for each in withdrawals
     )
-    return StoredMaintenance(tuple(waiting), services, stored.is_drained)
+    return StoredMaintenance(tuple(waiting), services, stored.is_drained, stored.since)
 
 
 def _whole_withdrawals(value: Any, unknown: Unknowns) -> _StoredWithdrawals:

@@ -82,6 +82,11 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Whether it stays until somebody ends it."""
         return self.author != "shutdown" and not self.is_ending
 
+    @property
+    def is_unattended(self) -> bool:
+        """Whether no person wants it to last, so that `return_timeout` applies to it."""
+        return self.author != "operator" or self.is_ending
+
 
 def requested(
     scope: Scope, reason: str, *, until_restart: bool, until_gone: bool = False, by: str = ""
@@ -209,7 +214,8 @@ class WithdrawalSet:
             returning: instances that may go and come back, and whose withdrawals outlast them.
             identities: the `identity` of each provided instance that has one, by its id.
         """
-        self._present, self._returning, self._identities = set(services), returning, identities
+        self._present, self._returning = set(services), returning
+        self._identities = identities
         ended = []
         for each in [each for each in self._all.values() if each.instance]:
             is_replaced = each.identity not in ("", identities.get(each.instance))

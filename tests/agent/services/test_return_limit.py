@@ -1,0 +1,171 @@
+"""Maintenance that no person wants to last counts as an outage after `return_timeout`."""
+
+import json
+
+import pytest
+
+from serfd.hooks import ProvidedInstance, Withdrawal
+from tests.plugins.agents import Idle
+
+LIMIT = 60
+TTL = {"check": {"ttl": "1h"}}
+DEPLOY = Withdrawal(author="deploy", service="web", reason="it is under way", run="1")
+
+
+class Host:
+    """n1, which has the instance `web`, and n2, which looks at it."""
+
+    def __init__(self, cluster, folder):
+        self.cluster, self.folder = cluster, folder
+        cluster.load(Idle)
+        self.registry.register("web", TTL)
+        self.registry.report("web")
+
+    @property
+    def registry(self):
+        return self.cluster.plugin("idle").agent.registry
+
+    def restart(self, away=0):
+        self.cluster.settle()
+        self.cluster.stop("n1")
+        self.cluster.run(away)
+        self.cluster.restart("n1")
+
+    def reboot(self, away=0):
+        self.registry.set_maintenance("", enable=True, until_restart=True)
+        self.restart(away)
+
+    def outages(self, after=1):
+        self.cluster.run(after)
+        problems = self.cluster.plugin("idle").agent.problems()
+        return {(each.kind, each.subject): each.cause for each in problems if each.is_outage}
+
+    def tags(self):
+        tags = self.cluster.member("n1", seen_by="n2").tags
+        return tags.get("health"), tags.get("maint~")
+
+    def healths(self):
+        return {it.id: it.health for it in self.cluster.member("n1", seen_by="n2").services}
+
+
+@pytest.fixture
+def host(serf_cluster, tmp_path):
+    return Host(serf_cluster(2, state_dir=tmp_path, return_timeout=f"{LIMIT}s"), tmp_path)
+
+
+def test_a_member_that_does_not_pass_after_its_reboot_is_down_until_it_does(host):
+    host.reboot()
+    assert (host.outages(after=LIMIT - 15), host.tags()) == ({}, ("maint", "shutdown"))
+    assert "check 'service:web' has no new result" in host.outages(after=20)["return", "member"]
+    assert host.tags() == ("maint", "overdue")
+    host.registry.report("web")
+    assert (host.outages(), host.tags()) == ({}, (None, None))
+
+
+def test_restarts_do_not_extend_the_limit(host):
+    host.reboot(away=LIMIT / 2)
+    host.reboot(away=LIMIT / 2)
+    assert [*host.outages()] == [("return", "member")]
+
+
+def test_a_shutdown_that_does_not_happen_is_named(host):
+    host.registry.set_maintenance("web", enable=True, until_restart=True)
+    assert "has not been restarted" in host.outages(after=LIMIT + 1)["return", "web"]
+    assert host.healths() == {"web": "maint"}
+
+
+def test_a_single_instance_that_fails_becomes_critical_counting_from_the_shutdown(host):
+    host.registry.register("db", TTL)
+    host.reboot(away=LIMIT / 2)
+    host.registry.report("web")
+    host.restart()
+    host.cluster.run(5)
+    assert host.healths() == {"db": "maint", "web": "passing"}
+    assert host.outages(after=LIMIT / 2) == {}
+    assert host.healths() == {"db": "critical", "web": "passing"}
+    host.registry.set_maintenance("db", enable=True)
+    host.cluster.run(1)
+    assert host.healths()["db"] == "maint"
+
+
+@pytest.mark.parametrize("has_instance", [True, False])
+def test_the_steps_of_a_deploy_share_one_limit(host, has_instance):
+    host.registry.withdraw(DEPLOY)
+    if not has_instance:
+        host.registry.deregister("web")
+    assert host.outages(after=LIMIT - 5) == {}
+    host.registry.withdraw(Withdrawal(author="deploy", service="web", reason="it has failed"))
+    assert host.outages(after=10)["return", "web"].endswith("it has failed")
+    assert "critical" not in host.healths().values()
+    host.registry.release(DEPLOY)
+    host.registry.withdraw(DEPLOY)
+    assert host.outages() == {}
+
+
+@pytest.mark.parametrize("scope", ["web", ""])
+def test_nothing_is_down_while_a_person_keeps_it_withdrawn(host, scope):
+    host.registry.withdraw(DEPLOY)
+    host.registry.set_maintenance(scope, enable=True)
+    assert host.outages(after=2 * LIMIT) == {}
+    assert host.tags()[1] is None
+
+
+def test_a_person_takes_an_overdue_member_out_and_may_ask_for_its_return_in_vain(host):
+    host.reboot(away=LIMIT)
+    host.registry.set_maintenance("", enable=True)
+    assert (host.outages(), host.tags()) == ({}, ("maint", None))
+    host.registry.set_maintenance("", enable=False)
+    host.registry.set_maintenance("", enable=True)
+    host.cluster.run(2 * LIMIT)
+    host.registry.report("web", "critical")
+    host.registry.end_maintenance_when_passing("")
+    assert (host.outages(after=LIMIT - 5), host.tags()) == ({}, ("maint", "ending"))
+    assert [*host.outages(after=10)] == [("return", "member")]
+
+
+def test_a_container_that_was_removed_is_not_waited_for(host):
+    host.registry.provide("idle", {"app": ProvidedInstance({}, keeps_maintenance=True)})
+    host.registry.set_maintenance("app", enable=True, until_restart=True)
+    host.registry.provide("idle", {})
+    assert host.outages(after=2 * LIMIT) == {}
+
+
+def test_a_reload_moves_the_limit(host):
+    host.registry.withdraw(DEPLOY)
+    host.registry.return_timeout = 5
+    assert [*host.outages(after=6)] == [("return", "web")]
+
+
+@pytest.mark.parametrize("since", [{}, {"shutdown node": 1e12}], ids=["0.5.0", "future"])
+def test_without_a_usable_date_the_limit_counts_from_the_start(host, since):
+    host.registry.set_maintenance("", enable=True, until_restart=True)
+    host.cluster.run(LIMIT)
+    host.cluster.stop("n1")
+    stored = json.loads((file := host.folder / "services.json").read_text())
+    stored["state"]["since"] = since
+    file.write_text(json.dumps(stored))
+    host.cluster.restart("n1")
+    assert host.outages(after=LIMIT - 15) == {}
+    if not since:
+        host.restart()
+    assert [*host.outages(after=20)] == [("return", "member")]
+
+
+def test_the_tag_goes_when_a_person_deletes_health(host):
+    host.reboot()
+    host.cluster.plugin("idle").agent.update_tags({}, delete=["health"])
+    host.cluster.run(2)
+    assert host.tags() == (None, None)
+
+
+@pytest.mark.parametrize("source", ["plugin", "program"])
+def test_a_critical_check_of_the_member_is_an_outage_except_in_maintenance(host, source):
+    if source == "plugin":
+        host.cluster.load("health", checks={"disk": {"ttl": "1s"}})
+    else:
+        host.registry.register_check("", {"id": "disk", "ttl": "1s"})
+    assert [*host.outages(after=3)] == [("check", "disk")]
+    host.registry.set_maintenance("", enable=True)
+    assert host.outages() == {}
+    host.registry.set_maintenance("", enable=False)
+    assert [*host.outages()] == [("check", "disk")]
