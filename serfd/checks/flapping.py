@@ -1,9 +1,9 @@
 """`Flapping`: reports a check that keeps failing and recovering."""
 
 from collections import deque
-from collections.abc import Callable
 
 from serfd.checks.check import CheckOwner
+from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 
 FALLS, FALLS_TIME = 3, 600.0
@@ -11,17 +11,17 @@ FALLS, FALLS_TIME = 3, 600.0
 
 
 class Flapping:
-    """The latest falls of one check. Whoever looks at it between two falls sees nothing wrong."""
+    """Lists a problem while one check keeps failing, even at the moments when it passes."""
 
     def __init__(self, agent: CheckOwner, name: str) -> None:
         self._agent = agent
         self._name = name
         self._falls: deque[float] = deque(maxlen=FALLS)
         self._problem = ProblemSlot(agent.report_problem)
-        self._cancel_timer: Callable[[], None] = lambda: None
+        self._end = Timer.in_plugin(agent, self.stop)
 
     def fell(self, note: str) -> None:
-        """The status has become worse, with this output."""
+        """Note that the check's status has become worse; `note` is its output."""
         now = self._agent.reactor.seconds()
         self._falls.append(now)
         left = self._falls[0] + FALLS_TIME - now
@@ -32,10 +32,9 @@ class Flapping:
             )
             remedy = "see serfctl history; repair what it checks, or raise failures and successes"
             self._problem.set(NodeProblem("flapping", cause, remedy, subject=self._name))
-            self._cancel_timer()
-            self._cancel_timer = self._agent.later(left, self._problem.set, None)
+            self._end.set(left)
 
     def stop(self) -> None:
-        """The check is gone."""
-        self._cancel_timer()
+        """End the problem, because the check is removed or has been steady for long enough."""
+        self._end.cancel()
         self._problem.set(None)
