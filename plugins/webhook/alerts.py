@@ -38,7 +38,7 @@ from .reports import PROBLEMS, SERVICE_CHANGED, Report
 from .sentences import lines_of, names_of, plain, tags_of
 
 EVENTS = ("member-failed", "member-join", "member-leave", "member-reap")
-"""The first raises an alert, and the others resolve it."""
+"""The first of these events raises the alert about a member, and the others resolve it."""
 REPEAT_INTERVAL = 60.0
 """Seconds between two repetitions of this node's alerts."""
 LIFETIME = 5 * REPEAT_INTERVAL
@@ -89,7 +89,7 @@ class Alerts(Format):
         self._timeout = timeout
         self._spares_drained = spares_drained
         self._raised: dict[str, Raised] = {}
-        """By the name of the member, as it is gossiped."""
+        """The alerts that this node repeats, by the member's name as it is gossiped."""
         self._failed: set[str] = set()
         """The members whose failure this node knows of, whoever has reported it."""
         self._ends: BoundedMap[tuple[str, float | None], None] = BoundedMap(2 * ALERTS_MAX)

@@ -31,7 +31,10 @@ def changes_of(
     told: Mapping[str, Notice], found: Mapping[str, Finding],
     is_unknown: Callable[[Notice], bool], now: float,
 ) -> Changes:  # fmt: skip
-    """Compare. `is_unknown` picks the notices that must not end, although they were not found."""
+    """Return which notices begin, change and end at the time `now`, in seconds since 1970.
+
+    `is_unknown` picks the notices that must not end, although they were not found.
+    """
     begun = [
         replace(each.notice, began=now)
         for key, each in found.items()

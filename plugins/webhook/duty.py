@@ -76,11 +76,11 @@ class SharedDuty(Duty):
 
     @property
     def spacing(self) -> float:
-        """A tenth of a second for each member before this one."""
+        """Seconds to add to the interval of rounds: a tenth for each member before this one."""
         return self.delay * QUESTIONS_RATE / 10
 
     def on_offer(self, function: Callable[[], object]) -> None:
-        """See `Duty`."""
+        """Call the function when this node has told a reporter that it reaches the receiver."""
         self._yielding.on_offer = function
 
     async def reporter(self) -> str:
@@ -99,11 +99,11 @@ class SharedDuty(Duty):
         reporter, silent = await reporters.search(self._entry(is_claim=False))
         self._order = [name for name in self._order if name not in silent]  # for this round
         if reporter != me:
-            await self._poster.review_problem()
+            await self._poster.review_problem(is_standing_by=True)
         return reporter
 
     def standbys(self) -> list[str]:
-        """See `Duty`."""
+        """Return the first few other members in the order of the last search."""
         return [name for name in self._order if name != self._agent.name][:UNAWARE_MAX]
 
     @asynccontextmanager
@@ -117,11 +117,11 @@ class SharedDuty(Duty):
             self._claimed = None
 
     async def yield_if_cut_off(self) -> None:
-        """See `Duty`. Each later round checks that again."""
+        """Yield if only another member gets through. Each later round then checks that again."""
         was_yielding = self._has_yielded
         self._has_yielded = bool(await self._yielding.successor(self.standbys()))
         if was_yielding and not self._has_yielded:
-            await self._poster.review_problem()
+            await self._poster.review_problem(is_standing_by=False)
 
     def _entry(self, *, is_claim: bool) -> Entry:
         agent = self._agent

@@ -15,9 +15,9 @@ from .ledger import Entry
 RETURN_TIME = 5.0
 """Seconds in which a node whose network has returned meets the other members again."""
 ASKED_MAX = 5
-"""Questions to a member that has returned."""
+"""How often a member that has returned is asked for how long it has been running."""
 ANSWER_TIME = 0.1
-"""Seconds between two of them."""
+"""Seconds after which that question is repeated."""
 
 
 class FalseAlarms:
@@ -27,17 +27,20 @@ class FalseAlarms:
         self._agent = agent
         self._backlog = backlog
         self._running_since: dict[str, float | None] = {}
-        """For the members that are being asked; None until they have answered."""
+        """For each member that is being asked, since when it has run; None until it answers."""
         self._answers = Wakeup(agent.reactor)
 
     def backlog_answered(self, member: str, intact: float) -> None:
-        """A member has been running for at least `intact` seconds."""
+        """Note the answer that a member has been running for at least `intact` seconds."""
         if member in self._running_since:
             self._running_since[member] = self._agent.reactor.seconds() - intact
             self._answers.wake()
 
     async def among(self, failures: Sequence[Entry]) -> list[Entry]:
-        """Return the false ones. Call it when the receiver has just been reached."""
+        """Return those failures whose members were never down.
+
+        Call this when the receiver has just been reached, which shows that the network works.
+        """
         agent = self._agent
         if not agent.trust:
             # If the receiver was reached at once, the network was not the cause.

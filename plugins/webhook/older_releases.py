@@ -14,13 +14,14 @@ from .questions import Answer, State
 SPREAD = 5.0
 """Seconds after which an event has reached every member."""
 SETTLED = 30.0
-"""A member that starts takes events from up to so many seconds before for past ones."""
+"""A member may not post an event that comes up to this many seconds after its own start."""
 TAKEOVER = 120.0
-"""The same for failures and leaves: it never meets a member that is already suspected."""
+"""Like `SETTLED`, for failures and leaves. It is longer, because a member that starts never learns
+of another that is already suspected."""
 
 
 class OlderReleases:
-    """Knows for how long each member has been there."""
+    """Remembers when each member joined, to tell whether it can have seen an event."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent

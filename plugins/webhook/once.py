@@ -42,9 +42,9 @@ from .yielding import Yielding
 LAG = 30.0
 """Another member may learn of a member's change up to this many seconds before this node."""
 MEMBERS_MAX = 64
-"""Members in one post."""
+"""One post reports the changes of at most this many members."""
 CHANGES_MAX = 1024
-"""Changes of instances in one post."""
+"""One post reports at most this many changes of instances."""
 BEFORE_START = (0, 0)
 """The `Entry.place` of the join of each member that was there when the plugin started."""
 
@@ -123,7 +123,7 @@ class Once:
     # Entries.
 
     def _resume(self, kept: Any) -> None:
-        """Continue after a reload. Members that are there already have joined long ago."""
+        """Restore the ledger after a reload, and enter the joins of present members as done."""
         self._reached, entries = kept or (0, [])
         for entry in map(Entry.from_plain, entries):
             self._numbers = count(max(next(self._numbers), max(entry.place) + 1))
@@ -231,7 +231,7 @@ class Once:
                 await self._post_next(self._poster.deadline())
 
     async def _post_next(self, deadline: float) -> None:
-        """Post the first entries. Raises RetryLater."""
+        """Post this node's next report, or go on with an interrupted one. Raises RetryLater."""
         await self._posting.acquire()
         pause = 0.0
         entries: list[Entry] = []

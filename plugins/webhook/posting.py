@@ -30,7 +30,7 @@ RETRY = Backoff(first=1.0, longest=60.0)
 HOOK_SHARE = 0.95
 """A post is given up after this share of `hook_timeout`, while the hook can still log that."""
 FAILURES_MAX = 3
-"""Attempts that fail in a row before that is a problem in `status`."""
+"""When this many attempts in a row have failed, `serfctl status` lists a problem."""
 CONNECT_TIME = 2.0
 """Seconds after which a member that only tests its connection to the receiver gives up."""
 
@@ -75,17 +75,19 @@ class Poster:
         self._rate = rate
         self._bucket = Bucket(rate, burst=max(rate, 1.0))
         self._not_before = -math.inf
-        """Until when the receiver wants no request."""
+        """The receiver has asked for no request before this time on the reactor's clock."""
         self._postponed = ""
         """The id of the last report that was postponed after an attempt."""
         self._failures = 0
         """Attempts that have failed since the last that was accepted."""
         self._refusal: HttpReply | None = None
         """Why the last attempt or test of the connection has failed; None if it has not."""
+        self._round_failed_at = -math.inf
+        """When the last attempt failed, if it was one of a round and not of an event."""
         self._problem = ProblemSlot(agent.report_problem)
 
     def deadline(self) -> float:
-        """Return when a hook that begins now must have given up."""
+        """Return the time by which a hook that begins now must have ended its attempts."""
         return float(self._agent.reactor.seconds() + HOOK_SHARE * self._agent.hook_timeout)
 
     async def post(
@@ -148,6 +150,12 @@ class Poster:
         """Make one attempt to post alerts, beside the events; return whether it was accepted."""
         return await self._attempt_once(body, new_id(self._agent), "repeated")
 
+    @property
+    def is_refused(self) -> bool:
+        """Whether the receiver has lately not accepted several posts of this node's rounds."""
+        is_recent = self._agent.reactor.seconds() < self._round_failed_at + RETRY.longest
+        return is_recent and self._failures >= FAILURES_MAX
+
     async def can_connect(self) -> bool:
         """Return whether this node can open a connection to the receiver. It posts nothing."""
         agent = self._agent
@@ -161,10 +169,16 @@ class Poster:
         if self._refusal is not None:
             self._report_problem(self._refusal)
 
-    async def review_problem(self) -> None:
-        """End the problem of a node that no longer posts, if it can reach the receiver again."""
-        is_passing = self._refusal is not None and self._refusal.is_retryable
-        if self._problem.current is not None and is_passing and await self.can_connect():
+    async def review_problem(self, *, is_standing_by: bool) -> None:
+        """End the problem of a node that has stopped its attempts, if it can connect again.
+
+        A refusal such as 401 does not pass by itself, so only an accepted post ends its problem.
+        A node that stands by makes no post, so it drops a refusal that it has met in a round.
+        """
+        if self._problem.current is None or self._refusal is None or self.is_refused:
+            return
+        is_obsolete = is_standing_by and self._round_failed_at > -math.inf
+        if (is_obsolete or self._refusal.is_retryable) and await self.can_connect():
             self._failures, self._refusal = 0, None
             self._problem.set(None)
 
@@ -177,10 +191,12 @@ class Poster:
         self._note(reply)
         if reply.is_accepted:
             self._agent.metrics.count(metric)
-        elif self._failures == 1:
+            return True
+        self._round_failed_at = self._agent.reactor.seconds()
+        if self._failures == 1:
             name, why = self._target.name, reply.problem
             self._agent.logger.warning("Failed to post problems to %s, retrying: %s", name, why)
-        return reply.is_accepted
+        return False
 
     async def _with_outputs(self, report: Report) -> Report:
         """Ask the members of the first few instances that do not pass for the cause."""
@@ -190,7 +206,7 @@ class Poster:
         return report._replace(outputs={key: await output for key, output in asked.items()})
 
     def _note(self, reply: HttpReply) -> None:
-        self._refusal = None if reply.is_accepted else reply
+        self._refusal, self._round_failed_at = None if reply.is_accepted else reply, -math.inf
         if reply.is_accepted:
             self._failures = 0
             self._problem.set(None)

@@ -13,11 +13,11 @@ from .ledger import DIGEST_SIZE, ENTRIES_MAX, Ledger, Stage, digest_of
 from .reports import ROUND, Round
 
 DIGESTS_MAX = 20
-"""Events in one question, so that its answer fits into a packet."""
+"""One question asks about at most this many events, so that its answer fits into a packet."""
 NAMES_SIZE_MAX = 400
 """Bytes of the members' names in one answer."""
 AGE_MAX = 1e6
-"""Seconds: older events are reported as this old."""
+"""The greatest age, in seconds, that an answer gives for an event."""
 
 
 class State(IntEnum):
@@ -68,7 +68,10 @@ class Questions:
         ledger: Ledger,
         answered: Callable[[str, bytes, Answer | None], None],
     ) -> None:
-        """`answered` gets a member, a digest and the answer; None from a release up to 0.3.0."""
+        """`answered` is called with the member, the event's digest and the member's answer.
+
+        The answer is None if the member runs a release up to 0.3.0, which knows no questions.
+        """
         self._agent = agent
         self._ledger = ledger
         self._report = answered

@@ -43,11 +43,11 @@ NEXT_MAX = 3
 UNAWARE_MAX = 8
 """When this many members have not known an event, a node asks no further ones before itself."""
 SILENCES_MAX = 60
-"""Unanswered questions after which a member that is still alive is no longer relied on."""
+"""A node stops relying on a living member that has left this many questions unanswered."""
 STEPS_MAX = 20
-"""Events that are worked on at once; ranking 5,000 members takes milliseconds."""
+"""The most events that one call of the timer works on: each may need all members sorted."""
 STEP_PAUSE = 0.02
-"""Seconds before more events are worked on."""
+"""Seconds between two such calls, in which the reactor can do other work."""
 
 
 class _Inquiry(Struct, eq=False):
@@ -74,7 +74,7 @@ class _Inquiry(Struct, eq=False):
 
 
 class Reporters:
-    """Moves entries from `WAITING` to `OWN` or `DONE`."""
+    """Decides for each waiting entry whether this node must post it, or another member has."""
 
     def __init__(
         self,

@@ -44,10 +44,13 @@ class _Ask(Struct, frozen=True, array_like=True):
 
 
 class Told:
-    """Create it in the plugin's `start`."""
+    """Holds, stores and exchanges the entries. Create it in the plugin's `start`."""
 
     def __init__(self, agent: Agent, learned: Callable[[], object], kept: object) -> None:
-        """`learned` is called when another member has changed the entries. `kept`: see `kept`."""
+        """`learned` is called when this node has taken over entries from another member.
+
+        `kept` is what the method `kept` has returned before a reload; with None, the file is read.
+        """
         self._agent = agent
         self._learned = learned
         self._file = StateFile(self._path(), self.kept, agent.in_thread, agent.reactor)

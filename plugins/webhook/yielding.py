@@ -2,7 +2,8 @@
 
 The reporter itself asks, between two attempts, and stops posting only if a member says yes. So
 while the receiver is down for all members, the reporter stays the same, and nothing is posted
-twice when the receiver returns.
+twice when the receiver returns. A receiver may also refuse only one member, for example by its
+address. So a reporter whose rounds keep failing yields too, and tries again after a minute.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,7 +14,7 @@ from serfd.hooks import Agent, Topic
 from .posting import CONNECT_TIME, Poster
 
 _REACHES = Topic("reaches", NoneType, bool)
-"""Asks a member whether it can connect to the receiver now."""
+"""Asks a member whether it can connect to the receiver now, and was not refused lately."""
 
 
 class Yielding:
@@ -28,7 +29,7 @@ class Yielding:
 
     async def successor(self, members: Sequence[str]) -> str:
         """Return the first of these members that reaches the receiver; empty if this node does."""
-        if not members or await self._poster.can_connect():
+        if not members or await self._gets_through():
             return ""
         ask, timeout = self._agent.ask, 1.5 * CONNECT_TIME
         questions = [(name, ask(name, _REACHES, None, timeout=timeout)) for name in members]
@@ -39,6 +40,9 @@ class Yielding:
         return ""
 
     async def _answer(self, member: str, _: None) -> bool:
-        if can_connect := bool(self._agent.trust) and await self._poster.can_connect():
+        if can_connect := bool(self._agent.trust) and await self._gets_through():
             self.on_offer()
         return can_connect
+
+    async def _gets_through(self) -> bool:
+        return not self._poster.is_refused and await self._poster.can_connect()

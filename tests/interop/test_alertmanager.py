@@ -139,3 +139,26 @@ def test_a_failure_fires_until_the_member_returns(agents: Agents, tmp_path: Path
         with first.client() as client:
             client.event("deploy", b"\xff")
         until_is("Alertmanager's alerts", lambda: list(firing()), ["SerfUserEvent"])
+
+
+@pytest.mark.long
+def test_the_problem_of_a_member_without_the_plugin_fires(agents: Agents, tmp_path: Path) -> None:
+    address = f"127.0.0.1:{free_port()}"
+    alertmanager = command(tmp_path, address, "route: {receiver: none}\nreceivers: [name: none]\n")
+
+    def firing() -> Any:
+        with urllib.request.urlopen(f"http://{address}/api/v2/alerts", timeout=LIMIT) as reply:
+            return json.load(reply)
+
+    config = table_of_the_page(address)
+    config["plugins"]["alerts"]["events"] = ["problems"]
+    job = {"command": ["sh", "-c", "exit 3"], "every": "2s"}
+    other = {"state_dir": str(tmp_path / "n2"), "plugins": {"runner": {"jobs": {"backup": job}}}}
+    with running(tmp_path, *alertmanager):
+        first = agents.start("serfd", "n1", LOCAL, config=config)
+        agents.start("serfd", "n2", LOCAL, f"-join={first.bind}", config=other)
+        (alert,) = until("the alert", firing)
+    labels, annotations = alert["labels"], alert["annotations"]
+    assert (labels["alertname"], labels["member"]) == ("SerfProblem", "n2")
+    assert "backup" in labels["subject"]
+    assert ("exit status 3" in annotations["cause"], bool(annotations["remedy"])) == (True, True)

@@ -315,6 +315,21 @@ def test_the_silence_of_a_resources_members_does_not_resolve_its_alert(cluster, 
         assert [each["alertname"] for each in unheld()] == ["SerfResourceUnheld"]
 
 
+def test_a_holder_that_is_silent_in_surveys_and_then_fails_raises_the_alert(cluster, alerts):
+    firing = alerts()
+    cluster.set_service("n4", "shop", None)
+    cluster.update_tags("n4", group="db")
+    lamp = {"gained": "true", "lost": "true", "tags": {"group": "db"}}
+    cluster.load("owner", on="n4", things={"lamp": lamp})
+    cluster.run(30)
+    with cluster.simulation.cut(["n1"], ["n4"], packets_only=True):
+        cluster.run(30)
+        assert firing() == []
+        cluster.fail("n4")
+    cluster.run(30)
+    assert [each["alertname"] for each in firing()] == ["SerfResourceUnheld"]
+
+
 def test_a_resource_whose_candidates_have_failed_keeps_its_alert_after_a_restart(cluster, unheld):
     cluster.fail("n4")
     cluster.restart("n1")

@@ -137,6 +137,17 @@ def test_a_failed_member_and_its_service_are_one_message(cluster, table, told):
     assert told(SOON) == [[("firing", "member", "n4"), ("firing", "service", "shop")]]
 
 
+def test_a_service_that_flaps_is_one_message_until_it_is_well(cluster, table, told):
+    cluster.load("webhook", on=REPORTERS, **table)
+    for _ in range(8):
+        for health in ("critical", "passing"):
+            cluster.set_service("n4", "shop", health, output="503")
+            cluster.run(15)
+    both = [("service", "shop"), ("instance", "shop/shop on n4")]
+    assert told(0) == [[("firing", *each) for each in both]]
+    assert told(20 * 60) == [[("resolved", *each) for each in both]]
+
+
 def test_a_good_deploy_is_no_message(cluster, table, told):
     cluster.load("webhook", on=REPORTERS, **table)
     for name in ("n2", "n3"):
@@ -148,10 +159,11 @@ def test_a_good_deploy_is_no_message(cluster, table, told):
     assert [each.name for each in cluster.user_events("n1")].count("run-done") == 3
 
 
+@pytest.mark.parametrize("size", [3, 12])
 def test_members_with_the_same_problem_are_one_alert_and_a_later_one_has_its_own(
-    serf_cluster, receiver, table
+    serf_cluster, receiver, table, size
 ):
-    cluster = serf_cluster(12)
+    cluster = serf_cluster(size)
     cluster.load("webhook", on=REPORTERS, **table, format="alertmanager")
     firing, (last, *parts) = Firing(cluster, receiver), cluster.load(Part, on=cluster.names[::-1])
     for part in parts:
@@ -163,7 +175,7 @@ def test_members_with_the_same_problem_are_one_alert_and_a_later_one_has_its_own
     cluster.run(2 * PASSING_TIME)
     last.report(BACKUP)
     cluster.run(SOON)
-    assert firing() == [shared, shared | {"member": "n12"}]
+    assert firing() == [shared, shared | {"member": f"n{size}"}]
 
 
 def test_a_thousand_members_with_the_same_problem_are_one_notification(cluster):
@@ -217,6 +229,14 @@ def test_the_end_of_a_reporter_neither_ends_nor_repeats_what_goes_on(
     assert told(END_DELAY + 2 * SOON) == [[("resolved", "job", "backup")]]
 
 
+def test_a_lone_reporter_remembers_what_it_has_told_across_a_restart(cluster, table, told):
+    cluster.load("webhook", **table | {"once": False})
+    cluster.set_service("n4", "shop", "critical")
+    assert len(told(SOON)) == 1
+    cluster.restart("n1")
+    assert told(3 * END_DELAY) == []
+
+
 @pytest.fixture
 def unreachable():
     with Receiver() as server:
@@ -240,6 +260,59 @@ def test_members_that_cannot_reach_the_receiver_yield_problems_and_events(
     cluster.run(30)
     posts = receiver.posts()
     assert sorted(post.get("name", "problems") for post in posts) == [*"abcd", "problems"]
+
+
+def test_the_problem_of_a_member_that_has_yielded_is_told_and_ends(cluster, receiver, table, told):
+    cluster.load("webhook", on=REPORTERS, **table)
+    part = cluster.load(Part, on="n4")
+    part.report(BACKUP)
+    cluster.run(SOON)
+    reporter = reporter_of(receiver)
+    with Receiver() as own:
+        own.plug_in()
+        own.unplug()
+        cluster.reload("webhook", on=reporter, **table | {"url": f"http://{own.address}"})
+        receiver.posts()
+        cluster.set_service("n4", "shop", "critical")
+        assert len(told(2 * SOON)) == 1
+        assert told(PASSING_TIME + SOON) == [[("firing", "webhook", "webhook")]]
+        own.plug_in()
+        cluster.run(END_DELAY + 3 * SOON)
+        own.stop()
+        assert [it["state"] for it in own.post()["problems"]] == ["resolved"]
+
+
+@pytest.mark.parametrize("status", [401, 503])
+def test_a_reporter_that_alone_is_refused_yields(cluster, receiver, table, told, status):
+    cluster.load("webhook", on=REPORTERS, **table)
+    part = cluster.load(Part, on="n4")
+    part.report(BACKUP)
+    cluster.run(SOON)
+    with Receiver() as own:
+        own.answer = status, {}
+        own.plug_in()
+        changed = table | {"url": f"http://{own.address}"}
+        cluster.reload("webhook", on=reporter_of(receiver), **changed)
+        receiver.posts()
+        part.report(NodeProblem("job", "it has failed", "", subject="mail", is_outage=True))
+        assert told(3 * SOON) == [[("firing", "job", "mail")]]
+        own.stop()
+
+
+@pytest.mark.parametrize("status", [401, 503])
+def test_a_receiver_that_has_refused_all_members_leaves_no_problem_behind(
+    cluster, receiver, table, told, status
+):
+    plugins = cluster.load("webhook", on=REPORTERS, **table)
+    receiver.answer = status, {}
+    cluster.load(Part, on="n4").report(BACKUP)
+    cluster.run(5 * PASSING_TIME)
+    receiver.posts()
+    receiver.answer = 204, {}
+    posted = [each for post in told(2 * PASSING_TIME) for each in post]
+    assert posted.count(("firing", "job", "backup")) == 1
+    cluster.run(PASSING_TIME)
+    assert [each._agent.problems() for each in plugins] == [[], [], []]
 
 
 def test_a_receiver_that_was_down_for_all_gets_each_problem_once(cluster, receiver, table, told):
