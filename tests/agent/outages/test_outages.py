@@ -5,7 +5,7 @@ import pytest
 from serfd.agent.outages.rules import GRACE
 from serfd.ctl.cluster_output import strict_faults
 from serfd.hooks import NodeProblem
-from tests.agent.outages.conftest import REBOOTING, SHOP_ON_N3
+from tests.agent.outages.conftest import SHOP_ON_N3
 
 pytestmark = pytest.mark.slow
 
@@ -105,7 +105,8 @@ def test_a_member_that_a_person_has_taken_out_may_stay_away(shop):
 @pytest.mark.parametrize("end", ["fail", "leave"])
 def test_a_host_that_does_not_return_from_its_reboot_is_down_after_return_timeout(shop, end):
     shop = shop(return_timeout="60s")
-    shop.cluster.update_tags("n3", **REBOOTING)
+    shop.agent("n3").drain(until_restart=True, force=True, delay=0)
+    shop.cluster.run(3)
     getattr(shop.cluster, end)("n3")
     shop.cluster.run(40)
     shop.cluster.restart("n2")  # which learns how long n3 has been away
@@ -118,6 +119,15 @@ def test_a_host_that_does_not_return_from_its_reboot_is_down_after_return_timeou
     shop.agent("n4").force_leave("n3")
     shop.cluster.run(2)
     assert shop.down("n1") == shop.down("n2") == shop.down("n4") == set()
+
+
+def test_the_instances_of_a_running_member_are_down_when_it_says_that_it_is_overdue(shop):
+    shop = shop(return_timeout="20s")
+    shop.agent("n3").drain(until_restart=True, force=True, delay=0)  # but no restart follows
+    shop.cluster.run(15)
+    assert shop.down() == set()
+    shop.cluster.run(10)
+    assert shop.follower("n1").ever_alerted() == CRITICAL_SHOP
 
 
 def test_a_node_that_is_cut_off_judges_nothing(shop):
