@@ -84,6 +84,9 @@ class Service(InstanceFields, frozen=True, kw_only=True, gc=False):
     """By its own checks, without those of its member."""
     is_last_resort: bool = False
     """Whether this node serves it although it is critical: see `serve_when_all_fail`."""
+    has_ended: bool = False
+    """Whether it is critical because its program should run and does not, as after the crash of a
+    container. Such an instance is never a last resort."""
 
     @property
     def is_healthy(self) -> bool:

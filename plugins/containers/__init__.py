@@ -4,26 +4,44 @@
     socket = "/var/run/docker.sock"
 
 follows Docker or Podman: a running container with the label `serfd.service=web` is an instance of
-`web` at its published port.
+`web` at its published port. One that crashes stays as a critical instance.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 
-from serfd.hooks import Agent, Needs, NodeProblem, Seconds, Struct, hookimpl
+import msgspec
 
-from .engine import Engine
+from serfd.hooks import (
+    Agent,
+    ConfigError,
+    Needs,
+    NodeProblem,
+    ProblemSet,
+    Seconds,
+    StateFile,
+    Struct,
+    Timer,
+    hookimpl,
+)
+
+from .crashes import Crashes, Stored
+from .engine import Container, Engine
 from .follower import Follower
 from .instances import Offer, offers_of
 
 NAMED_MAX = 32
-"""Containers whose faults are listed as problems one by one; the others are counted."""
+"""The most containers whose faults are listed as problems one by one; the others are counted."""
 
 _PATH_MAX = 107
 """Bytes of the path of a unix socket: unix(7)."""
+_ROUNDING = 0.001
+"""Seconds added to a delay, because the wall clock and the reactor's clock round differently."""
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Plugin:
-    """Passes the instances of the running containers to the registry, and reports faults."""
+    """Passes the containers' instances to the registry, and reports faults."""
 
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The table [plugins.containers]."""
@@ -57,8 +75,12 @@ class Plugin:
         self._agent = agent
         self._settings = settings
         self._follower = Follower(agent, self._publish)
-        self._problems: dict[NodeProblem, Callable[[], None]] = {}
-        """Those that are listed, each with the function that ends it."""
+        self._crashes = Crashes(None, "", agent.wall_clock())
+        self._stored: Stored | None = None
+        """What the file has, or is about to have."""
+        self._file = StateFile(None, lambda: self._stored, agent.in_thread, agent.reactor)
+        self._review = Timer.in_plugin(agent, self._publish)
+        self._problems = ProblemSet(agent.report_problem)
         self._faults: Mapping[str, str] = {}
         self._outage = ""
         self._refused: Mapping[str, str] = {}
@@ -77,6 +99,7 @@ class Plugin:
         """Follow the engine, without waiting for it."""
         name, self._address = self._agent.name, self._agent.me.ip
         self._agent.watch(lambda member: member.name == name, self._own_change, trusted=False)
+        self._load_records()
         self.reload(self._settings)
 
     @hookimpl
@@ -87,9 +110,41 @@ class Plugin:
         self._follower.follow(engine, settings.interval)
 
     @hookimpl
-    def stop(self) -> None:
+    async def stop(self) -> None:
         """Leave the instances as they are: a quick restart of serfd withdraws nothing."""
         self._follower.stop()
+        self._review.cancel()
+        self._agent.hand_over(msgspec.to_builtins(self._crashes.stored()))
+        await self._file.stop()
+
+    def boot_id(self) -> str:
+        """Return a text that changes with each boot of the host; empty if there is none."""
+        try:
+            return _BOOT_ID.read_text().strip()
+        except OSError:
+            return ""
+
+    def _load_records(self) -> None:
+        agent = self._agent
+        try:
+            path = agent.state_dir / "crashes.json"
+        except ConfigError as error:
+            agent.logger.info("a restart of serfd will forget crashed containers: %s", error)
+        else:
+            self._file = StateFile(path, lambda: self._stored, agent.in_thread, agent.reactor)
+            self._file.problem.connect(agent.report_problem)
+        kept = agent.take_over()
+        self._stored = self._file.read(Stored)
+        stored = self._stored if kept is None else msgspec.convert(kept, Stored)
+        self._crashes = Crashes(stored, self.boot_id(), agent.wall_clock())
+        self._store_records()
+        if stored is not None:
+            self._follower.resume(stored.records, stored.changed_at)
+
+    def _store_records(self) -> None:
+        if (stored := self._crashes.stored()) != self._stored:
+            self._stored = stored
+            self._file.save_soon()
 
     def _own_change(self, _: object) -> None:
         if self._agent.me.ip != self._address:
@@ -100,18 +155,51 @@ class Plugin:
         follower = self._follower
         faults: dict[str, str] = {}
         if follower.containers is not None:
-            offers, faults = offers_of(
-                follower.containers,
-                self._address,
-                stopping=follower.stopping(),
-                registrator=self._settings.registrator,
+            offers, faults = self._offers(follower.containers)
+            follower.attend_to(
+                it.container for it in offers.values() if it.container.id in follower.containers
             )
-            follower.attend_to(offer.container for offer in offers.values())
             self._provide(offers, check_ports=bool(follower.outage))
             for instance, why in self._refused.items():
                 faults[offers[instance].container.name] = f"{instance!r} is left out: {why}"
             self._agent.metrics.gauge("instances", len(offers) - len(self._refused))
         self._report(faults | follower.unreadable(), follower.outage)
+
+    def _offers(self, running: Mapping[str, Container]) -> tuple[dict[str, Offer], dict[str, str]]:
+        """Judge the containers that have ended, and return what `offers_of` does."""
+        follower, now = self._follower, self._agent.wall_clock()
+        ended, stopping = follower.ended, follower.stopping()
+        self._crashes.forget(ended.removed)
+        ended.removed.clear()
+        is_shutting_down = any(
+            each.author == "shutdown" and not (each.is_ending or each.instance or each.service)
+            for each in self._agent.registry.withdrawals()
+        )
+        crashes = self._crashes.review(
+            running,
+            ended.containers,
+            stopping=stopping,
+            signs=follower.signs,
+            is_shutting_down=is_shutting_down,
+            now=now,
+        )
+        self._store_records()
+        self._review.set(self._crashes.review_at - now + _ROUNDING)
+        offers, faults = offers_of(
+            {**ended.containers, **running},
+            self._address,
+            serving=running.keys() - stopping.keys(),
+            crashes=crashes,
+            registrator=self._settings.registrator,
+        )
+        # While an end may yet be a stop, only an instance that is critical already stays listed. So
+        # a stop begins no alert, and a crash ends none.
+        critical = {each.id for each in self._agent.me.services if each.health == "critical"}
+        return {
+            instance: offer
+            for instance, offer in offers.items()
+            if offer.crash is None or offer.crash.is_certain or instance in critical
+        }, faults
 
     def _provide(self, offers: Mapping[str, Offer], *, check_ports: bool) -> None:
         instances = {key: offer.provided(check_port=check_ports) for key, offer in offers.items()}
@@ -122,7 +210,7 @@ class Plugin:
             self._refused = refused
 
     def _report(self, faults: Mapping[str, str], outage: str) -> None:
-        """Log what is new, and list what is wrong now."""
+        """Log the faults that are new, and list the faults and an engine's outage as problems."""
         logger, socket = self._agent.logger, self._settings.socket
         for name in sorted(faults):
             if faults[name] != self._faults.get(name):
@@ -132,18 +220,13 @@ class Plugin:
         elif self._outage and not outage:
             logger.info("the engine at %s answers again", socket)
         self._faults, self._outage = faults, outage
-        problems = _problems(faults, outage, socket)
-        for problem in self._problems.keys() - set(problems):
-            self._problems.pop(problem)()
-        for problem in problems:
-            if problem not in self._problems:
-                self._problems[problem] = self._agent.report_problem(problem)
+        self._problems.replace(_problems(faults, outage, socket))
 
 
 def _problems(faults: Mapping[str, str], outage: str, socket: str) -> Sequence[NodeProblem]:
     remedy = "correct the container, and create it again"
     problems = [
-        NodeProblem("container", f"container {name!r}: {faults[name]}", remedy)
+        NodeProblem("container", f"container {name!r}: {faults[name]}", remedy, subject=name)
         for name in sorted(faults)[:NAMED_MAX]
     ]
     if len(faults) > NAMED_MAX:
@@ -152,5 +235,5 @@ def _problems(faults: Mapping[str, str], outage: str, socket: str) -> Sequence[N
     if outage:
         cause = f"the container engine at {socket} does not answer: {outage}"
         remedy = "start the engine, and let serfd's user open its socket: `serfctl permissions`"
-        problems.append(NodeProblem("engine", cause, remedy))
+        problems.append(NodeProblem("engine", cause, remedy, subject=socket))
     return problems

@@ -8,6 +8,7 @@ import re
 import signal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
+from datetime import datetime
 from ipaddress import ip_address, ip_interface, ip_network
 from itertools import chain
 from math import inf
@@ -27,6 +28,8 @@ RESPONSE_MAX = 16 << 20
 """Bytes of the list of containers, and of the details of one."""
 EVENT_MAX = 1 << 20
 """Bytes of an event, which repeats all labels of its container."""
+SURVEYED_MAX = 1024
+"""The newest containers among which the plugin looks for those that have ended unnoticed."""
 EVERYWHERE = ("", "0.0.0.0", "::")
 """The addresses of a binding that stand for all of the host's; the last two, of one family."""
 
@@ -52,12 +55,12 @@ class EngineError(Exception):
 
 
 class Listed(NamedTuple):
-    """A running container in the engine's list. While this is unchanged, so are its details."""
+    """A running container in the engine's list. If this changes, its details are read again."""
 
     name: str
     ports: frozenset[object]
     health: str
-    """Podman does not tell."""
+    """Docker's words for the result of its health check. Always empty with Podman."""
 
 
 class Binding(NamedTuple):
@@ -77,41 +80,80 @@ class Event(NamedTuple):
     action: str
     container: str
     signal: int
-    """Of Docker's `kill`; otherwise 0."""
+    """The number of the signal in Docker's event `kill`; otherwise 0."""
     time: float
     """Seconds since 1970."""
 
 
+class Run(NamedTuple):
+    """The current or latest run of a container. Times are seconds since 1970, or 0 for never."""
+
+    status: str
+    """The engine's word, such as `running`, `paused`, `restarting`, `stopping` or `exited`."""
+    began_at: float
+    ended_at: float
+    """While the container runs, this is the end of its previous run."""
+    exit_code: int
+    is_out_of_memory: bool
+    start_error: str
+    """Why Docker has failed to start the container again; empty if it has not."""
+    restarts: int
+    """How often the engine has restarted the container since a person last started it."""
+    is_held_back: bool
+    """Whether Docker leaves it stopped despite a policy that restarts it after every exit."""
+
+
 class Container(NamedTuple):
-    """What matters of the details of a running container."""
+    """The details of a container, as far as the plugin needs them."""
 
     id: str
     name: str
     pid: int
-    """Of its main process, as the engine sees it."""
+    """The id of its main process, as the engine sees it."""
     image: str
     labels: Mapping[str, str]
     variables: Mapping[str, str]
-    """Only those that begin with `SERVICE_`: the others are likely to hold secrets."""
+    """Its environment variables that begin with `SERVICE_`. Others are likely to hold secrets."""
     network: str
-    """`host`, `container:ID`, or another that has ports of its own."""
+    """Its network mode: `host`, `container:ID`, or any other, in which it has its own ports."""
     exposed: Sequence[str]
-    """Like `80/tcp`."""
+    """The ports that it declares, such as `80/tcp`."""
     published: Mapping[str, Sequence[Binding]]
-    """By the container's port, like `80/tcp`. Only those that the engine really forwards."""
+    """The bindings that the engine really forwards, by the container's port, such as `80/tcp`.
+
+    A container that does not run has those that it would get, with the port 0 if the engine is to
+    choose one.
+    """
     networks: frozenset[str]
-    """The names of those that it is in."""
+    """The names of the networks that it is in."""
     addresses: frozenset[str]
-    """Its own IP addresses there."""
+    """Its own IP addresses in those networks."""
     health: str
     """`starting`, `healthy` or `unhealthy`; empty without a health check."""
     stop_signal: int
     stop_timeout: float
     """Seconds from that signal to SIGKILL, unless the command that stops it says otherwise."""
+    run: Run
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it runs and is not paused."""
+        return self.run.status == "running"
+
+    @property
+    def has_labels(self) -> bool:
+        """Whether it has a label or variable that may declare an instance."""
+        labels = self.labels
+        return bool(self.variables) or any(it.startswith(("serfd.", "SERVICE_")) for it in labels)
+
+    @property
+    def is_swarm_task(self) -> bool:
+        """Whether a swarm has started it."""
+        return "com.docker.swarm.task.id" in self.labels
 
 
 class Engine:
-    """Its methods raise EngineError."""
+    """A client of one engine's socket. Its methods raise EngineError if a request fails."""
 
     def __init__(self, reactor: Any, socket: str, timeout: float) -> None:
         self._reactor = reactor
@@ -129,7 +171,10 @@ class Engine:
         self.is_podman = await self._get_if_offered("/libpod/_ping") is not None
 
     def keep_networks(self, containers: Collection[Container]) -> None:
-        """Forget the networks and addresses that none of these uses: only those can change."""
+        """Forget what is cached about networks and addresses, except those of these containers.
+
+        A network cannot be changed while a running container uses it.
+        """
         bindings = (it for each in containers for it in chain(*each.published.values()))
         bound = {each.ip for each in bindings}
         self._gateways = {ip: it for ip, it in self._gateways.items() if ip in bound}
@@ -153,8 +198,14 @@ class Engine:
             if each.state == "running"
         }
 
+    async def not_running(self) -> list[str]:
+        """Return the ids of the other containers; none if the engine refuses to list them."""
+        path = f"/containers/json?all=true&limit={SURVEYED_MAX}"
+        summaries = await self._optional(path, list[responses.Summary]) or ()
+        return [each.id for each in summaries if each.state != "running"]
+
     async def inspect(self, container: str) -> Container | None:
-        """Return the details of a container; None if it does not run any more."""
+        """Return the details of a container in any state; None if it has been removed."""
         try:
             body = await self._get(f"/containers/{quote(container, safe='')}/json")
         except EngineError as error:
@@ -162,9 +213,9 @@ class Engine:
                 return None
             raise
         details = _decoded(body, responses.Details)
-        if details.state.status != "running":
-            return None
-        found = _container(container, details)
+        found = _container(container, details, is_podman=self.is_podman)
+        if not found.is_running:
+            return found
         if self.is_podman and found.published and not await self._is_forwarded_to(details):
             return found._replace(published={})
         published = {}
@@ -192,10 +243,16 @@ class Engine:
         except OSError as error:
             raise EngineError(error.strerror or str(error)) from None
 
-    async def past_events(self, until: float) -> list[Event]:
-        """Return the starts and signals among the last 256 events, which Docker keeps in memory."""
-        filters = quote('{"type":["container"],"event":["start","kill"]}')
-        body = await self._get(f"/events?since=1&until={until:.9f}&filters={filters}")
+    async def past_events(self, since: float, until: float) -> list[Event]:
+        """Return the past events that tell of starts and stops. Times are seconds since 1970.
+
+        Docker keeps only its last 256 events, in memory, and returns them whatever `since` is.
+        """
+        actions = '"kill","stop","cleanup"' if self.is_podman else '"start","kill","stop"'
+        filters = quote(f'{{"type":["container"],"event":[{actions}]}}')
+        # Podman 4.3 returns nothing if `until` has passed.
+        span = f"{int(since)}&stream=false" if self.is_podman else f"1&until={until:.9f}"
+        body = await self._get(f"/events?since={span}&filters={filters}")
         lines = filter(bytes.strip, body.split(b"\n"))
         return [_event("container", _decoded(line, responses.Event)) for line in lines]
 
@@ -307,7 +364,7 @@ def _event(subject: str, event: responses.Event) -> Event:
     return Event(event.action, actor, _SIGNALS.get(attributes.get("signal", ""), 0), time)
 
 
-def _container(identity: str, details: responses.Details) -> Container:
+def _container(identity: str, details: responses.Details, *, is_podman: bool) -> Container:
     config, health = details.config, details.state.health or details.state.healthcheck
     variables = (each.partition("=") for each in config.env or () if each.startswith("SERVICE_"))
     published = {
@@ -318,6 +375,8 @@ def _container(identity: str, details: responses.Details) -> Container:
         ]
         for port, bindings in (details.network_settings.ports or {}).items()
     }
+    if details.state.status != "running" and not any(published.values()):
+        published = _wanted_bindings(details)
     networks = details.network_settings.networks or {}
     stop_signal = str(config.stop_signal).upper().removeprefix("SIG")
     stop_timeout = _STOP_TIMEOUT if config.stop_timeout is None else config.stop_timeout
@@ -336,4 +395,40 @@ def _container(identity: str, details: responses.Details) -> Container:
         health="" if health is None or health.status == "none" else health.status,
         stop_signal=_SIGNALS.get(stop_signal, signal.SIGTERM),
         stop_timeout=inf if stop_timeout < 0 else stop_timeout,
+        run=_run(details, is_podman=is_podman),
     )
+
+
+def _wanted_bindings(details: responses.Details) -> dict[str, list[Binding]]:
+    host = details.host_config
+    exposed = details.config.exposed_ports or () if host.publish_all_ports else ()
+    return {port: [Binding("", 0)] for port in exposed} | {
+        port: [
+            Binding(each.host_ip, int(each.host_port) if each.host_port.isdecimal() else 0)
+            for each in bindings or ()
+        ]
+        for port, bindings in (host.port_bindings or {}).items()
+    }
+
+
+def _run(details: responses.Details, *, is_podman: bool) -> Run:
+    state, policy = details.state, details.host_config.restart_policy
+    is_docker_idle = not is_podman and state.status == "exited"
+    restarts_always = policy is not None and policy.name in ("always", "unless-stopped")
+    return Run(
+        status=state.status,
+        began_at=_time(state.started_at),
+        ended_at=_time(state.finished_at),
+        exit_code=state.exit_code,
+        is_out_of_memory=state.oom_killed,
+        start_error=state.error[:200] if is_docker_idle else "",
+        restarts=details.restart_count,
+        is_held_back=is_docker_idle and restarts_always,
+    )
+
+
+def _time(text: str) -> float:
+    try:
+        return max(0.0, datetime.fromisoformat(text).timestamp())
+    except (ValueError, OverflowError):
+        return 0.0

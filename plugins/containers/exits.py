@@ -13,11 +13,12 @@ from itertools import islice
 from typing import Any
 
 WATCHED_MAX = 256
-"""Processes that are watched, each by a file descriptor; for others the engine's event must do."""
+"""The most processes that are watched, each by a file descriptor. The end of any further one is
+noticed only by the engine's event."""
 
 
 class Exits:
-    """Calls `exited` with the id of the container."""
+    """Watches processes, and calls `exited` with a container's id when its process ends."""
 
     def __init__(self, reactor: Any, exited: Callable[[str], None]) -> None:
         self._reactor = reactor

@@ -1,35 +1,37 @@
-"""`Follower`: knows the running containers of an engine.
+"""`Follower`: knows the containers of an engine, both those that run and those that have ended.
 
 An event only causes a comparison with the engine's whole list, and the details of its container are
 read again. So it does not matter in which order events come, what they claim, or which were missed
-while a connection was down. The exception is a stop signal, which Docker shows nowhere else: each
-new connection therefore asks for the past ones.
+while a connection was down. The exceptions are the events of a stop, which the engines show nowhere
+else. Each new connection therefore asks for the past ones.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
-from serfd.hooks import Agent, Backoff, Bucket
+from serfd.hooks import Agent, Backoff, Bucket, Timer
 
+from .ended import Ended
 from .engine import Container, Engine, EngineError, Event, Listed
 from .exits import Exits
-from .stops import Polls, Signals
+from .stops import Polls, Signals, StopSigns
 
 RETRY = Backoff(first=0.1, longest=2.0)
 """Pauses before the engine is connected again, or asked again for a list that is behind."""
 PING_INTERVAL = 5.0
 """Seconds after which a quiet engine is asked whether it still answers."""
 COMPARISONS_MAX = 5.0
-"""Comparisons per second in the long run, for example while a container crashes in a loop."""
+"""The most comparisons per second in the long run, as while a container crashes in a loop."""
 LAG = 1.0
 """Seconds by which Podman may be behind what it has said: it sends the headers of the stream of
 events before it has subscribed, and reports a health check before it has stored the result."""
 AFTER_EXIT = (0.005, 0.015, 0.03, 0.06)
-"""Seconds after the exit of a container's process at which the engine is asked whether it knows."""
+"""Seconds after the exit of a container's process at which its details are read again."""
 UNREADABLE_PAUSE = 30.0
 """Seconds between requests for the details of a container that the engine does not describe. If it
 is stuck, each of them holds up all other containers for `timeout`."""
@@ -39,17 +41,23 @@ _WITHOUT_EFFECT = (
     "archive-path", "attach", "cleanup", "commit", "copy", "create", "detach", "exec", "export",
     "extract-to-dir", "init", "mount", "resize", "sync", "top", "unmount",
 )  # fmt: skip
-"""How the actions begin that change nothing of a running container."""
+"""The prefixes of the actions in events that change nothing in a container's details."""
 
 
 class Follower:
-    """Calls `changed` after each comparison, when a stop begins, and when an outage does."""
+    """Calls `changed` whenever it may have learned something new about a container or an outage."""
 
     def __init__(self, agent: Agent, changed: Callable[[], None]) -> None:
         self._agent = agent
         self._changed = changed
         self.containers: Mapping[str, Container] | None = None
-        """By id, as the engine last described them; None before its first answer."""
+        """The running containers by id, as last described; None before the first answer."""
+        self.ended = Ended()
+        self.signs = StopSigns()
+        self._recall_since = inf
+        """From when on to ask Podman for past events, in seconds since 1970."""
+        self._survey_at = inf
+        """When to ask for the list of the containers that do not run."""
         self.outage = ""
         """Why the engine does not answer; empty while it does."""
         self._attended: Mapping[str, int] = {}
@@ -68,11 +76,16 @@ class Follower:
         self._unreadable: dict[str, str] = {}
         """By id, why the engine does not describe a container that it lists."""
         self._retry_at = inf
-        """When to ask for those again."""
+        """When to ask again for the details of the containers in `_unreadable`."""
         self._compare_at = inf
         self._comparisons = Bucket(COMPARISONS_MAX, _BURST)
         self._task: Deferred[None] = succeed(None)
         self._pause: Deferred[bool] = succeed(result=False)
+
+    def resume(self, containers: Iterable[str], since: float) -> None:
+        """Find out what has become of these containers since a time, in seconds since 1970."""
+        self.ended.urgent.update(containers)
+        self._recall_since = since
 
     def follow(self, engine: Engine, interval: float) -> None:
         """Follow this engine from now on, and compare at least every `interval` seconds."""
@@ -143,12 +156,13 @@ class Follower:
         recall: Deferred[None] = succeed(None)
         try:
             await engine.identify()
-            if not engine.is_podman:
-                recall = Deferred.fromCoroutine(self._recall_signals(engine))
-                _ = recall.addErrback(lambda failure: failure.trap(EngineError, CancelledError))
+            self.signs.is_podman = engine.is_podman
+            recall = Deferred.fromCoroutine(self._recall_stops(engine))
+            _ = recall.addErrback(lambda failure: failure.trap(CancelledError))
+            self.ended.urgent.update(self.ended.containers)
             self._stale = {*self._listed}
             self._looks.clear()
-            self._compare_at = self._now
+            self._compare_at = self._survey_at = self._now
             following = LAG
             while not ended:
                 if self._compare_at <= self._now and self._comparisons.take(self._now):
@@ -167,6 +181,12 @@ class Follower:
                 elif self._poll_at(engine) <= self._now:
                     if await self._list(engine) != self._listed:
                         self._compare_at = self._now
+                elif self.containers is not None and self._survey_at <= self._now:
+                    self._survey_at = self._now + interval
+                    await self._survey(engine)
+                elif self.ended.backlog:
+                    await self._read_ended(engine, min(self.ended.backlog))
+                    self._changed()
                 elif await self._stays_quiet(self._poll_at(engine)):
                     await engine.ping()
             if (failure := ended[0]) is not None:
@@ -177,21 +197,32 @@ class Follower:
             networks.cancel()
             recall.cancel()
 
-    async def _recall_signals(self, engine: Engine) -> None:
+    async def _recall_stops(self, engine: Engine) -> None:
         """Learn of the stops that have begun while serfd was down, or not connected."""
         now, wall_time = self._now, self._agent.wall_clock()
-        for action, container, signal, time in await engine.past_events(wall_time):
+        events: list[Event] = []
+        self.signs.is_recalling = True
+        with suppress(EngineError):
+            events = await engine.past_events(min(self._recall_since, wall_time), wall_time)
+            self._recall_since = wall_time
+        self.signs.is_recalling = False
+        for event in events:
+            self.signs.note(event)
+            action, container, signal, time = event
             at = now - (wall_time - time)
             if action == "start":
                 self._signals.started(container, at)
             elif signal:
                 self._signals.sent(container, None, signal, at)
-        if self.stopping():
+        if self.stopping() or self.ended.containers:
             self._compare_at = self._now
             self._wake()
 
     def _happened(self, event: Event) -> None:
         action, container, signal, _ = event
+        self.signs.note(event)
+        if action == "cleanup" and container in self.ended.containers:
+            self._changed()
         if action == "kill" and signal:
             self._signals.sent(container, (self.containers or {}).get(container), signal, self._now)
             if container in self.stopping():
@@ -216,6 +247,7 @@ class Follower:
     def _compare_again(self, container: str) -> None:
         if container in self._listed:
             self._stale.add(container)
+        self.ended.urgent.add(container)
         self._compare_at = self._now
 
     def _poll_at(self, engine: Engine) -> float:
@@ -228,14 +260,12 @@ class Follower:
             compare_at = self._now + 1 / COMPARISONS_MAX
         wait = min([compare_at, poll_at, *(at[0] for at in self._looks.values())]) - self._now
         self._pause = Deferred()
-        timer = self._agent.reactor.callLater(
-            max(0.0, min(wait, PING_INTERVAL)), self._pause.callback, wait >= PING_INTERVAL
-        )
+        timer = Timer(self._agent.reactor, partial(self._pause.callback, wait >= PING_INTERVAL))
+        timer.set(min(wait, PING_INTERVAL))
         try:
             return await self._pause
         finally:
-            if timer.active():
-                timer.cancel()
+            timer.cancel()
 
     def _wake(self) -> None:
         if not self._pause.called:
@@ -249,13 +279,36 @@ class Follower:
             return
         # After an error, the comparison finds out whether the container or the engine is at fault.
         with suppress(EngineError):
-            details = await engine.inspect(container)
+            details = await self._inspect(engine, container)
             if details == known[container]:
                 return
             if details is None:  # at once: Podman answers no list while it cleans up
                 self.containers = {each: known[each] for each in known if each != container}
                 self._changed()
         self._compare_again(container)
+
+    async def _inspect(self, engine: Engine, container: str) -> Container | None:
+        """Return a container's details if it runs. If it does not, pass them to `ended`."""
+        details = await engine.inspect(container)
+        is_running = details is not None and details.is_running
+        if not is_running and (known := (self.containers or {}).get(container)):
+            self.ended.left_the_list(known)
+        self.ended.described(container, details)
+        return details if is_running else None
+
+    async def _survey(self, engine: Engine) -> None:
+        try:
+            self.ended.surveyed(await engine.not_running())
+        except EngineError as error:
+            await engine.ping()  # raises if the whole engine is at fault
+            self._agent.logger.warning("cannot list the containers that have ended: %s", error)
+
+    async def _read_ended(self, engine: Engine, container: str) -> None:
+        try:
+            await self._inspect(engine, container)
+        except EngineError:
+            await engine.ping()  # raises if the whole engine is at fault
+            self.ended.not_described(container)
 
     async def _list(self, engine: Engine) -> dict[str, Listed]:
         asked_at = self._now
@@ -271,7 +324,7 @@ class Follower:
         """
         for container in sorted(awaited.keys() - (self.containers or {}).keys()):
             with suppress(EngineError):
-                if container not in self._unreadable and await engine.inspect(container):
+                if container not in self._unreadable and await self._inspect(engine, container):
                     lists = self._awaited.setdefault(container, awaited[container] + 1)
                     self._compare_at = min(self._compare_at, self._now + RETRY.pause(lists))
 
@@ -282,6 +335,9 @@ class Follower:
         self._listed = listed
         found = {each: it for each, it in (self.containers or {}).items() if each in listed}
         if len(found) < len(self.containers or ()):  # at once: reading details may take long
+            for each in (self.containers or {}).values():
+                if each.id not in found:
+                    self.ended.left_the_list(each)
             self.containers = dict(found)
             self._changed()
         self._unreadable = {each: why for each, why in self._unreadable.items() if each in listed}
@@ -292,7 +348,7 @@ class Follower:
         for container in sorted(self._stale):
             self._stale.discard(container)
             try:
-                details = await engine.inspect(container)
+                details = await self._inspect(engine, container)
                 self._unreadable.pop(container, None)
             except EngineError as error:
                 await engine.ping()  # raises if the whole engine is at fault
@@ -303,6 +359,13 @@ class Follower:
                 found.pop(container, None)
             else:
                 found[container] = details
+        self.ended.urgent.difference_update(listed)
+        self.ended.keep_only_ended(found)
+        if self.containers is not None and self.ended.urgent:  # those that run need not wait
+            self.containers = found
+            self._changed()
+        for container in sorted(self.ended.urgent):
+            await self._read_ended(engine, container)
         self.containers = found
         engine.keep_networks(found.values())
         if not self._unreadable:

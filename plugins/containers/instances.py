@@ -1,4 +1,4 @@
-"""From running containers to the instances that they offer."""
+"""From containers to the instances that they offer."""
 
 from collections.abc import Collection, Mapping
 from functools import partial
@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from serfd.hooks import ProvidedInstance
 
+from .crashes import Crash
 from .engine import Container
 from .labels import Declared, declared_by_labels
 from .ports import Endpoint, Ports
@@ -20,13 +21,22 @@ class Offer(NamedTuple):
     container: Container
     endpoint: Endpoint
     table: Mapping[str, Any]
+    crash: Crash | None
 
     def provided(self, *, check_port: bool) -> ProvidedInstance:
-        """Return it for the registry; with `check_port`, it gets a check if it has none.
+        """Return the instance as the registry takes it.
 
-        That is for an engine that does not answer: its containers may have ended with it, or not.
+        With `check_port`, an instance without a check gets one of its TCP port. That is needed
+        while the engine does not answer, because its containers may have ended with it.
         """
         table, health = self.table, self.container.health
+        lasting = partial(
+            ProvidedInstance, keeps_maintenance=True, outlasts_restart=True,
+            identity=self.container.id,
+        )  # fmt: skip
+        if self.crash is not None:  # its port may be another program's by now, so it has no check
+            unchecked = {key: table[key] for key in table if key != "check"}
+            return lasting(unchecked, "critical", self.crash.reason, has_ended=True)
         # A host cannot reach its own containers in a macvlan network.
         is_direct = self.endpoint.ip in self.container.addresses
         if (
@@ -37,10 +47,6 @@ class Offer(NamedTuple):
         ):
             check = {"tcp": str(self.endpoint), "interval": "5s", "status": "passing"}
             table = {**table, "check": check}
-        lasting = partial(
-            ProvidedInstance, keeps_maintenance=True, outlasts_restart=True,
-            identity=self.container.id,
-        )  # fmt: skip
         if not health:
             return lasting(table)
         note = f"the container is {health}"
@@ -48,33 +54,46 @@ class Offer(NamedTuple):
 
 
 def offers_of(
-    running: Mapping[str, Container], node: str, *, stopping: Collection[str], registrator: bool
+    containers: Mapping[str, Container],
+    node: str,
+    *,
+    serving: Collection[str],
+    crashes: Mapping[str, Crash],
+    registrator: bool,
 ) -> tuple[dict[str, Offer], dict[str, str]]:
     """Return the instances by id, and by name what is wrong with the containers that have none.
 
-    `node` is this node's IP address. Of two containers that declare the same id, the one that comes
-    first in `running` keeps it. Those with an id in `stopping` have neither instances nor faults.
+    `node` is this node's IP address. Only the containers with an id in `serving` or `crashes` have
+    instances or faults. Of two containers that declare the same id, the one that comes first in
+    `containers` keeps it. A crashed container gives it up silently, because it has been replaced.
     """
     offers: dict[str, Offer] = {}
     faults = {}
-    for container in running.values():
-        if container.id in stopping:
+    for container in sorted(containers.values(), key=lambda each: each.id in crashes):
+        crash = crashes.get(container.id)
+        if crash is None and container.id not in serving:
             continue
         try:
             own: dict[str, Offer] = {}
-            ports = Ports(container, running, node)
+            ports = Ports(container, containers, node)
             for each in _declared(container, ports, registrator=registrator):
+                if crash is not None and each.id in offers:
+                    continue
                 if (other := offers.get(each.id) or own.get(each.id)) is not None:
                     raise LabelError(f"the id {each.id!r} is taken by {other.container.name!r}")
-                own[each.id] = Offer(container, each.endpoint, _completed(each, node))
+                own[each.id] = Offer(container, each.endpoint, _completed(each, node), crash)
             offers |= own
         except LabelError as error:
-            faults[container.name] = str(error)
+            if crash is None:
+                faults[container.name] = str(error)
+            elif crash.is_certain:
+                faults[container.name] = f"{error}; {crash.reason}"
     return offers, faults
 
 
 def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[Declared]:
-    if container.labels.get("com.docker.compose.oneoff") == "True" and not container.published:
+    is_one_off = container.labels.get("com.docker.compose.oneoff") == "True"
+    if is_one_off and not (container.published and container.is_running):
         return []  # `docker compose run` copies a service's labels, but not its ports
     declared = declared_by_labels(container, ports)
     if declared is None:

@@ -33,15 +33,15 @@ class Ports:
         kind, _, other = container.network.partition(":")
         owner = running.get(other, container) if kind == "container" else container
         self._is_on_host = owner.network == "host"
-        self._is_in_swarm = "com.docker.swarm.task.id" in container.labels
+        self._is_in_swarm = container.is_swarm_task
         self._own_addresses = owner.addresses
         self._exposed = container.exposed
         self._published = owner.published
         found = container.exposed if self._is_on_host else self._published
         self.known = sorted(filter(_PORT.fullmatch, found), key=lambda each: _parsed("", each))
-        """Those that are published; in the host's network, those that are exposed."""
+        """The ports that are published; in the host's network, the ports that are exposed."""
         self.numbers = sorted({_parsed("", each)[0] for each in self.known})
-        """The same without their protocols."""
+        """The numbers of the ports in `known`, without their protocols."""
 
     def only(self, label: str) -> str:
         """Return the container's only port; `label` is the one that would choose among several."""
@@ -109,7 +109,7 @@ class Ports:
         return bool(binding.ip) and (":" in binding.ip) != (":" in self._node)
 
     def _preference(self, binding: Binding) -> tuple[bool, ...]:
-        """Docker may choose another port for IPv6 than for IPv4."""
+        """Rank a binding, the best lowest. Docker may bind another port for IPv6 than for IPv4."""
         is_elsewhere = binding.ip != self._node and binding.ip not in EVERYWHERE
         return (
             bool(self._obstacle(binding)), _is_loopback(binding.ip),

@@ -34,6 +34,11 @@ class _Health(_Json, frozen=True):
 class _State(_Json, frozen=True):
     status: str
     pid: int = 0
+    exit_code: int = 0
+    oom_killed: bool = msgspec.field(default=False, name="OOMKilled")
+    error: str = ""
+    started_at: str = ""
+    finished_at: str = ""
     health: _Health | None = None
     healthcheck: _Health | None = None
     """The name of `health` in Podman 3."""
@@ -48,13 +53,20 @@ class _Config(_Json, frozen=True):
     stop_timeout: int | None = None
 
 
-class _HostConfig(_Json, frozen=True):
-    network_mode: str = ""
-
-
 class _Binding(_Json, frozen=True):
     host_ip: str = ""
     host_port: str = ""
+
+
+class _RestartPolicy(_Json, frozen=True):
+    name: str = ""
+
+
+class _HostConfig(_Json, frozen=True):
+    network_mode: str = ""
+    port_bindings: dict[str, list[_Binding] | None] | None = None
+    publish_all_ports: bool = False
+    restart_policy: _RestartPolicy | None = None
 
 
 class _Attachment(_Json, frozen=True):
@@ -100,6 +112,7 @@ class Details(_Json, frozen=True):
     name: str
     state: _State
     config: _Config
+    restart_count: int = 0
     host_config: _HostConfig = _HostConfig()
     network_settings: _NetworkSettings = _NetworkSettings()
 

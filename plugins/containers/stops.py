@@ -1,7 +1,9 @@
-"""How the beginning of a stop is noticed. A server closes its port then, long before it ends.
+"""How the plugin notices that somebody stops a container.
 
-Docker shows a stopping container as running, and only reports the signal: `Signals`. Podman reports
-nothing, and only takes the container off its list, which must therefore be polled: `Polls`.
+The beginning of a stop matters, because a server closes its port then, long before it ends. Docker
+shows a stopping container as running, and only reports the signal (`Signals`). Podman reports
+nothing, and only takes the container off its list, which must therefore be polled (`Polls`).
+After a container has ended, `StopSigns` tells a stop from a crash.
 """
 
 from collections import deque
@@ -10,17 +12,21 @@ from math import inf
 from signal import SIGKILL
 from typing import NamedTuple
 
-from .engine import Container
+from serfd.hooks import BoundedMap
+
+from .engine import Container, Event
 
 SURVIVAL = 60.0
-"""Seconds beyond its stop timeout after which a container has survived its stop signal. The event
-does not tell `docker stop`, which ends in SIGKILL, from `docker kill --signal`, which does not."""
+"""Seconds beyond its stop timeout after which a container that has got its stop signal and still
+runs is served again. The event does not tell `docker stop`, which ends in SIGKILL, from
+`docker kill --signal`, which does not."""
 SIGNALLED_MAX = 1024
 """Containers whose starts and signals are remembered."""
 POLL_PAUSE_MIN = 0.5
-"""Seconds between two requests for Podman's list."""
+"""The shortest pause, in seconds, between two requests for Podman's list."""
 POLL_SHARE = 0.02
-"""The share of its time that Podman may spend on them; a long list is asked for less often."""
+"""The share of its time that Podman may spend on those requests, which spaces them out if the list
+is long."""
 
 
 class _Received(NamedTuple):
@@ -38,23 +44,24 @@ class Signals:
     """
 
     def __init__(self) -> None:
-        self._received: dict[str, _Received] = {}
+        self._received: BoundedMap[str, _Received] = BoundedMap(SIGNALLED_MAX)
 
     def sent(self, container: str, known: Container | None, signal: int, at: float) -> None:
         """Note a signal; `known` are the container's details, if there are any."""
         pid, times, started_at = self._received.get(container, _Received())
         if at >= max(started_at, times.get(signal, -inf)):
             pid = known.pid if known else pid
-            self._keep(container, _Received(pid, {**times, signal: at}, started_at))
+            self._received.renew(container, _Received(pid, {**times, signal: at}, started_at))
 
     def started(self, container: str, at: float) -> None:
         """Forget the signals of a container's earlier runs."""
         pid, times, started_at = self._received.get(container, _Received())
         later = {signal: sent_at for signal, sent_at in times.items() if sent_at > at}
-        self._keep(container, _Received(pid if later else None, later, max(at, started_at)))
+        received = _Received(pid if later else None, later, max(at, started_at))
+        self._received.renew(container, received)
 
     def stopping(self, running: Mapping[str, Container], now: float) -> dict[str, float]:
-        """Return the ids of those that are being stopped, each with when it has survived that."""
+        """Return by id until when each container with a pending stop signal counts as stopping."""
         found = {}
         for identity in self._received.keys() & running.keys():
             container, (pid, times, _) = running[identity], self._received[identity]
@@ -63,21 +70,60 @@ class Signals:
                 found[identity] = sent_at + container.stop_timeout + SURVIVAL
         return {identity: until for identity, until in found.items() if now < until}
 
-    def _keep(self, container: str, received: _Received) -> None:
-        self._received.pop(container, None)
-        self._received[container] = received
-        if len(self._received) > SIGNALLED_MAX:
-            del self._received[next(iter(self._received))]
+
+class StopSigns:
+    """The events that show that a container was stopped. They may be noted in any order, or twice.
+
+    Podman 4.3 sends no event `stop` if the container's own cleanup comes first, which is usual. Its
+    `podman stop` then cleans up once more, so a second event `cleanup` stands for a stop.
+    """
+
+    def __init__(self) -> None:
+        self.is_podman = False
+        self.is_recalling = False
+        """Whether the engine has yet to return the events from before the plugin connected."""
+        self._times: BoundedMap[str, dict[tuple[str, int], list[float]]] = BoundedMap(SIGNALLED_MAX)
+        """By container, action and signal, the times of the last two events, oldest first."""
+
+    def note(self, event: Event) -> None:
+        """Remember an event if it may be a sign of a stop."""
+        if event.action in ("kill", "stop", "cleanup"):
+            times, key = self._times.get(event.container, {}), (event.action, event.signal)
+            times[key] = sorted({*times.get(key, ()), event.time})[-2:]
+            self._times.renew(event.container, times)
+
+    def was_stopped(self, container: Container, after: float) -> bool:
+        """Whether somebody has ended the latest run of a container that no longer runs.
+
+        Events before `after`, in seconds since 1970, do not count.
+        """
+        run = container.run
+        if run.is_held_back or run.status in ("stopping", "removing"):
+            return True
+        # Podman does not say which signal it has sent, but the exit status shows a SIGKILL.
+        fatal = {container.stop_signal, SIGKILL, *([0] if run.exit_code == 128 + SIGKILL else [])}
+        survived_before = run.ended_at - container.stop_timeout - SURVIVAL
+        for (action, signal), all_times in self._times.get(container.id, {}).items():
+            times = [each for each in all_times if each >= max(run.began_at, after)]
+            if action == "kill":
+                if signal in fatal and any(each >= survived_before for each in times):
+                    return True
+            elif len(times) >= (2 if action == "cleanup" else 1):
+                return True
+        return False
 
 
 class Polls:
-    """When Podman's list is due again."""
+    """Decides when to ask Podman for its list again."""
 
     def __init__(self) -> None:
         self.due_at = 0.0
         self._durations: deque[float] = deque(maxlen=8)
 
     def answered(self, asked_at: float, now: float) -> None:
-        """Note a request. The fastest of the last few counts: a busy moment is no long list."""
+        """Note how long a request for the list has taken, and set `due_at`.
+
+        The fastest of the last few requests counts, so that one busy moment does not delay polls.
+        """
         self._durations.append(now - asked_at)
         self.due_at = now + max(POLL_PAUSE_MIN, min(self._durations) / POLL_SHARE)

@@ -48,7 +48,9 @@ class _Entry:
 
     def with_health(self, index: int, health: int) -> Service:
         if (index, health) not in self.unwell:
-            self.unwell[index, health] = replace(self.services[index], health=HEALTHS[health])
+            service = self.services[index]
+            shown = "critical" if service.has_ended else HEALTHS[health]  # see `encode_tag`
+            self.unwell[index, health] = replace(service, health=shown)
         return self.unwell[index, health]
 
 

@@ -87,9 +87,13 @@ def digest_of(definitions: bytes) -> bytes:
 
 
 def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
-    """The tag's value. Its length does not depend on health, so a verdict always fits."""
+    """The tag's value. Its length does not depend on health, so a verdict always fits.
+
+    An instance that has ended is announced as in maintenance, because members before 0.6.0 may
+    serve a critical one as a last resort. Newer members show it as critical.
+    """
     healths = sum(
-        HEALTHS.index(each.health) << 2 * n
+        HEALTHS.index("maint" if each.has_ended else each.health) << 2 * n
         for n, each in enumerate(services)
         if each.health != "passing"
     )

@@ -33,6 +33,7 @@ from serfd.storage.keyring_file import RotatedKeys
 from serfd.subprocesses.pid_file import PidFiles, Program
 from serfd.testing import SerfCluster
 from serfd.wire.sealing import Keyring
+from tests.plugins.containers.mock_engine import SOCKET, MockEngine
 from tests.system.processes import free_port
 
 ROOT = Path(__file__).parents[2]
@@ -178,6 +179,7 @@ FILES = {
     "PLUGIN/mailbox.sqlite": mailbox,
     "PLUGIN/set-aside.jsonl": never_read_and_rewritten,
     "PLUGIN/*.pid": pid_file,
+    "containers/crashes.json": Json(("state", "records"), WRAPPED),
     "webhook/alerts.json": Json(("state",)),
     "PLUGIN/told.json": Json(("state",)),
     "runner/requests.json": Json((), []),
@@ -192,6 +194,7 @@ SERFS_FILES = {"keyring_file", "tags_file"}
 """Their formats are Serf's, and cannot grow."""
 
 WRITERS = {
+    "plugins/containers/__init__.py": ["containers/crashes.json"],
     "plugins/runner/__init__.py": ["runner/job-*.boot"],
     "plugins/runner/history.py": ["runner/runs/*.json"],
     "plugins/runner/messages.py": ["runner/requests.json"],
@@ -232,7 +235,7 @@ class Site:
     """A daemon that uses all JSON files, and restarts after a later release has added to each."""
 
     def __init__(self, folder):
-        self.folder = folder
+        self.folder, self._engine = folder, MockEngine()
         passes, ttl = {"command": ["true"]}, {"ttl": "1h"}
         services = {"web": {"check": passes}, "queue": {"check": ttl}}
         thing = {"gained": "true", "lost": "true", "quorum": "majority of 3", "prefer": ["n2"]}
@@ -241,6 +244,7 @@ class Site:
         cluster = SerfCluster(3, state_dir=str(folder), services=services)
         with cluster, cluster.errors_allowed():  # nothing listens at the webhook's URL
             cluster.load(Provider).agent.registry.register("api", {"port": 81})
+            cluster.load(self._engine.plugin(), socket=SOCKET)
             cluster.load("health", checks={"app": ttl})
             cluster.load("owner", on=cluster.names, things={"leader": thing})
             cluster.load("runner", secret=SECRET, jobs=jobs)
@@ -256,6 +260,7 @@ class Site:
             links = [path.with_name(f".{path.name}") for path in grown]
             for path, link in zip(grown, links, strict=True):
                 link.hardlink_to(path)  # so that a new file cannot get the same inode
+            self._engine.connections.clear()
             cluster.restart("n1")
             problems = cluster.plugin("provider").agent.problems()
             self.before = {
@@ -289,6 +294,7 @@ class Site:
     def _change_everything(self, cluster, letter):
         registry = cluster.plugin("provider").agent.registry
         registry.register(f"new-{letter}", {})
+        self._engine.run(f"shop-{letter}", {"serfd.service": "shop"}, id=letter * 64)
         registry.report("service:queue", "warning", letter)
         cluster.query("_health", f"app warning {letter}")
         cluster.query("run", _signed(cluster, letter))

@@ -108,3 +108,44 @@ def test_an_instance_is_announced_only_where_it_is_reached(site):
     site.warns("'internal': it publishes no port")
     site.warns("'bridge': port 80 is published only at 172.30.0.1")
     site.shows("10.9.0.200:80")
+
+
+def test_a_crash_is_critical_also_after_a_restart_of_serfd_and_a_stop_is_not(site):
+    def run(name, script, *options):
+        site.engine(
+            "run", "-d", f"--name={name}", "-p=80", WEB, *options, IMAGE, "sh", "-c", script
+        )
+
+    def lists(**expected):
+        lines = "".join(f"{instance} {health}\n" for instance, health in sorted(expected.items()))
+        site.reader.see(
+            "$ set -o pipefail; serfctl services | awk '{print $5, $3}' | sort\n" + lines
+        )
+
+    engine, stubborn = site.engine, "trap 'exit 1' TERM; while :; do sleep 0.1; done"
+    run("stopped", stubborn)
+    run("killed", stubborn)
+    run("stopped-unseen", stubborn)
+    run("crashed-unseen", "until test -e /crash; do sleep 0.1; done; sleep 1; exit 4")
+    run("finished", "true")
+    run("crashed", "exit 3")
+    run("looping", "sleep 0.3; exit 1", "--restart=always")
+    engine("run", "--name=attached", "-p=80", WEB, IMAGE, "sh", "-c", "exit 5", check=False)
+    engine("stop", "stopped")
+    engine("kill", "killed")
+    down = dict.fromkeys(("attached", "crashed", "looping"), "critical")
+    site.warns("crashed' is critical: the container has ended (exit status 3)")
+    site.warns("looping' is critical: the container is in a restart loop")
+    lists(**down, **dict.fromkeys(("stopped-unseen", "crashed-unseen"), "passing"))
+
+    kill_serfd(site.reader)
+    engine("stop", "stopped-unseen")
+    engine("exec", "crashed-unseen", "touch", "/crash")
+    engine("wait", "crashed-unseen")
+    start_serfd(site.reader, 1, CONFIG)
+    site.warns("the container has ended (exit status 4)")
+    lists(**down, **{"crashed-unseen": "critical"})
+
+    engine("stop", "--time=0", "looping")
+    engine("rm", "crashed", "attached", "crashed-unseen")
+    lists()

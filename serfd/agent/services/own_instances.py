@@ -46,15 +46,24 @@ class OwnInstances:
         return after
 
     def with_health(
-        self, statuses: Mapping[str, Health], in_maintenance: Iterable[str]
+        self,
+        statuses: Mapping[str, Health],
+        in_maintenance: Iterable[str],
+        ended: Iterable[str] = (),
     ) -> list[Service]:
-        """Return the instances with the worst status of their checks, or in maintenance."""
+        """Return the instances with the worst status of their checks, or in maintenance.
+
+        Those with an id in `ended` are critical and marked as ended, except in maintenance.
+        """
         unwell = [(status, check) for check, status in statuses.items() if status]
         healths = {self.defined.checks[check].instance: it.text for it, check in sorted(unwell)}
         services = self.passing.copy()
         for instance, health in (healths | dict.fromkeys(in_maintenance, MAINTENANCE)).items():
             if instance in services:
                 services[instance] = replace(services[instance], health=health)
+        for instance in ended:
+            if instance in services and services[instance].health != MAINTENANCE:
+                services[instance] = replace(services[instance], health="critical", has_ended=True)
         return list(services.values())
 
     def _service(self, instance: str) -> Service:

@@ -36,6 +36,9 @@ class ProvidedInstance(msgspec.Struct, frozen=True):
     identity: str = ""
     """Tells it from an earlier or a later instance with the same id, as a container's id does.
     Maintenance with `until_gone` ends when this changes, even while serfd is down."""
+    has_ended: bool = False
+    """Whether its program should run and does not. `status` must then be `critical`, and no member
+    serves the instance, even with `serve_when_all_fail`."""
 
 
 _Key: TypeAlias = tuple[str, str]
@@ -87,7 +90,7 @@ class Provisions:
         """Return `others` together with the provided instances that fit beside them.
 
         If room is short, those that were admitted before come first, and then the smallest: a new
-        instance with huge tags displaces no other.
+        instance with huge tags displaces no other. Instances that have ended come last.
         """
         if not (self._entries or self._admitted or self._refused):
             return others
@@ -127,6 +130,10 @@ class Provisions:
                 health = Health[provided.status.upper()]
                 found[_verdict_id(*key)] = Finding(health, one_line(provided.note))
         return found
+
+    def ended(self) -> list[str]:
+        """Return the ids of the admitted instances whose programs have ended."""
+        return [key[1] for key in self._admitted if self._entries[key].provided.has_ended]
 
     def returning(self) -> set[str]:
         """Return the admitted instances whose maintenance stays while they are gone."""
@@ -172,6 +179,8 @@ class Provisions:
                 )
             if provided.status not in (None, *(each.text for each in Health)):
                 raise ValueError(f"status is {provided.status!r}, expected that of a check")
+            if provided.has_ended and provided.status != "critical":
+                raise ValueError(f"status is {provided.status!r}, but has_ended needs 'critical'")
             if provided.status is not None:
                 verdict = ServiceCheck(ttl=Seconds(inf))
                 found = found.with_checks([(_verdict_id(plugin, instance), instance, verdict)])
@@ -180,8 +189,10 @@ class Provisions:
             return _Entry(provided, Definitions(), str(error))
         return _Entry(provided, found)
 
-    def _priority(self, key: _Key, definitions: Definitions) -> tuple[int, _Key]:
+    def _priority(self, key: _Key, definitions: Definitions) -> tuple[float, _Key]:
         """The lowest comes first."""
+        if self._entries[key].provided.has_ended:
+            return inf, key
         before = self._admitted.get(key)
         if before is not None and before.instances == definitions.instances:
             return (0 if before.checks == definitions.checks else 1), key

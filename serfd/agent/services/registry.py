@@ -407,7 +407,9 @@ class Registry:
             self._returns.review()
         self._limit.review()
         services = self._registrations.instances.with_health(
-            self._checks.statuses, self._announced_as_withdrawn()
+            self._checks.statuses,
+            self._announced_as_withdrawn(),
+            self._registrations.provisions.ended(),
         )
         self._limit.report(services)
         if services != self._published:

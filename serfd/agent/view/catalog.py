@@ -98,7 +98,7 @@ class Catalog:
             return found
         marked = []
         for each in found:
-            if each.health != "maint" and each.name.lower() in self._failing:
+            if each.health != "maint" and not each.has_ended and each.name.lower() in self._failing:
                 marked.append(replace(each, is_last_resort=True))
             elif each.health != "maint" and node == "critical":
                 # A file may select this member for the failing service, and list all of its own.

@@ -9,7 +9,10 @@ from serfd.events import Member, Status
 
 
 class FailingServices:
-    """Counts the instances on living members and outside maintenance, one change at a time."""
+    """Counts the instances that could be served, one change of a member at a time.
+
+    Those are the ones on living members that are not in maintenance and have not ended.
+    """
 
     def __init__(self, rules: Sequence[ServiceRule], members: Iterable[Member]) -> None:
         self._catalog = Catalog(rules)
@@ -29,7 +32,7 @@ class FailingServices:
             if member is not None and member.status is Status.ALIVE:
                 self._index(member, is_present=step > 0)
                 for each in self._catalog.instances([member]):
-                    if each.health != "maint":
+                    if each.health != "maint" and not each.service.has_ended:
                         self._count(each.service.name.lower(), step, is_healthy=each.is_healthy)
 
     def members_with(self, services: Iterable[str]) -> list[str]:

@@ -7,6 +7,7 @@ it differs where Docker 20.10 does: in the list, in bindings, in networks and in
 import errno
 import hashlib
 import json
+from datetime import UTC, datetime
 from functools import partial
 
 from twisted.internet.error import ConnectError
@@ -51,7 +52,9 @@ class MockEngine:
         self.is_listening_to_checks = True
         self.wall_clock = lambda: 0.0
         self.past = []
-        """The events of containers that Docker keeps in memory."""
+        """The events of containers: Docker keeps them in memory, and Podman in its journal."""
+        self.boots = 0
+        self._last_event_at = 0.0
 
     def plugin(self):
         """Return the class of the plugin, with a reactor whose unix sockets lead here."""
@@ -67,6 +70,9 @@ class MockEngine:
                 self.agent = agent
                 super().__init__(agent, settings)
 
+            def boot_id(self):
+                return f"boot {engine.boots}"
+
         return Containers
 
     def run(self, name, labels={}, *, ports={"80/tcp": 8080}, env=(), health="", **more):  # noqa: B006
@@ -77,7 +83,8 @@ class MockEngine:
         self.containers[name] = {
             "id": hashlib.sha256(f"{name} {len(self.requests)}".encode()).hexdigest(),
             "labels": labels, "ports": ports, "env": env, "health": health, "network": "bridge",
-            "state": "running", "networks": {"bridge": "172.17.0.2"}, "config": {}, **more,
+            "state": "running", "networks": {"bridge": "172.17.0.2"}, "config": {},
+            "began_at": self.wall_clock(), **more,
         }  # fmt: skip
         for action in ("create", "init", "start"):
             self.event(action, name)
@@ -86,9 +93,32 @@ class MockEngine:
         self.containers[name].update(changes)
         self.event(action, name)
 
-    def end(self, name):
-        self.change(name, "die", state="exited")
-        self.event("cleanup", name)
+    def end(self, name, status=0, **more):
+        """Let a container's process exit."""
+        more = {"state": "exited", "status": status, "ended_at": self.wall_clock(), **more}
+        self.change(name, "die", **more)
+        if not self.is_docker:
+            self.event("cleanup", name)
+
+    def stop(self, name, status=137):
+        """Do what `docker stop` and `podman stop` do."""
+        is_running = self.containers[name]["state"] != "exited"
+        if is_running and self.is_docker:
+            self.event("kill", name, signal="15")
+        if is_running:
+            self.end(name, status)
+        if is_running or not self.is_docker:
+            self.event("stop" if self.is_docker else "cleanup", name)
+
+    def start(self, name, *, by_policy=False):
+        """Start a container again."""
+        restarts = self.containers[name].get("restarts", 0) + 1 if by_policy else 0
+        now = self.wall_clock()
+        self.change(name, "start", state="running", status=0, began_at=now, restarts=restarts)
+
+    def remove(self, name):
+        self.event("destroy" if self.is_docker else "remove", name)
+        del self.containers[name]
 
     def connect(self, name, **networks):
         """Put a container into exactly these networks."""
@@ -102,6 +132,7 @@ class MockEngine:
 
     def event(self, action, name, **more):
         found, now = self.containers[name], self.wall_clock()
+        now = self._last_event_at = max(now, self._last_event_at + 1e-6)
         attributes = {"containerExitCode": "0", "name": name, **found["labels"], **more}
         event = {
             "status": action, "id": found["id"], "from": "localhost/busybox:latest",
@@ -120,7 +151,8 @@ class MockEngine:
 
     def crash(self):
         self.error = errno.ECONNREFUSED
-        self.past.clear()
+        if self.is_docker:
+            self.past.clear()
         for each in list(self.connections):
             each.loseConnection()
 
@@ -132,7 +164,7 @@ class MockEngine:
                 return b"" if answer is None else _response(*answer)
         if path in (EVENTS, NETWORK_EVENTS):
             return _HEAD.format("200 OK").encode()
-        if path.startswith("/events?since=") and self.is_docker:
+        if path.startswith("/events?since="):
             return _response(200, b"".join(self.past))
         if path == "/_ping" or (path == "/libpod/_ping" and not self.is_docker):
             return _response(200, b"OK")
@@ -142,6 +174,8 @@ class MockEngine:
         if path == "/containers/json":
             listed = [it for it in self.containers.items() if it[1]["state"] in _LISTED]
             return _response(200, [self._summary(*each) for each in listed])
+        if path.startswith("/containers/json?all=true"):
+            return _response(200, [self._summary(*each) for each in self.containers.items()])
         for name, each in self.containers.items():
             if path == f"/containers/{each['id']}/json":
                 return _response(200, self._details(name, each))
@@ -179,15 +213,27 @@ class MockEngine:
         state = {
             "Status": found["state"],
             "Running": found["state"] != "exited",
+            "ExitCode": found.get("status", 0),
+            "OOMKilled": found.get("is_oom", False),
+            "Error": found.get("error", ""),
+            "StartedAt": _time(found["began_at"]),
+            "FinishedAt": _time(found.get("ended_at", 0)),
         }
         state["Pid"] = found.get("pid", 0)
         if found["health"] or not self.is_docker:
             state["Health"] = {"Status": found["health"], "FailingStreak": 0, "Log": None}
         ports = {port: self._bindings(published) for port, published in found["ports"].items()}
-        is_cut_off = self.is_docker and "bridge" not in found["networks"]
+        is_cut_off = self.is_docker and (
+            "bridge" not in found["networks"] or found["state"] not in _LISTED
+        )
+        chosen = {port: [{"HostIp": "", "HostPort": ""}] for port in ports if ports[port]}
         return {
             "Id": found["id"], "State": state, "Name": f"/{name}", "ExecIDs": [],
-            "HostConfig": {"NetworkMode": found["network"], "Links": None},
+            "RestartCount": found.get("restarts", 0),
+            "HostConfig": {
+                "NetworkMode": found["network"], "Links": None, "PortBindings": chosen,
+                "RestartPolicy": {"Name": found.get("policy", "")},
+            },
             "Config": {
                 "ExposedPorts": {port: {} for port in ports} or None,
                 "Env": [*found["env"], "TERM=xterm", "container=podman"],
@@ -238,6 +284,12 @@ class _Connection(StringTransport):
             self._reactor.callLater(0.002, self._protocol.connectionLost)
 
     disconnect = loseConnection
+
+
+def _time(seconds):
+    if not seconds:
+        return "0001-01-01T00:00:00Z"
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f000Z")
 
 
 def _network(name):
