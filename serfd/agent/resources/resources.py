@@ -11,8 +11,9 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from serfd.agent.resources.candidacy import Candidacy
 from serfd.agent.resources.drain_rules import Obstacle, needed_vote, obstacles
-from serfd.agent.resources.questions import Ask, ResourceQuestions
+from serfd.agent.resources.questions import Ask, ResourceQuestions, Survey
 from serfd.agent.resources.reports import (
     DECIDING,
     DRAINED,
@@ -32,7 +33,7 @@ from serfd.agent.surveys import Asker, SharedSurvey
 from serfd.bounded import BoundedMap
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.errors import CommandError
-from serfd.events import Member, Status
+from serfd.events import Event, Member, Status
 from serfd.gossip.leases.votes import Votes
 from serfd.net.wakeup import Wakeup
 from serfd.text import nearest
@@ -65,6 +66,7 @@ class _Agent(Asker, Protocol):
     def members(self) -> Sequence[Member]: ...
     def member(self, name: str) -> Member | None: ...
     def wall_clock(self) -> float: ...
+    def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]: ...
 
 
 class Resources:
@@ -77,8 +79,8 @@ class Resources:
         self._changes = Wakeup(agent.reactor)
         """Is woken when `_reports` or `_given_up` has changed."""
         self._is_drained = False
-        self.is_stopping = False
-        """Whether the whole daemon is stopping, and not only a plugin."""
+        self._is_stopping = False
+        self._candidacy = Candidacy(agent, self._reports.values)
         self._given_up: set[int] = set()
         """The sessions that have held since this node was drained, and have no successor yet."""
         self.deciding: set[int] = set()
@@ -91,6 +93,17 @@ class Resources:
         self._surveys = SharedSurvey(self._survey)
         self._questions = ResourceQuestions(agent, self._reply)
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the whole daemon is stopping, and not only a plugin."""
+        return self._is_stopping
+
+    @is_stopping.setter
+    def is_stopping(self, is_stopping: bool) -> None:
+        self._is_stopping = is_stopping
+        if is_stopping:
+            self._candidacy.stop()
+
     def survey(self) -> "Deferred[ResourceList]":
         """Ask the living members for their resources; a silent one costs about a second."""
         return self._surveys.read()
@@ -102,6 +115,17 @@ class Resources:
         CommandError, which names the cause.
         """
         return Deferred.fromCoroutine(self._move(name, to, timeout))
+
+    # For the daemon's lookout.
+
+    async def reports_of(self, members: Iterable[str]) -> Survey:
+        """Ask these members for their reports about all their resources."""
+        return await self._questions.survey(members, Ask())
+
+    @property
+    def digest(self) -> bytes:
+        """A hash of the resources that this node is a candidate for; empty if there are none."""
+        return self._candidacy.digest
 
     # For the daemon's maintenance.
 
@@ -165,12 +189,15 @@ class Resources:
             self._reports.pop(session, None)
             self._given_up.discard(session)
             self._changes.wake()
+            self._candidacy.review()
 
         return end
 
     def report(self, session: int, report: Report) -> None:
         """Replace the report of a lease that follows the orders."""
-        self._reports[session] = report
+        before, self._reports[session] = self._reports.get(session), report
+        if before is None or before.voters != report.voters:
+            self._candidacy.review()
         self._changes.wake()
         if self._is_drained and report.state != RELEASED:
             self._given_up.add(session)
