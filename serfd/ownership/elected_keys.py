@@ -9,7 +9,7 @@ from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.candidates import DRAINED, UNFIT
 
 TAGS_SPARED = 64
-"""Bytes of this node's tags that a drain leaves for other uses, such as the tag `health`."""
+"""Bytes of this node's tags that the tags `unfit-KEY` leave for other uses, where they can."""
 
 _NO_LEASE = "it has no lease, because its `Owners` have no quorum"
 

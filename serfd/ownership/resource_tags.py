@@ -5,6 +5,8 @@ from contextlib import suppress
 
 from serfd.errors import CommandError
 from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.candidates import DRAINED, UNFIT
+from serfd.ownership.elected_keys import TAGS_SPARED
 from serfd.problems import NodeProblem, ProblemSlot
 
 
@@ -39,7 +41,10 @@ class ResourceTags:
         tags = agent.tags
         old, new = [tag for tag in unwanted if tag in tags], dict[str, str]()
         for tag, value in wanted.items():
-            if tag not in tags and agent.tags_room({**new, tag: value}, delete=old) >= 0:
+            # Votes stand in for these, but nothing does for the sign that this node has problems.
+            is_dispensable = tag in leased and tag.startswith(UNFIT) and value != DRAINED
+            spared = TAGS_SPARED if is_dispensable else 0
+            if tag not in tags and agent.tags_room({**new, tag: value}, delete=old) >= spared:
                 new[tag] = value
         missing = frozenset(wanted.keys() - tags.keys() - new.keys())
         if missing != self.missing:

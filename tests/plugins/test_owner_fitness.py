@@ -8,6 +8,7 @@ from serfd.checks.verdict import Health
 from serfd.config.load import convert
 from serfd.config.services import ServiceSettings
 from serfd.hooks import ConfigError, OwnedResource, ResourceSettings
+from serfd.ownership.elected_keys import TAGS_SPARED
 from tests.plugins.agents import Idle
 from tests.plugins.resources import MAJORITY, NODES, Programs, table
 
@@ -340,8 +341,8 @@ def test_a_plugin_keeps_its_own_setting_called_requires(serf_cluster):
 
 
 def fill_tags(cluster, node):
-    room = agent(cluster, node).tags_room({"filler": "x" * 300})
-    cluster.update_tags(node, filler="x" * (room + 298))
+    room = agent(cluster, node).tags_room({"filler": "x" * 32})
+    cluster.update_tags(node, filler="x" * (room + 30))
 
 
 @either_way
@@ -373,6 +374,8 @@ def test_many_unfit_resources_keep_their_holders_and_leave_room_for_maintenance(
     report(cluster, "critical", *NODES)
     cluster.run(10)
     assert sorted(each.partition("@")[0] for each in programs.running) == names
+    assert agent(cluster, "n1").tags_room() >= TAGS_SPARED
+    fill_tags(cluster, "n1")
     for number in range(12):
         cluster.set_service("n1", f"web{number}", port=80 + number)
     agent(cluster, "n1").registry.set_maintenance("", enable=True)
