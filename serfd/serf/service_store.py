@@ -23,7 +23,7 @@ RESERVE = 1 / 8
 """The share of `MEMORY_MAX` beyond it for changes of members whose services are in the catalog.
 Otherwise a full catalog would go on serving the instances that they have removed."""
 UNUSED_MAX = 16
-"""Definitions that no member has any longer; peers may still ask for them."""
+"""The most definitions that stay after their last member has changed. Peers may still ask."""
 _INSTANCE_COST, _STRING_COST = 1024, 96
 
 
@@ -95,11 +95,11 @@ class ServiceStore:
                 self._older.setdefault(older, []).append(entry)
 
     def faults(self, digest: bytes) -> Sequence[str]:
-        """Return the first of what could not be read in definitions that are here."""
+        """Return phrases for the first few parts of stored definitions that could not be read."""
         return self._entries[digest].faults
 
     def retain(self, digest: bytes) -> None:
-        """One more member has these definitions, or waits for them."""
+        """Count one more member that has these definitions or waits for them, so that they stay."""
         self._users[digest] += 1
         self._unused.pop(digest, None)
 
@@ -114,7 +114,7 @@ class ServiceStore:
                 self._forget_oldest()
 
     def encoded(self, digests: Iterable[bytes]) -> dict[bytes, bytes]:
-        """Return those of the definitions that are here, by their digests."""
+        """Return the encoded definitions for each of these digests that the store knows."""
         return {
             each: self._entries[each].data if each in self else self._older[each][0].older[each]
             for each in digests

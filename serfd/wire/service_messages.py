@@ -21,11 +21,11 @@ from serfd.text import is_printable
 from serfd.wire.portable_text import MARK, escaped, unescaped
 
 INSTANCES_MAX = 256
-"""Instances of services on one node."""
+"""The most instances of services that one node may have."""
 WHOLE_MAX = 512 * 1024
-"""Bytes of one node's definitions."""
+"""The most bytes that one node's encoded definitions may take."""
 DEFINITIONS_MAX = 64 * 1024
-"""Bytes of definitions that every release reads; those before 0.5.0 get an excerpt of more."""
+"""The most bytes of definitions that releases before 0.5.0 read. Of more, they get an excerpt."""
 EXCERPT_ROWS_MAX = DEFINITIONS_MAX - 64
 """Bytes of the instances in an excerpt, which also has a header and the entry `_WHOLE_KEY`."""
 DIGEST_SIZE = 15
@@ -38,7 +38,7 @@ _DIGEST_TEXT_SIZE = DIGEST_SIZE // 3 * 4
 _FULL_ENTRY = msgpack.encode(SERVICES_TAG) + bytes([0xA1 + _DIGEST_TEXT_SIZE]) + b"+"
 """What precedes the full digest in the tags: a name, the header of a string, and a plus sign."""
 _SHARED_MAX = 256
-"""Characters of a value up to which equal ones are kept once."""
+"""Instances with at most this many characters share equal ids, names and tags, to save memory."""
 
 _Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
 _U16: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
@@ -58,7 +58,7 @@ class _Row(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
 
 
 _EIGHT_COLUMNS, _NINE_COLUMNS = b"\x98", b"\x99"
-"""How a row begins."""
+"""The first byte of a row: MessagePack's header for an array of that length."""
 _COLUMNS = msgpack.Decoder(list[Raw])
 _ROW = msgpack.Decoder(_Row)
 _ROWS = msgpack.Decoder(Annotated[list[Raw], Meta(max_length=INSTANCES_MAX)])
@@ -76,18 +76,21 @@ class Instances(NamedTuple):
     """What a member's definitions say."""
 
     valid: dict[int, Service]
-    """The valid instances, as passing, by their position among all."""
+    """The valid instances, with the health `passing`, by the position of their row."""
     faults: list[str]
     """Why each of the others was left out, and which unknown fields were ignored."""
 
 
 def digest_of(definitions: bytes) -> bytes:
-    """The name under which definitions are fetched. Raises WireError as `excerpt_of` does."""
+    """Return the digest by which members ask for these definitions. Raises WireError."""
     return _hash(excerpt_of(definitions))
 
 
 def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
-    """The tag's value. Its length does not depend on health, so a verdict always fits.
+    """Return the value of the services' tag.
+
+    Its length does not depend on health, so a change of health always fits into the tags.
+
 
     An instance that has ended is announced as in maintenance, because members before 0.6.0 may
     serve a critical one as a last resort. Newer members show it as critical.
@@ -139,12 +142,12 @@ def full_digest_in(meta: bytes) -> bytes | None:
 
 
 def encode_definitions(services: Iterable[Service]) -> bytes:
-    """Everything but health; equal services give equal bytes."""
+    """Encode instances without their health. Equal instances give equal bytes."""
     return joined(list(map(encode_row, services)))
 
 
 def encode_row(service: Service) -> bytes:
-    """One instance, as definitions have it."""
+    """Encode one instance as a row of the definitions."""
     meta = pack_warning_weight(service.meta, service.warning_weight)
     row = (
         service.id, service.name, service.port, service.address, service.tags,
@@ -213,7 +216,7 @@ def excerpt_of(definitions: bytes) -> bytes:
 
 
 def is_excerpt(definitions: bytes) -> bool:
-    """Whether these are only the first of a node's instances."""
+    """Whether these definitions have only the first of a node's instances."""
     if _WHOLE_KEY.encode() not in definitions:
         return False
     try:

@@ -94,6 +94,7 @@ class Registry:
     def deregister(self, instance: str) -> Deferred[None]:
         """Remove an instance and its checks, if it exists."""
         self._registrations.deregister(instance)
+        self._converted.drop_unknown(instance)
         return self._file.commit()
 
     def register_check(

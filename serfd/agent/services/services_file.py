@@ -33,7 +33,7 @@ FILE = "services.json"
 
 _WITHDRAWALS_VERSION = 1
 _DEPLOY_REASON = re.compile(r"deploy ([0-9a-f]{16}) (.*?)(?: \(job (.*)\))?")
-"""All that a file without `withdrawals` has to tell a deploy's maintenance from an operator's."""
+"""Matches a deploy's reason. In a file without `withdrawals`, only that shows who the author is."""
 _DEPLOY_STEPS = {"is under way": "running", "was interrupted": "interrupted"}
 
 
@@ -42,7 +42,7 @@ class StoredMaintenance(NamedTuple):
 
     withdrawals: tuple[Withdrawal, ...] = ()
     services: Mapping[str, str] = {}
-    """The service of each instance that they cover: a plugin provides its instances only later."""
+    """The service of each withdrawn instance. A plugin's instances are unknown at the start."""
     is_drained: bool = False
     """Whether the node has given up its resources."""
     since: Mapping[str, float] = {}
@@ -57,7 +57,7 @@ class _StoredWithdrawals(msgspec.Struct):
 
 class _Stored(msgspec.Struct, omit_defaults=True):
     instances: Mapping[str, ServiceSettings]
-    """Each has only the fields that 0.3.0 knows."""
+    """The registered instances by id, each with only the fields that 0.3.0 knows."""
     checks: Mapping[str, StoredCheck]
     maintenance: Mapping[str, str]
     fields: Mapping[str, Any] = {}
@@ -65,7 +65,7 @@ class _Stored(msgspec.Struct, omit_defaults=True):
     plugins: Mapping[str, str] = {}
     """For each instance in maintenance that a plugin provides, the plugin. 0.3.0 ignores it."""
     until_restart: Mapping[str, str] = {}
-    """Apart from `maintenance`, which 0.3.0 would never end. It ignores this and `is_drained`."""
+    """Reasons of maintenance that ends after a restart. In `maintenance`, 0.3.0 would keep it."""
     is_drained: bool = False
     withdrawals: Any = None
     """A `_StoredWithdrawals`. 0.4.0 drops it at its first write."""
@@ -82,7 +82,7 @@ class _Table(Generic[T]):
         self._stored_form = stored_form
         self._values: Mapping[str, T] = {}
         self._encoded: dict[str, msgspec.Raw] = {}
-        """By the escaped key."""
+        """The JSON of each entry, by its key as the file has it."""
 
     def resume(self, values: Mapping[str, T], state: Mapping[str, Any], unknown: Unknowns) -> None:
         """Write each entry that has unknown parts as it was read, until its value changes."""
@@ -117,6 +117,14 @@ class Converted:
         self.checks_left_out: dict[str, str] = {}
         """The keys of the checks whose instance could not be read, and the id of that instance."""
 
+    def drop_unknown(self, instance: str) -> None:
+        """Stop keeping an instance that could not be read, and its checks."""
+        self.unknown.forget("instances", escaped(instance))
+        self.unknown.forget("fields", escaped(instance))
+        for check in [key for key, owner in self.checks_left_out.items() if owner == instance]:
+            self.unknown.forget("checks", check)
+            del self.checks_left_out[check]
+
 
 def as_json(
     registered: Definitions,
@@ -127,10 +135,8 @@ def as_json(
     """Return a value for `msgspec.json`. With `converted`, only what has changed is encoded."""
     converted = converted or Converted()
     unknown = converted.unknown
-    for check, instance in list(converted.checks_left_out.items()):
-        if instance in registered.instances:  # It was registered anew, with checks of its own.
-            unknown.forget("checks", check)
-            del converted.checks_left_out[check]
+    for instance in registered.instances.keys() & converted.checks_left_out.values():
+        converted.drop_unknown(instance)  # It was registered anew, with checks of its own.
     withdrawals, services, is_drained, since = maintenance
     whole = _StoredWithdrawals(_WITHDRAWALS_VERSION, withdrawals, services)
     covered = WithdrawalSet(withdrawals, services).by_instance()

@@ -102,6 +102,13 @@ def test_a_new_registration_replaces_an_unreadable_instance_and_its_checks(host)
     assert (state["instances"]["db"]["port"], state["checks"], host.unknown()) == (83, {}, "")
 
 
+def test_an_unreadable_instance_can_be_deregistered(host):
+    host.restart_with(lambda state: state["instances"]["db"].update(port="later"))
+    host.registry.deregister("db")
+    state = host.written_again()
+    assert (list(state["instances"]), state["checks"], host.unknown()) == (["api"], {}, "")
+
+
 def test_an_unknown_field_stays_with_its_instance(host):
     fields = {"api": {"later_field": "a"}}
     host.restart_with(lambda state: state.update(fields=fields))
