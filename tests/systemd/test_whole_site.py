@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.system.processes import until
 from tests.systemd.machines import SOURCE
-from tests.systemd.whole_site import ADDRESS, PAGE, whole_site
+from tests.systemd.whole_site import ADDRESS, PAGE, Site, whole_site
 
 
 def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> None:
@@ -18,7 +19,7 @@ def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> 
 
 @pytest.mark.interop("debootstrap", "ip", "systemd-nspawn")
 @pytest.mark.skipif("SERFD_DEB" not in os.environ, reason="needs the package: make test-site")
-def test_the_site_survives_a_bad_deploy_and_a_reboot(tmp_path: Path) -> None:
+def test_the_site_survives_planned_work_and_tells_of_a_crash_loop(tmp_path: Path) -> None:
     with whole_site(tmp_path, Path(os.environ["SERFD_DEB"])) as site:
         one, two, three = site.hosts
         site.settle()
@@ -35,3 +36,32 @@ def test_the_site_survives_a_bad_deploy_and_a_reboot(tmp_path: Path) -> None:
             (one if ADDRESS in one.run("ip address") else two).reboot()
             site.settle()
         assert list(outcomes) == ["200"], outcomes
+        check_crash_loop(site)
+
+
+def check_crash_loop(site: Site) -> None:
+    """All containers crash at each start, as when the application has lost its database."""
+    one = site.hosts[0]
+    site.subscribe_to_problems()
+    site.deploy("fragile")
+    until("no alert fires", lambda: site.alerts() == [], limit=120)
+
+    for host in site.hosts:
+        host.run("touch /srv/broken; docker cp /srv/broken $(docker ps --quiet):/broken")
+        host.run("kill -KILL $(docker inspect --format '{{.State.Pid}}' $(docker ps --quiet))")
+    down = [("SerfInstanceCritical", name) for name in ("one", "three", "two")]
+    down.append(("SerfServiceDown", ""))
+    until("Alertmanager knows of the outage", lambda: site.alerts() == down)
+    for host in site.hosts:
+        host.run("systemctl restart serfd")
+        host.until("serfctl status -all | grep -q 'web has no healthy instance'")
+    for host in site.hosts:
+        shown = host.fails("serfctl status -all -strict")
+        assert "web has no healthy instance" in shown
+        assert "status 3" in shown
+    assert site.alerts() == down
+
+    site.deploy("good")
+    site.settle()
+    one.until("serfctl status -all -strict")
+    until("the alerts have ended", lambda: site.alerts() == [], limit=120)

@@ -1,5 +1,6 @@
 """The site of docs/guides/whole-site.md, set up by its commands on three fresh Debian machines."""
 
+import json
 import re
 import subprocess
 from collections import Counter
@@ -26,9 +27,16 @@ VERSIONS = {
     "1.28": f"{LOAD} serve 80",
     "good": f"{LOAD} serve 80 1",
     "crashes": "/usr/bin/python3 -c 'import missing_library'",
+    "fragile": f"test ! -e /broken || exit 3; {LOAD} serve 80 1",
     "fails-its-test": f"{LOAD} serve 80 0 500",
 }
 """The command of each version of the image `shop`."""
+_ALERTMANAGER = """
+apt-get install -y --no-install-recommends prometheus-alertmanager
+echo 'ARGS="--cluster.listen-address="' > /etc/default/prometheus-alertmanager
+echo '{route: {receiver: none}, receivers: [{name: none}]}' > /etc/prometheus/alertmanager.yml
+systemctl disable prometheus-alertmanager
+"""
 _PACK_IMAGE = r"""
 libraries=$(ldd /usr/bin/python3 /usr/lib/python3*/lib-dynload/*.so |
     grep -o '/lib[^ :]*\.so[^ :]* ')
@@ -77,6 +85,23 @@ class Site:
         for host in self.hosts[:2]:
             host.until("[ $(grep -c :8080 /etc/haproxy/haproxy.cfg) = 3 ]")
 
+    def subscribe_to_problems(self) -> None:
+        """Install alerts.toml as the page says. The third host runs Alertmanager."""
+        self.hosts[2].run("systemctl enable --now prometheus-alertmanager")
+        # These hosts reach no outside monitor, so Alertmanager stands in for it.
+        edits = r"s/10\.0\.0\./10.9.0./; s,https://monitor[^\"]*,http://10.9.0.3:9093/-/healthy,"
+        for host in self.hosts:
+            host.run(f"sed -i '{edits}' ~/shop/alerts.toml")
+            host.run("install -m 640 -g serfd ~/shop/alerts.toml /etc/serfd")
+            host.run("serfctl permissions -install; systemctl restart serfd")
+            host.until("serfctl status -all -strict")
+
+    def alerts(self) -> list[tuple[str, str]]:
+        """Return the name and the member of each critical alert that fires in Alertmanager."""
+        found = json.loads(self.hosts[2].run("curl -fsS http://127.0.0.1:9093/api/v2/alerts"))
+        labels = [each["labels"] for each in found if each["labels"]["severity"] == "critical"]
+        return sorted((each["alertname"], each.get("member", "")) for each in labels)
+
     @contextmanager
     def under_load(self, client: Machine, rate: int) -> Iterator[Counter[str]]:
         """Send requests to the site's address; afterwards the result counts their outcomes."""
@@ -95,7 +120,9 @@ class Site:
 @contextmanager
 def whole_site(directory: Path, package: Path) -> Iterator[Site]:
     """Boot the machines and follow the page. `package` is serfd's, within the source tree."""
-    install = f"export DEBIAN_FRONTEND=noninteractive; cd {package.parent}\n{INSTALL}"
+    install = (
+        f"export DEBIAN_FRONTEND=noninteractive; cd {package.parent}\n{INSTALL}{_ALERTMANAGER}"
+    )
     with booted(directory, install, root=_fresh_debian(), with_engine=True) as hosts:
         site = Site(hosts)
         site.follow_page()
