@@ -26,7 +26,7 @@ class LamportClock:
         self._time += 1
         return self._time
 
-    def witness(self, seen: int) -> None:
+    def observe(self, seen: int) -> None:
         """Advance past a time that a message carries; never go back.
 
         For a time out of reach, advance as far as possible and raise WireError. The clock of a real

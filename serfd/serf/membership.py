@@ -114,7 +114,7 @@ class Membership:
 
     def leave_intent(self, intent: LeaveIntent) -> bool:
         """A member announced its leave, or is forced to leave. Return whether this is new."""
-        self.clock.witness(intent.ltime)
+        self.clock.observe(intent.ltime)
         decision = self._members.leave_intent(
             intent.node,
             intent.ltime,
@@ -140,7 +140,7 @@ class Membership:
 
     def join_intent(self, intent: JoinIntent) -> bool:
         """A member announced that it joined. Return whether this is new."""
-        self.clock.witness(intent.ltime)
+        self.clock.observe(intent.ltime)
         return self._members.join_intent(intent.node, intent.ltime, self._context.time.now).spread
 
     def send_join_intent(self) -> None:

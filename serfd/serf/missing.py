@@ -285,7 +285,7 @@ class MissingMembers:
         return min(max(record.status_ltime, leave.ltime if leave else 0) + 1, LEAP_MAX)
 
     def _add(self, missing: Missing) -> None:
-        self._clock.witness(missing.ltime - 1)  # so that a later `force-leave` has a time to end it
+        self._clock.observe(missing.ltime - 1)  # so that a later `force-leave` has a time to end it
         self.by_name.renew(missing.member.name, missing)
         self.version += 1
 
@@ -302,7 +302,7 @@ class MissingMembers:
         else:
             is_news = known is None or known.ltime < ltime
         if is_news:
-            self._clock.witness(ltime - 1)
+            self._clock.observe(ltime - 1)
             self._leaves.renew(name, _Leave(ltime, at))
             self.version += 1
 

@@ -104,7 +104,7 @@ class PushPullMerger:
             (self._queries.clock, remote.query_ltime),
         ):
             if time > 0:
-                take(clock.witness, time - 1)
+                take(clock.observe, time - 1)
         asked = asked and len(self._members) > 1  # A node may join itself.
         self._keyring_queries.clock_learned(remote.query_ltime, asked=asked, join=join)
         if asked or self._joins.is_before_first:

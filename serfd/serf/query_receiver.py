@@ -112,7 +112,7 @@ class QueryReceiver:
         Raises WireError if it is too long, or its Lamport time is out of reach.
         """
         check_size(message)
-        self.clock.witness(message.ltime)
+        self.clock.observe(message.ltime)
         if not self._seen.is_new(message.ltime, message.id, self.clock.time):
             if message.flags & NO_BROADCAST:
                 self._repeat(message)

@@ -425,9 +425,9 @@ class SerfLayer:
     def _restore(self, snapshot: SnapshotWriter) -> None:
         """Continue as before the restart: with the same clocks, looking for the same members."""
         past = snapshot.past
-        self.membership.clock.witness(past.clock)
-        self.event_receiver.clock.witness(past.event_clock)
-        self.query_receiver.clock.witness(past.query_clock)
+        self.membership.clock.observe(past.clock)
+        self.event_receiver.clock.observe(past.event_clock)
+        self.query_receiver.clock.observe(past.query_clock)
         snapshot.keep(events=self.event_receiver.handled, queries=self.query_receiver.handled)
         self.keyring_queries.restarted_at = past.query_clock + 1
         if past.event_clock:

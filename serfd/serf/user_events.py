@@ -222,7 +222,7 @@ class EventReceiver:
         size = len(as_bytes(event.name)) + len(event.payload)
         if size > EVENT_SIZE_MAX:
             raise WireError(f"a user event of {size} bytes, at most {EVENT_SIZE_MAX} are possible")
-        self.clock.witness(event.ltime)
+        self.clock.observe(event.ltime)
         return self.seen.is_new(
             event.ltime, (event.name, event.payload), self.clock.time, size=size
         )

@@ -7,9 +7,9 @@ from serfd.serf.lamport import LEAP_MAX, STEP_MAX, LamportClock
 
 
 @pytest.mark.parametrize(("seen", "time"), [(0, 1), (1, 2), (5, 6), (LEAP_MAX, LEAP_MAX + 1)])
-def test_a_clock_advances_past_what_it_witnesses(seen: int, time: int) -> None:
+def test_a_clock_advances_past_what_it_observes(seen: int, time: int) -> None:
     clock = LamportClock()
-    clock.witness(seen)
+    clock.observe(seen)
     assert clock.time == time
 
 
@@ -17,20 +17,20 @@ def test_a_clock_advances_past_what_it_witnesses(seen: int, time: int) -> None:
 def test_no_peer_can_set_a_clock_so_high_that_it_has_no_room_left(seen: int) -> None:
     clock = LamportClock()
     with pytest.raises(WireError, match=f"LTime {seen} is out of reach of the clock, at 1"):
-        clock.witness(seen)
+        clock.observe(seen)
     assert clock.time == LEAP_MAX + 1
 
 
 def test_beyond_the_last_leap_a_clock_advances_in_steps_that_never_fill_it() -> None:
     clock = LamportClock()
-    clock.witness(LEAP_MAX)
+    clock.observe(LEAP_MAX)
     here = clock.increment()
-    clock.witness(here)
-    clock.witness(here + STEP_MAX)
+    clock.observe(here)
+    clock.observe(here + STEP_MAX)
     assert clock.time == here + STEP_MAX + 1
     here = clock.time
     with pytest.raises(WireError, match="out of reach"):
-        clock.witness(2**64 - 2)
+        clock.observe(2**64 - 2)
     # It advances nevertheless, so that a new node can catch up with such a cluster.
     assert clock.time == here + STEP_MAX + 1
     # At a million forged messages a second for seventy years:
@@ -39,7 +39,7 @@ def test_beyond_the_last_leap_a_clock_advances_in_steps_that_never_fill_it() -> 
 
 def test_a_clock_never_goes_back() -> None:
     clock = LamportClock()
-    clock.witness(9)
-    clock.witness(3)
+    clock.observe(9)
+    clock.observe(3)
     assert clock.time == 10
     assert clock.increment() == 11

@@ -34,7 +34,7 @@ class Statuses(RuleBasedStateMachine):
 
     @rule(name=NAMES, ltime=LTIMES, leaves=st.booleans())
     def intent(self, name: str, ltime: int, leaves: bool) -> None:
-        self.clock.witness(ltime)
+        self.clock.observe(ltime)
         self.seen = max(self.seen, ltime)
         if leaves:
             decision = self.members.leave_intent(name, ltime, self.now, own_leave=False)

@@ -20,7 +20,7 @@ from serfd.wire.missing_messages import (
 def missing():
     cluster = Cluster(2, seed=1)
     layer = cluster.processes["n0"].node.layer
-    layer.membership.clock.witness(100)
+    layer.membership.clock.observe(100)
     return layer.missing
 
 

@@ -36,7 +36,7 @@ def test_a_state_names_all_members_and_the_recent_events() -> None:
 # A peer's claims.
 
 
-def test_the_clocks_witness_the_times_of_a_state() -> None:
+def test_the_clocks_observe_the_times_of_a_state() -> None:
     one = OneNode("n2")
     one.merge(PushPullState(5, {}, [], 6, [], 7))
     state = one.state()
