@@ -87,6 +87,7 @@ class Plugin:
         """The registry's reasons for leaving instances out, by their ids."""
         self._address = ""
         """The node's IP address, to which checks connect. It may change."""
+        self._was_shutting_down = False
 
     @staticmethod
     @hookimpl
@@ -147,9 +148,17 @@ class Plugin:
             self._file.save_soon()
 
     def _own_change(self, _: object) -> None:
-        if self._agent.me.ip != self._address:
-            self._address = self._agent.me.ip
+        own = self._agent.me.ip, self._is_shutting_down()
+        if own != (self._address, self._was_shutting_down):
+            self._address, self._was_shutting_down = own
             self._publish()
+
+    def _is_shutting_down(self) -> bool:
+        """Whether the whole member is in maintenance until its restart."""
+        return any(
+            each.author == "shutdown" and not (each.is_ending or each.instance or each.service)
+            for each in self._agent.registry.withdrawals()
+        )
 
     def _publish(self) -> None:
         follower = self._follower
@@ -171,16 +180,12 @@ class Plugin:
         ended, stopping = follower.ended, follower.stopping()
         self._crashes.forget(ended.removed)
         ended.removed.clear()
-        is_shutting_down = any(
-            each.author == "shutdown" and not (each.is_ending or each.instance or each.service)
-            for each in self._agent.registry.withdrawals()
-        )
         crashes = self._crashes.review(
             running,
             ended.containers,
             stopping=stopping,
             signs=follower.signs,
-            is_shutting_down=is_shutting_down,
+            is_shutting_down=self._is_shutting_down(),
             now=now,
         )
         self._store_records()

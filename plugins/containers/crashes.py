@@ -99,7 +99,7 @@ class Crashes:
             ended: the labelled ones that it has besides.
             stopping: the ids of the running containers whose stop has begun.
             signs: what the engine's events have told of stops.
-            is_shutting_down: whether the host is, so that no stop is meant to last.
+            is_shutting_down: whether the host is shutting down, so that no stop is meant to last.
             now: the time.
         """
         self.review_at = inf
@@ -114,10 +114,16 @@ class Crashes:
                 record = self._of_running(container, before, now)
             else:
                 record = self._of_ended(container, before, signs, now)
-                if self._is_undecided(container, before, record, signs, now):
+                if not is_shutting_down and self._is_undecided(
+                    container, before, record, signs, now
+                ):
                     found[identity] = Crash("the container has ended", is_certain=False)
                     continue
-            if record is None or (is_shutting_down and record.verdict == "over"):
+            if record is None:
+                continue
+            if is_shutting_down and record.verdict == "over" and before and before != record:
+                # The other members must remember the instance if the host does not return.
+                found[identity] = Crash("the container was stopped for the host's shutdown")
                 continue
             if record != before:
                 self._records.renew(identity, record)

@@ -138,10 +138,18 @@ def test_one_that_the_engine_does_not_start_after_a_reboot_is_down(host, engine,
 def test_a_stop_in_the_hosts_shutdown_is_not_meant_to_last(host, engine, either):
     host.agent.registry.set_maintenance("", enable=True, until_restart=True)
     engine.stop("web-1")
-    assert host.health(after=3) == {}
+    assert [each.name for each in host.instances().values()] == ["web"], "others remember it"
     restart(host, is_reboot=True)
     (check,) = host.agent.registry.checks()
     assert "not started after the host's reboot" in check.output
+
+
+def test_a_stop_lasts_if_the_shutdown_is_called_off(host, engine, either):
+    host.agent.registry.set_maintenance("", enable=True, until_restart=True)
+    engine.stop("web-1")
+    host.cluster.run(3)
+    host.agent.registry.set_maintenance("", enable=False)
+    assert host.health() == {}
 
 
 def test_dockers_policy_proves_a_stop_whose_events_are_lost(host, engine):
