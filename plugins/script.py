@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred, TimeoutError
 from serfd.hooks import (
     BUILT_IN_QUERIES,
     Agent,
+    AnswerTooLong,
     CommandError,
     Member,
     Meta,
@@ -38,11 +39,11 @@ from serfd.hooks import (
     last_lines,
 )
 
-SERVICE_CHANGED = "service-changed"
-"""Serf has no such event, so scripts get it only by this name: not by `*`, nor in `all`."""
+SERVICE_CHANGED, SERVICE_UPDATED = _ONLY_BY_NAME = "service-changed", "service-updated"
+"""Serf has no such events, so scripts get them only by these names: not by `*`, nor in `all`."""
 _FILTERS = (
     "*", "member-join", "member-leave", "member-failed", "member-update", "member-reap", "user",
-    "query", SERVICE_CHANGED,
+    "query", *_ONLY_BY_NAME,
 )  # fmt: skip
 OUTPUT_MAX = 8192
 """Bytes of a script's output to keep, counted from its end."""
@@ -50,6 +51,8 @@ SLOW = Seconds(1.0)
 """The log names a script that runs longer than this, once per run."""
 LAST_START = Seconds(1.0)
 """When serfd stops, waiting scripts have this long to start."""
+MAILBOX_POLL = Seconds(0.1)
+"""Updates of instances look this often whether earlier events have left the mailbox."""
 
 _SHELL = ("/bin/sh", "-c")
 # What the script of a query writes to stderr is part of the answer, in the order of writing.
@@ -71,7 +74,7 @@ class Handler(NamedTuple):
 
     def times(self, event: str, name: str) -> int:
         """Return how often the script runs for an event: once for each matching filter."""
-        if event == SERVICE_CHANGED:
+        if event in _ONLY_BY_NAME:
             return self.filters.count(event)
         matching = ("*", event, f"{event}:", f"{event}:{name}")
         return sum(item in matching for item in self.filters)
@@ -94,7 +97,8 @@ class Run(QueuedRun):
     def input(self) -> bytes:
         """The script's standard input. spec/agent 6."""
         if isinstance(self.what, ServiceEvent):
-            return "".join(map(_change_line, self.what.changes)).encode("utf-8", "surrogateescape")
+            lines = (_change_line(change, self.event) for change in self.what.changes)
+            return "".join(lines).encode("utf-8", "surrogateescape")
         if not isinstance(self.what, UserEvent | Query):
             return member_lines(self.what)
         payload = self.what.payload
@@ -124,7 +128,7 @@ class ScriptDirectories:
         """Yield directory and path of each script, sorted by name within a directory."""
         # Compare names only: a name from the network must not become part of a path.
         there = self._list(self._root)
-        for folder in (event,) if event == SERVICE_CHANGED else ("all", event, f"{event}:{name}"):
+        for folder in (event,) if event in _ONLY_BY_NAME else ("all", event, f"{event}:{name}"):
             if folder in there:
                 for script in self._list(os.path.join(self._root, folder)):
                     path = os.path.join(self._root, folder, script)
@@ -203,7 +207,10 @@ class Plugin:
         self._agent = agent
         self._events = RunQueues(self._invoke_for_event, settings.for_events, log)
         self._queries = RunQueues(self._invoke_for_query, settings.for_queries, log)
+        self._updates: dict[object, ServiceChange] = {}
+        """The last update of each instance, while earlier events wait in the mailbox."""
         self._take(settings)
+        agent.follow_services(self._services_updated, updates=True)
 
     def _take(self, settings: Settings) -> None:
         self._settings = settings
@@ -248,6 +255,7 @@ class Plugin:
     @hookimpl
     def service_changed(self, changes: Sequence[ServiceChange]) -> None:
         """Run the scripts for `service-changed`."""
+        self._put_updates(before=changes[-1].time)
         self._put(self._events, SERVICE_CHANGED, "", ServiceEvent(tuple(changes)))
 
     @hookimpl
@@ -284,6 +292,7 @@ class Plugin:
         Waiting scripts get a moment to start. If a reload has disabled the plugin, they all run
         later, in their order.
         """
+        self._put_updates()
         for queues in (self._events, self._queries):
             if queues.waiting:
                 limit = min(LAST_START, self._agent.hook_timeout / 4)
@@ -296,6 +305,26 @@ class Plugin:
                     )
         if running := self._events.running + self._queries.running:
             log.info("%d scripts are left running", running)
+
+    def _services_updated(self, event: ServiceEvent) -> None:
+        if not self._updates:
+            self._agent.later(0, self._put_updates_in_turn)
+        self._updates |= {change.instance.key: change for change in event.changes}
+
+    def _put_updates_in_turn(self) -> None:
+        """Let no update overtake an event in the mailbox, which may have the old port."""
+        if not self._updates:
+            return
+        if any(it.waiting for it in self._agent.plugins() if it.name == self._agent.plugin):
+            self._agent.later(MAILBOX_POLL, self._put_updates_in_turn)
+        else:
+            self._put_updates()
+
+    def _put_updates(self, before: float = math.inf) -> None:
+        """Queue the scripts for `service-updated`, for the updates that are older than `before`."""
+        keys = [key for key, change in self._updates.items() if change.time < before]
+        if changes := tuple(map(self._updates.pop, keys)):
+            self._put(self._events, SERVICE_UPDATED, "", ServiceEvent(changes))
 
     def _put(
         self,
@@ -342,6 +371,8 @@ class Plugin:
             except CommandError as error:
                 name = f"query: {run.what.name}"
                 log.warning("Failed to respond to query %r: %s", name, error)
+                if isinstance(error, AnswerTooLong):
+                    self._agent.failed(f"script '{run.script}': {error}")
         if run.ended is not None and not run.ended.called:  # it is cancelled at the deadline
             run.ended.callback(None)
 
@@ -446,9 +477,11 @@ def _member_line(member: Member) -> str:
     return f"{name}\t{member.ip}\t{role}\t{tags}\n"
 
 
-def _change_line(change: ServiceChange) -> str:
+def _change_line(change: ServiceChange, event: str) -> str:
     """No field is empty, because a shell's `read` takes two tabs for one."""
-    fields = ("none" if each is None else str(each) for each in change.as_json().values())
+    fields = ["none" if each is None else str(each) for each in change.as_json().values()]
+    if event == SERVICE_UPDATED:
+        fields.append(",".join(change.instance.service.tags) or "none")
     return "\t".join(each.translate(_ESCAPES) for each in fields) + "\n"
 
 

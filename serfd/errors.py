@@ -45,6 +45,10 @@ class JoinFailed(CommandError):
     """None of the addresses to join answered. The message lists each one with the reason."""
 
 
+class AnswerTooLong(CommandError):
+    """The answer to a query exceeds `query_response_size_limit`, so it was not sent."""
+
+
 class NotStored(CommandError):
     """A command was carried out, but its change is not on disk yet. serfd keeps trying."""
 

@@ -123,7 +123,7 @@ METRICS: Mapping[str, Description] = {
     "plugin.calls.PLUGIN": Description("counter", "", "Calls of a plugin's hooks."),
     "plugin.errors.PLUGIN": Description("counter", "", "Failed calls of a plugin's hooks."),
     "plugin.lost.PLUGIN": Description(
-        "counter", "", "Events dropped because a plugin was too slow."
+        "counter", "", "Events dropped because a plugin was too slow, or its hook failed."
     ),
     "plugin.waiting.PLUGIN": Description("gauge", "", "Events waiting for a plugin."),
     "agent.metrics.refused": Description(

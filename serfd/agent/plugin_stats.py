@@ -22,7 +22,7 @@ class PluginStats(Struct, frozen=True):
     merged: int
     """Changes of members that were delivered together with others."""
     lost: int
-    """Events never delivered, because the mailbox was full or the plugin had to stop."""
+    """Events not handled: the mailbox was full, the hook failed, or the plugin had to stop."""
     waiting: int
     """Events in the mailbox now."""
     seconds: float

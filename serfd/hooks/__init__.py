@@ -34,7 +34,7 @@ from serfd.config.services import ServiceSettings
 from serfd.config.settings import TlsFiles
 from serfd.denials import permission_hint
 from serfd.effects import Address
-from serfd.errors import CommandError, ConfigError, DrainIncomplete, LastInstance
+from serfd.errors import AnswerTooLong, CommandError, ConfigError, DrainIncomplete, LastInstance
 from serfd.events import (
     SERVICES_TAG,
     Instance,
@@ -131,6 +131,7 @@ __all__ = [
     "Coordinate",
     "Address",
     "CommandError",
+    "AnswerTooLong",
     "ConfigError",
     "PluginStats",
     "METRICS",

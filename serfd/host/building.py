@@ -108,6 +108,8 @@ class LoadedPlugin:
     """Whether it comes with serfd."""
     child: OwnProcess | None = None
     """Its own process, which then has the real settings, definition, instance and hooks."""
+    event_retries: int = 0
+    """How often an event is delivered again after its hook has failed."""
 
     @property
     def module_name(self) -> str:
@@ -199,6 +201,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         module=prepared.module,
         warnings=prepared.warnings,
         is_bundled=found.is_bundled,
+        event_retries=prepared.host_keys.event_retries,
     )
 
 

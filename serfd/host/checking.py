@@ -25,7 +25,7 @@ NEEDED_PERMISSIONS = "needed_permissions"
 
 HOST_KEYS = ("plugin", "durable", "hook_timeout")
 """The keys of a plugin's table that are serfd's own."""
-PROCESS_KEYS = ("own_process", "memory_limit")
+PROCESS_KEYS = ("own_process", "memory_limit", "event_retries")
 """Also serfd's, unless the plugin has a setting of that name."""
 _BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
 
@@ -47,6 +47,8 @@ class HostKeys(NamedTuple):
     own_process: bool = False
     memory_limit: int = 0
     """The most resident bytes of its own process; 0: no limit."""
+    event_retries: int = 0
+    """How often an event is delivered again after its hook has failed."""
 
 
 def split_table(name: str, table: Mapping[str, Any]) -> tuple[dict[str, Any], HostKeys]:
@@ -91,7 +93,10 @@ def with_process_keys(
         if not own_process:
             raise ConfigError(f"key 'memory_limit' in [plugins.{name}] needs own_process = true")
         limit = int(float(size[1]) * _BYTES[size[2]])
-    return keys._replace(own_process=own_process, memory_limit=limit)
+    retries = given.get("event_retries", 0)
+    if type(retries) is not int or retries < 0:
+        raise invalid("event_retries", "a whole number, 0 or more")
+    return keys._replace(own_process=own_process, memory_limit=limit, event_retries=retries)
 
 
 # Hooks

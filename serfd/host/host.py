@@ -21,9 +21,10 @@ from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.agent.mailbox import Journal, Mailbox
 from serfd.config.durations import Seconds
-from serfd.errors import CommandError, ConfigError, SerfdError
+from serfd.errors import AnswerTooLong, CommandError, ConfigError, SerfdError
 from serfd.events import Event, Query, ServiceEvent
-from serfd.host.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
+from serfd.host.building import LoadedPlugin, in_call_order
+from serfd.host.first_tags import FirstTags
 from serfd.host.guest_loop import GuestLoop
 from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import SERVICE_CHANGED, HookCall, HookResult, Outcome, call_for
@@ -76,6 +77,7 @@ class PluginHost:
         self._hook_timeout = hook_timeout
         loop = loop or GuestLoop(clock)
         self.watchdog = Watchdog(loop.authors, seconds, load_timeout=load_timeout)
+        self._first_tags = FirstTags(agent, self.watchdog)
         self._journal = journal
         self._opener = PortOpener(clock) if opener is None else opener
         self.runtime = Runtime(clock, loop, self._opener, self.watchdog)
@@ -109,7 +111,7 @@ class PluginHost:
         self._agent.built_in_queries.plugins_come_first = True
         self._install({plugin.name: self._runner(plugin) for plugin in loaded})
         self._agent.declare_readers({each.name: each.agent.reads for each in loaded})
-        without_waiting(self._set_first_tags(loaded, blocking=True))
+        without_waiting(self._first_tags.set(loaded, blocking=True))
 
     def start(self) -> Deferred[None]:
         """Start the plugins in order, without waiting for one to finish before the next.
@@ -247,6 +249,11 @@ class PluginHost:
                 "plugin %s: Failed to respond to query %r: %s",
                 runner.plugin.name, f"query: {query.name}", error,
             )  # fmt: skip
+            if isinstance(error, AnswerTooLong):
+                runner.failed(
+                    f"{call_for(query)}: the answer has {len(answer)} bytes, "
+                    "more than query_response_size_limit allows"
+                )
 
     def _http_requested(self, name: str, request: HttpRequest) -> Deferred[HttpAnswer | None]:
         """Pass a request to the plugin of this name; fires with None if it has no answer."""
@@ -300,7 +307,7 @@ class PluginHost:
             else:
                 runner.read_certificates()
                 if runner.plugin is not plugin:
-                    changes.append(runner.take_settings(plugin))
+                    changes.append(Deferred.fromCoroutine(self._give_settings(runner, plugin)))
             after[plugin.name] = runner
         self._install(after)
         self._agent.watches.reloaded(
@@ -315,6 +322,7 @@ class PluginHost:
         for old in leaving:
             if old.plugin.name not in after:
                 self._agent.take_over(old.plugin.name)  # it has no successor
+                self._first_tags.forget(old.plugin.name)
             if id(old.plugin.module) not in in_use:
                 old.plugin.forget()
         self._agent.registry.keep_providers(
@@ -324,12 +332,9 @@ class PluginHost:
                 if before.get(name, new).plugin.source == new.plugin.source
             }
         )
-        fresh = self._to_start()
-        added = [new.plugin for new in fresh if new.plugin.name not in before]
-        try:
-            await self._set_first_tags(added, blocking=False)
-        except SerfdError as error:
-            log.error("%s", error)
+        await self._set_first_tags(
+            [new for new in self._to_start() if before.get(new.plugin.name) is not new]
+        )
         await _all([*changes, *(new.start() for new in _ordered(self._to_start(), "start"))])
         self._opener.close_unused()
 
@@ -350,29 +355,17 @@ class PluginHost:
             )
             return self._runner(replace(plugin, durable=False), old)
 
-    async def _set_first_tags(self, plugins: Sequence[LoadedPlugin], *, blocking: bool) -> None:
-        """Ask these plugins for tags, and set them all together.
+    async def _set_first_tags(self, runners: Sequence[PluginRunner]) -> None:
+        """Set the first tags of plugins that a reload has built or changed; log an error."""
+        try:
+            await self._first_tags.set([each.plugin for each in runners], blocking=False)
+        except SerfdError as error:
+            log.error("%s", error)
 
-        Raises ConfigError or UnavailableError, and sets nothing, if a hook fails or the tags are
-        too long.
-        """
-        tags: dict[str, str] = {}
-        for plugin in in_call_order(plugins, FIRST_TAGS):
-            if plugin.child is None:
-                with self.watchdog.loading(plugin.name, FIRST_TAGS, plugin.agent.hook_timeout):
-                    tags |= first_tags_of(plugin)
-            else:
-                tags |= await plugin.child.first_tags(blocking=blocking)
-            try:
-                self._agent.check_tags(tags)
-            except CommandError as error:
-                raise ConfigError(f"plugin {plugin.name!r}: {FIRST_TAGS}: {error}") from None
-        if not tags:
-            return
-        # The tags hold at once. The start waits neither for gossip nor for the tags file, which
-        # reports its own problem: on a full disk, too, a node must be able to say it is critical.
-        updated = self._agent.update_tags(tags, store_first=False)
-        _ = updated.addErrback(lambda failure: failure.trap(CommandError))
+    async def _give_settings(self, runner: PluginRunner, plugin: LoadedPlugin) -> None:
+        await runner.take_settings(plugin)
+        if runner.state is PluginState.RUNNING:
+            await self._set_first_tags([runner])
 
     async def _prepare_leave(self) -> None:
         await deferLater(self._clock, 0)  # a hook may have called for the leave

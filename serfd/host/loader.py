@@ -9,6 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from msgspec import structs
+
 from serfd.agent.agent import Agent
 from serfd.config.settings import Config
 from serfd.errors import ConfigError, UnavailableError
@@ -141,6 +143,8 @@ class _Loader:
                 prepared.discard()
         if keys.own_process != guess.own_process:
             return await self._prepare(found, table, keys)
+        if isinstance(prepared, Prepared):
+            return structs.replace(prepared, host_keys=keys)
         return prepared
 
     async def _kept(
@@ -149,7 +153,9 @@ class _Loader:
         """Return the running plugin, with its new settings, if it need not be replaced."""
         if (held.source, held.digest) != (found.source, found.digest):
             return None
-        in_daemon = HostKeys(keys.plugin, held.durable, held.hook_timeout)
+        in_daemon = HostKeys(
+            keys.plugin, held.durable, held.hook_timeout, event_retries=held.event_retries
+        )
         keys = with_process_keys(held.name, table, keys, held.setting_names)
         if keys != (in_daemon if held.child is None else held.child.host_keys):
             return None

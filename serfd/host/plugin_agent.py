@@ -473,9 +473,17 @@ class PluginAgent(ClusterAgent):
         """
         return self._while_running(lambda: self._agent.subscribe(listener))
 
-    def follow_services(self, listener: Callable[[ServiceEvent], None]) -> Callable[[], None]:
-        """Like `follow`, for the changes of instances. The plugin needs no hook for them."""
-        return self._while_running(lambda: self._agent.service_changes.follow(listener))
+    def follow_services(
+        self, listener: Callable[[ServiceEvent], None], *, updates: bool = False
+    ) -> Callable[[], None]:
+        """Like `follow`, for the changes of instances. The plugin needs no hook for them.
+
+        With `updates`, the listener instead gets the instances that have another address, port,
+        tag, weight or metadata.
+        """
+        return self._while_running(
+            lambda: self._agent.service_changes.follow(listener, updates=updates)
+        )
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
         """Send a ballot about a lease to members."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 
-from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Mailbox, Pending
+from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Lost, Mailbox, Pending
 from serfd.agent.plugin_stats import PluginStats
 from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
@@ -168,7 +168,9 @@ class PluginRunner:
         self._mailbox = mailbox
         self._lost_since_empty = 0
         self._dropped = 0
-        """The number of events that were still waiting when the plugin stopped."""
+        """The number of events whose hook has failed, or that waited when the plugin stopped."""
+        self._has_given_up = False
+        """Whether the time for draining is over, so that no further event is delivered."""
         self._next = Timer(self.clock, self._work)
         """Set for the next delivery, or for the next attempt to start."""
         self._change: SettingsChange | None = None
@@ -178,7 +180,7 @@ class PluginRunner:
         self._ahead: deque[Delivery] = deque()
         """The events that were sent to the plugin's own process in advance, to be handled next."""
         self._postponed_until = 0.0
-        """The reactor's time at which an event is due again whose hook has raised `RetryLater`."""
+        """The reactor's time at which an event that was put back is due again."""
         self._advances = 0
         """How many of the events that were last sent in advance the plugin's process has begun."""
         self._starts = FailureStreak(START_FAILURES_MAX)
@@ -186,7 +188,7 @@ class PluginRunner:
         self._queries = FailureStreak(FAILURES_MAX)
         self._crashes = FailureStreak(START_FAILURES_MAX)
         self._queried_again_at = self._started_at = 0.0
-        self._crashes_in_event = self._set_aside = 0
+        self._crashes_in_event = self._failures_in_event = self._set_aside = 0
         self._why_down = ""
         """Why `start` is called again; empty before the first failure, and after a success."""
         self._caller = self._make_caller(runtime)
@@ -300,6 +302,10 @@ class PluginRunner:
             return result
 
         return self._call(call, self._hook_timeout).addCallback(answered)
+
+    def failed(self, why: str) -> None:
+        """Count an error of the plugin that no hook has raised, and show it as the last one."""
+        self._tally.failed(why)
 
     def read_certificates(self) -> None:
         """Use certificates that were renewed, for new connections to the plugin's ports."""
@@ -489,7 +495,7 @@ class PluginRunner:
                 _ = result.addCallback(self._delivered)
                 return False
             self._handled(result)
-            is_postponed = result.retry_in is not None
+            is_postponed = result.retry_in is not None or self._failures_in_event
             if is_postponed or self._events.rest or self.clock.seconds() >= until:
                 break
         return True
@@ -510,7 +516,7 @@ class PluginRunner:
     def _advance(self) -> HookCall:
         """Note that the plugin's process has handled an event; return the call that it begins."""
         self._record(self._events, HookResult(Outcome.DONE))
-        self._crashes_in_event = 0
+        self._crashes_in_event = self._failures_in_event = 0
         self._advances += 1
         self._handling = self._ahead.popleft()
         return call_for(self._handling.pending)
@@ -540,9 +546,36 @@ class PluginRunner:
             self._set_aside += 1
             self._metrics.count(f"plugin.lost.{self.plugin.name}")
             _ = Deferred.fromCoroutine(self._put_aside(delivery.pending))
-        self._crashes_in_event = 0
+        elif result.outcome is not Outcome.DONE and not self._has_given_up:
+            if self._failures_in_event < self.plugin.event_retries:
+                self._failures_in_event += 1
+                delivery.put_back()
+                self._postponed_until = self.clock.seconds() + REST.pause(self._failures_in_event)
+                self._record(self._events, result)
+                return
+            self._drop(delivery.pending)
+        self._crashes_in_event = self._failures_in_event = 0
         delivery.done()
         self._record(self._events, result)
+
+    def _drop(self, pending: Pending) -> None:
+        """Count an event whose hook has failed for the last time.
+
+        If the plugin's table shows that events must not be lost, the event is also set aside.
+        """
+        if isinstance(pending, Lost):  # it stands for events that are counted already
+            return
+        self._dropped += 1
+        self._metrics.count(f"plugin.lost.{self.plugin.name}")
+        if self.plugin.durable or self.plugin.event_retries:
+            _ = Deferred.fromCoroutine(self._put_failed_aside(pending))
+
+    async def _put_failed_aside(self, pending: Pending) -> None:
+        log.warning(
+            "plugin %s: %s is not repeated, with event_retries = %d; the event is set aside%s",
+            self.plugin.name, call_for(pending), self.plugin.event_retries,
+            await set_aside(pending, self.plugin.agent),
+        )  # fmt: skip
 
     async def _put_aside(self, pending: Pending) -> None:
         log.error(
@@ -584,6 +617,7 @@ class PluginRunner:
         one, or stays in a durable mailbox, or is counted with the others.
         """
         drained, self._drained = self._drained, None
+        self._has_given_up = True
         self._next.cancel()
         self._take_back()
         if isinstance(self._handling, Delivery):

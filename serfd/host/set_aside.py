@@ -1,4 +1,4 @@
-"""Keeps the events that a plugin's process does not survive, for the plugin's author."""
+"""Keeps the events that a plugin could not handle, for the plugin's author."""
 
 import json
 import os

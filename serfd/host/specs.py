@@ -30,7 +30,11 @@ hookimpl = HookimplMarker(PROJECT)
 
 @hookspec
 def first_tags(agent: Agent, settings: Any) -> Mapping[str, str] | None:
-    """Return tags that this node must have before any other node sees it. Not a coroutine."""
+    """Return tags that this node must have before any other node sees it. Not a coroutine.
+
+    It is called again when a reload has changed the plugin's file or settings. Then the tags that
+    differ from its last result are set or deleted, except `health`.
+    """
 
 
 @hookspec
@@ -101,7 +105,10 @@ def reload(settings: Any, agent: Agent) -> Awaitable[None] | None:
 def query(
     query: Query, agent: Agent, settings: Any
 ) -> Awaitable[bytes | str | None] | bytes | str | None:
-    """Return the answer to a query, or None to leave it to the next plugin."""
+    """Return the answer to a query, or None to leave it to the next plugin.
+
+    An answer beyond `query_response_size_limit` is not sent, and counts as an error.
+    """
 
 
 @hookspec

@@ -348,7 +348,7 @@ class Node(NodeView):
             self.layer.query_receiver.respond(query, payload)
         except CommandError as error:
             # Serf's wording, a misnomer that its clients know (spec/serf 11.5).
-            result = CommandError(f"failed to respond to key query: {error}")
+            result = type(error)(f"failed to respond to key query: {error}")
         self._effects.append(Finish(command, result))
         return command
 

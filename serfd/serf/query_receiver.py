@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from serfd.bounded import BoundedMap
 from serfd.effects import Address, Emit
-from serfd.errors import CommandError, WireError
+from serfd.errors import AnswerTooLong, CommandError, WireError
 from serfd.events import Query
 from serfd.gossip.memberlist import Memberlist
 from serfd.gossip.peer import socket_address
@@ -166,7 +166,7 @@ class QueryReceiver:
         """Answer. Raises CommandError if the answer is too long, not the first, or one of many."""
         encoded = encode(heard.response(self._own_name, payload))
         if len(encoded) > self._response_size_limit:
-            raise CommandError(f"response exceeds limit of {self._response_size_limit} bytes")
+            raise AnswerTooLong(f"response exceeds limit of {self._response_size_limit} bytes")
         if heard.answered:
             raise CommandError("response already sent")
         asked = heard.message

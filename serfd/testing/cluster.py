@@ -21,6 +21,7 @@ from serfd.testing.nodes import HOST, Nodes
 from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.plugin_node import PluginNodes
 from serfd.testing.virtual_ports import CLIENT, VirtualClient
+from serfd.testing.virtual_reactor import UnheldClock
 from serfd.testing.waiting import GRACE, Waiter
 
 __all__ = ["SerfCluster"]
@@ -182,11 +183,14 @@ class SerfCluster:
     @contextmanager
     def hold(self, *, on: str = HOST) -> Iterator[None]:
         """Call no hook in this block, as if another one kept the daemon busy: events wait."""
-        reactor = self._hosts[on].daemon.reactor
+        daemon = self._hosts[on].daemon
+        reactor, changes = daemon.reactor, daemon.agent.service_changes
         reactor.hold()
+        changes.clock = UnheldClock(reactor)  # it makes events, which must reach the mailboxes
         try:
             yield
         finally:
+            changes.clock = reactor
             reactor.release()
         self.settle()
 

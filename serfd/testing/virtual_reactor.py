@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from typing import NoReturn
+from weakref import WeakSet
 
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.base import DelayedCall
@@ -19,6 +20,7 @@ class VirtualReactor:
         self._cluster = cluster
         self._calls: dict[DelayedCall, None] = {}
         self._held: list[DelayedCall] | None = None
+        self._never_held: WeakSet[IDelayedCall] = WeakSet()
 
     def seconds(self) -> float:
         """Virtual seconds since the cluster started."""
@@ -92,9 +94,25 @@ class VirtualReactor:
             return
         if call.getTime() > self.seconds():
             self._plan(call)  # it was postponed
-        elif self._held is not None:
+        elif self._held is not None and call not in self._never_held:
             self._held.append(call)
         else:
             self._forget(call)
             call.called = 1
             call.func(*call.args, **call.kw)
+
+
+class UnheldClock:
+    """The clock of a `VirtualReactor`, for calls that are made in time even during its `hold`."""
+
+    def __init__(self, reactor: VirtualReactor) -> None:
+        self._reactor = reactor
+        self.seconds = reactor.seconds
+
+    def callLater(
+        self, delay: float, callable: Callable[..., object], *args: object
+    ) -> IDelayedCall:
+        """Call after `delay` virtual seconds."""
+        call = self._reactor.callLater(delay, callable, *args)
+        self._reactor._never_held.add(call)
+        return call

@@ -4,7 +4,7 @@ import pytest
 
 from serfd.errors import ConfigError
 from serfd.events import MemberEvent, Status
-from serfd.hooks import hookimpl
+from serfd.hooks import Struct, hookimpl
 from serfd.testing import HookFailed
 
 pytestmark = pytest.mark.usefixtures("both_modes")
@@ -101,3 +101,43 @@ def test_a_fault_in_first_tags_ends_a_start_and_names_the_plugin(
         cluster.load(tmp_path / "a.py")
     assert cluster.stats().state == "running"
     assert cluster.member("n1").status is Status.ALIVE
+
+
+class Mesh:
+    """Announces its settings."""
+
+    class Settings(Struct):
+        tags: dict[str, str]
+
+    def __init__(self, agent, settings):
+        pass
+
+    @hookimpl
+    def first_tags(self, settings):
+        return settings.tags
+
+
+class ReloadingMesh(Mesh):
+    @hookimpl
+    def reload(self):
+        pass
+
+
+@pytest.mark.parametrize("plugin", [Mesh, ReloadingMesh])
+def test_a_reload_applies_what_has_changed_in_the_first_tags(serf_cluster, plugin):
+    cluster = serf_cluster(2)
+    first = {"overlay": "old", "state": "warming", "gone": "1", "taken": "1", "health": "passing"}
+    cluster.load(plugin, tags=first)
+    cluster.update_tags("n1", state="ready", taken="by hand")
+    cluster.reload(tags={"overlay": "new", "state": "warming", "added": "1", "health": "critical"})
+    assert cluster.member("n1", seen_by="n2").tags == {
+        "overlay": "new", "state": "ready", "taken": "by hand", "added": "1", "health": "passing",
+    }  # fmt: skip
+
+
+def test_first_tags_that_a_reload_cannot_set_are_an_error_and_change_nothing(serf_cluster):
+    cluster = serf_cluster(2)
+    cluster.load(Mesh, tags={"key": "short"})
+    with pytest.raises(HookFailed, match="first_tags: Encoded length"):
+        cluster.reload(tags={"other": "x" * 600})
+    assert cluster.member("n1").tags == {"key": "short"}

@@ -56,3 +56,46 @@ def test_a_script_that_takes_too_long_is_ended(serf_cluster):
     cluster.load("script", handlers=["user=sleep 600"], timeout="100ms")
     cluster.user_event("deploy")
     assert "Error invoking script 'sleep 600': ended after 0.1s" in cluster.log
+
+
+def test_too_long_an_answer_of_a_script_is_an_error(serf_cluster):
+    cluster = serf_cluster(2)
+    cluster.load("script", handlers=["query=seq 1000"])
+    assert cluster.query("numbers") == {}
+    assert "script 'seq 1000': " in cluster.stats().last_error
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_service_updated_runs_for_a_new_port_or_tag_and_for_nothing_else(
+    serf_cluster, output, own_process
+):
+    cluster = serf_cluster(2)
+    script = f'echo "$SERF_EVENT" $(cut -f4,6,9) >> {output}'
+    handlers = [f"service-changed,service-updated={script}", f"*=echo $SERF_EVENT >> {output}.all"]
+    cluster.load("script", handlers=handlers, own_process=own_process)
+    cluster.set_service("n2", "db", port=1)
+    cluster.set_service("n2", "db", port=2)
+    cluster.update_tags("n2", rack="7")
+    cluster.set_service("n2", "db", "warning")
+    cluster.set_service("n2", "db", "warning", port=2, tags=["primary", "eu"])
+    cluster.set_service("n2", "db", None)
+    assert output.read_text().splitlines() == [
+        "service-changed 10.0.0.2:1 passing",
+        "service-updated 10.0.0.2:2 passing none",
+        "service-changed 10.0.0.2:2 warning",
+        "service-updated 10.0.0.2:2 warning primary,eu",
+        "service-changed 10.0.0.2:2 none",
+    ]
+    assert "service" not in output.with_suffix(".all").read_text()
+
+
+def test_an_update_keeps_its_place_among_the_changes_that_wait(serf_cluster, output):
+    cluster = serf_cluster(2)
+    cluster.load("script", handlers=[f"service-changed,service-updated=cut -f4,6 >> {output}"])
+    with cluster.hold():
+        cluster.set_service("n2", "db", port=1)
+        cluster.set_service("n2", "db", port=2)
+        cluster.set_service("n2", "db", None)
+    assert output.read_text().split() == [
+        "10.0.0.2:1", "passing", "10.0.0.2:2", "passing", "10.0.0.2:2", "none",
+    ]  # fmt: skip

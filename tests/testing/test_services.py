@@ -1,5 +1,9 @@
 """The services in the settings of a simulated cluster."""
 
+import pytest
+
+from serfd.hooks import hookimpl
+
 WEB = {"web": {"port": 80}}
 
 
@@ -25,3 +29,21 @@ def test_a_node_that_only_has_services_still_gives_the_answers_of_the_test(serf_
     cluster.answer("load", {"n2": "0.5"})
     cluster.restart("n2")
     assert cluster.query("load", source="n1", nodes=["n2"]) == {"n2": b"0.5"}
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_each_change_of_a_service_waits_during_a_hold(serf_cluster, own_process):
+    class Recorder:
+        seen = ()
+
+        @hookimpl
+        def service_changed(self, changes):
+            self.seen += tuple(change.after.health for change in changes)
+
+    cluster = serf_cluster(3)
+    recorder = cluster.load(Recorder, own_process=own_process)
+    with cluster.hold():
+        for health in ("passing", "critical", "passing"):
+            cluster.set_service("n2", "web", health, port=80)
+        assert recorder.seen == ()
+    assert recorder.seen == ("passing", "critical", "passing")

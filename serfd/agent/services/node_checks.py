@@ -72,7 +72,7 @@ class NodeChecks:
         It is `maint` during maintenance, the last status after a quick restart of serfd, and
         otherwise `critical` until every check has run.
         """
-        self._is_awaited = True
+        self._is_awaited |= not self.is_running  # a reload calls the hook again
         earlier = self._last_health.take(NODE)
         if self._health.is_in_maintenance or self._old_maintenance_file() is not None:
             return {TAG: MAINTENANCE}

@@ -7,7 +7,6 @@ are about to fail, so that a rack which loses its power is one event.
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
 from math import inf
 from typing import Any
 
@@ -16,6 +15,7 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.watches import Watch, Watches
+from serfd.config.instance_fields import declared_fields
 from serfd.events import SERVICES_TAG, Instance, Member, ServiceChange, ServiceEvent, Status
 
 QUIET_TIME = 1.0
@@ -35,10 +35,11 @@ class ServiceChanges:
         *, wall_clock: Callable[[], float], has_suspects: Callable[[], bool],
     ) -> None:  # fmt: skip
         self._watches = watches
-        self._reactor = reactor
+        self.clock = reactor
         self._wall_clock = wall_clock
         self._has_suspects = has_suspects
         self._listeners: list[Callable[[ServiceEvent], object]] = []
+        self._update_listeners: list[Callable[[ServiceEvent], object]] = []
         self._watch: Watch | None = None
         self._rules = watches.rules
         self._catalog = Catalog(self._rules)
@@ -55,20 +56,23 @@ class ServiceChanges:
         self._timer: Any = None
 
     def follow(
-        self, listener: Callable[[ServiceEvent], object], *, reports_existing: bool = False
-    ) -> Callable[[], None]:
+        self, listener: Callable[[ServiceEvent], object],
+        *, reports_existing: bool = False, updates: bool = False,
+    ) -> Callable[[], None]:  # fmt: skip
         """Call `listener` with each event, until the result is called.
 
         `reports_existing`, for the first listener: the instances in the first trusted view count
-        as having appeared.
+        as having appeared. With `updates`, the events are instead about instances that have
+        another address, port, tag, weight or metadata.
         """
+        listeners = self._update_listeners if updates else self._listeners
 
         def end() -> None:
-            self._listeners.remove(listener)
-            if not self._listeners:
+            listeners.remove(listener)
+            if not self._listeners and not self._update_listeners:
                 self._stop()
 
-        self._listeners.append(listener)
+        listeners.append(listener)
         if self._watch is None:
             self._start(reports_existing=reports_existing)
         return end
@@ -86,7 +90,7 @@ class ServiceChanges:
             if watch.take_due():
                 self._look()
 
-        watch.start(partial(deferLater, self._reactor, 0, look_if_due))
+        watch.start(lambda: deferLater(self.clock, 0, look_if_due))
         self._look()
 
     def _stop(self) -> None:
@@ -116,14 +120,20 @@ class ServiceChanges:
         pairs = [
             pair for name in sorted(self._due(names, members)) for pair in self._take(name, members)
         ]
-        if pairs and (self._reports_first_look or not is_first):
-            event = ServiceEvent(tuple(self._change(*pair, met) for pair in pairs))
-            for listener in tuple(self._listeners):
-                listener(event)
+        if is_first and not self._reports_first_look:
+            return
+        for listeners, counts in (
+            (self._listeners, _is_change),
+            (self._update_listeners, _is_update),
+        ):
+            if listeners and (chosen := [pair for pair in pairs if counts(*pair)]):
+                event = ServiceEvent(tuple(self._change(*pair, met) for pair in chosen))
+                for listener in tuple(listeners):
+                    listener(event)
 
     def _due(self, names: Iterable[str], members: Mapping[str, Member]) -> set[str]:
         """Return the members to report now; those that have failed wait for each other."""
-        now, due = self._reactor.seconds(), set()
+        now, due = self.clock.seconds(), set()
         for name in names:
             has_failed = name in members and members[name].status is Status.FAILED
             if has_failed and name in self._reported:
@@ -138,13 +148,13 @@ class ServiceChanges:
             if is_quiet or now >= self._first_failure + GATHER_MAX:
                 due, self._failed = due | self._failed, set()
             else:
-                self._timer = self._reactor.callLater(QUIET_TIME, self._look)
+                self._timer = self.clock.callLater(QUIET_TIME, self._look)
         return due
 
     def _take(
         self, name: str, members: Mapping[str, Member]
     ) -> Iterator[tuple[Instance | None, Instance | None]]:
-        """Note a member's instances; yield those that have changed, before and after."""
+        """Note a member's instances; yield each of them before and after."""
         before, after = self._reported.pop(name, {}), self._instances(members.get(name))
         if after:
             self._reported[name] = after
@@ -153,9 +163,7 @@ class ServiceChanges:
                 _add(self._total, service, step)
                 _add(self._healthy, service, step if instance.is_healthy else 0)
         for key in sorted({*before, *after}):
-            old, new = before.get(key), after.get(key)
-            if old is None or new is None or old.health != new.health:
-                yield old, new
+            yield before.get(key), after.get(key)
 
     def _instances(self, member: Member | None) -> _Instances:
         if member is None:
@@ -176,6 +184,19 @@ class ServiceChanges:
     def _cancel_timer(self) -> None:
         if self.is_gathering:
             self._timer.cancel()
+
+
+def _is_change(old: Instance | None, new: Instance | None) -> bool:
+    return old is None or new is None or old.health != new.health
+
+
+def _is_update(old: Instance | None, new: Instance | None) -> bool:
+    if old is None or new is None:
+        return False
+    if old.member.addr != new.member.addr and old.host != new.host:
+        return True
+    is_same = old.service == new.service
+    return not is_same and declared_fields(old.service) != declared_fields(new.service)
 
 
 def _lacks_services(member: Member | None) -> bool:

@@ -159,7 +159,8 @@ class PluginServer:
 
     def take_settings(self, table: Mapping[str, Any]) -> None:
         """Use new settings."""
-        self._caller.take_settings(self._with(table))
+        self.plugin = self._with(table)
+        self._caller.take_settings(self.plugin)
 
     async def call(
         self, call: HookCall, limit: float, ahead: list[Pending], sent_at: float

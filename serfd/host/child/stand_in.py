@@ -30,6 +30,7 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         warnings=warnings,
         is_bundled=child.found.is_bundled,
         child=child,
+        event_retries=child.host_keys.event_retries,
     )
 
 

@@ -1,0 +1,77 @@
+"""`FirstTags`: sets the tags that plugins return from their hook `first_tags`."""
+
+from collections.abc import Mapping, Sequence
+
+from serfd.agent.agent import Agent
+from serfd.agent.services.node_health import TAG as HEALTH
+from serfd.errors import CommandError, ConfigError
+from serfd.host.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
+from serfd.host.watchdog import Watchdog
+
+
+class FirstTags:
+    """Remembers each plugin's last result, so that a reload changes only what differs from it.
+
+    A plugin that begins with `state=warming` and later sets `state=ready` thus stays ready, while a
+    tag that announces a setting follows that setting.
+    """
+
+    def __init__(self, agent: Agent, watchdog: Watchdog) -> None:
+        self._agent = agent
+        self._watchdog = watchdog
+        self._results: dict[str, Mapping[str, str]] = {}
+        """By the name of the plugin; empty for a plugin without the hook."""
+
+    async def set(self, plugins: Sequence[LoadedPlugin], *, blocking: bool) -> None:
+        """Ask these plugins for tags, and change them all together.
+
+        Raises ConfigError or UnavailableError, and changes nothing, if a hook fails or the tags are
+        too long.
+        """
+        # A bundled plugin that has run keeps its tags up to date by itself.
+        asked = [it for it in plugins if not (it.is_bundled and it.name in self._results)]
+        results: dict[str, Mapping[str, str]] = {plugin.name: {} for plugin in asked}
+        tags: dict[str, str] = {}
+        for plugin in in_call_order(asked, FIRST_TAGS):
+            results[plugin.name] = await self._ask(plugin, blocking=blocking)
+            tags |= self._changed(plugin.name, results[plugin.name])
+            try:
+                self._agent.check_tags(tags, delete=self._abandoned(results))
+            except CommandError as error:
+                raise ConfigError(f"plugin {plugin.name!r}: {FIRST_TAGS}: {error}") from None
+        delete = self._abandoned(results)
+        self._results |= results
+        if tags or delete:
+            # The tags hold at once. The start waits neither for gossip nor for the tags file, which
+            # reports its own problem: on a full disk, too, a node must be able to turn critical.
+            updated = self._agent.update_tags(tags, delete=delete, store_first=False)
+            _ = updated.addErrback(lambda failure: failure.trap(CommandError))
+
+    def forget(self, plugin: str) -> None:
+        """Forget the result of a plugin that was removed. Its tags stay."""
+        self._results.pop(plugin, None)
+
+    async def _ask(self, plugin: LoadedPlugin, *, blocking: bool) -> dict[str, str]:
+        if plugin.child is not None:
+            return dict(await plugin.child.first_tags(blocking=blocking))
+        with self._watchdog.loading(plugin.name, FIRST_TAGS, plugin.agent.hook_timeout):
+            return dict(first_tags_of(plugin))
+
+    def _changed(self, plugin: str, result: Mapping[str, str]) -> Mapping[str, str]:
+        """Return the tags of a result that are to be set.
+
+        A first value of `health` means "not checked yet", which is not true of a running node.
+        """
+        if (last := self._results.get(plugin)) is None:
+            return result
+        return {k: value for k, value in result.items() if k != HEALTH and last.get(k) != value}
+
+    def _abandoned(self, results: Mapping[str, Mapping[str, str]]) -> list[str]:
+        """Return the tags that no plugin returns any longer, unless somebody has changed them."""
+        kept = {HEALTH}.union(*(self._results | dict(results)).values())
+        return [
+            tag
+            for plugin in results
+            for tag, value in self._results.get(plugin, {}).items()
+            if tag not in kept and self._agent.tags.get(tag) == value
+        ]
