@@ -100,11 +100,12 @@ def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[
         declared = declared_for_registrator(container, ports) if registrator else []
     if declared:
         # Only one instance gets Traefik's labels, or it would send requests to the others too.
-        address = declared[0].table.get("address", "")
+        first = next((each for each in declared if each.endpoint.port), declared[0])
+        address = first.table.get("address", "")
         tags = tags_for_traefik(container.labels, ports, address)
         named = routed_ports(container.labels, ports)
         routed = ports.endpoint("its port", named[0], address=address) if len(named) == 1 else None
-        chosen = next((each for each in declared if each.endpoint == routed), declared[0])
+        chosen = next((each for each in declared if each.endpoint == routed), first)
         chosen.table["tags"] += tags
     return declared
 

@@ -9,7 +9,7 @@ import msgspec
 from serfd.hooks import ServiceSettings, later_fields
 
 from .engine import Container
-from .ports import Endpoint, Ports
+from .ports import NO_PORT, Endpoint, Ports
 from .traefik import default_port
 from .values import (
     TRUTH,
@@ -74,7 +74,10 @@ def _instance(container: Container, port: str, values: Mapping[str, str], ports:
     address = values.get("address", "")
     inner = values.get("port") or port or default_port(container.labels, ports)
     inner = inner or ports.only(f"{prefix}port")
-    endpoint = ports.endpoint(f"{prefix}port", inner, address=address)
+    if inner.lower() == NO_PORT:
+        endpoint = ports.nowhere()
+    else:
+        endpoint = ports.endpoint(f"{prefix}port", inner, address=address)
     table: dict[str, Any] = {
         "name": service_name(f"{prefix}service", values["service"], "in serfd.PORT.service"),
         "tags": split_tags(values.get("tags", "")),
@@ -87,6 +90,11 @@ def _instance(container: Container, port: str, values: Mapping[str, str], ports:
     if address:
         table["address"] = address
     if check := _check(f"{prefix}check.", _below("check.", values), endpoint):
+        if not endpoint.port and check.keys() & {"http", "tcp", "grpc"}:
+            raise LabelError(
+                f"its check needs a port, but {prefix}port is {NO_PORT}: "
+                f"use {prefix}check.ttl or the engine's health check"
+            )
         table["check"] = check
     return Declared(values.get("id") or (f"{name}:{port}" if port else name), endpoint, table)
 

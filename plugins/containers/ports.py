@@ -8,6 +8,9 @@ from typing import NamedTuple
 from .engine import EVERYWHERE, Binding, Container
 from .values import LabelError
 
+NO_PORT = "none"
+"""The value of `serfd.port` for an instance that accepts no connections, such as a worker."""
+
 _PORT = re.compile("([1-9][0-9]{0,4})(?:/(tcp|udp|sctp))?")
 
 
@@ -16,6 +19,7 @@ class Endpoint(NamedTuple):
 
     ip: str
     port: int
+    """0, with an empty `protocol`, for an instance without a port."""
     protocol: str
     announced_port: int
     """It differs from `port` if the instance is announced at the container's own address."""
@@ -50,9 +54,15 @@ class Ports:
         if self.numbers:
             listed = ", ".join(map(str, self.numbers))
             raise LabelError(f"it has the ports {listed}: choose one with the label {label}")
+        hint = f"; if it needs none, set {label}={NO_PORT}"
         if self._is_on_host:
-            raise LabelError(f"it is in the host's network: name its port with the label {label}")
-        raise LabelError(f"it publishes no port{self._why_none()}")
+            why = f"it is in the host's network: name its port with the label {label}"
+            raise LabelError(why + hint)
+        raise LabelError(f"it publishes no port{self._why_none()}{hint}")
+
+    def nowhere(self) -> Endpoint:
+        """Return the endpoint of an instance without a port, which has this node's address."""
+        return Endpoint(self._node, 0, "", 0)
 
     def inner(self, port: str) -> str:
         """Return the port that is published as `port`, unless the container has `port` itself."""

@@ -5,6 +5,7 @@ import pytest
 from tests.plugins.containers.mock_engine import SOCKET
 
 WEB = {"serfd.service": "web"}
+WORKER = {"serfd.service": "mailer", "serfd.port": "none"}
 TWO = {"80/tcp": 8000, "443/tcp": 4443}
 SERVER_PORT = "traefik.http.services.web.loadbalancer.server.port"
 TCP_PORT = "traefik.tcp.services.shell.loadbalancer.server.port"
@@ -26,6 +27,10 @@ def described(host):
         ({SERVER_PORT: "443"}, {"ports": TWO}, ("", 4443)),
         ({}, {"ports": {"80/tcp": ("192.0.2.7", 8080)}}, ("192.0.2.7", 8080)),
         ({}, {"network": "host", "ports": {"80/tcp": None}}, ("", 80)),
+        ({"serfd.port": "none"}, {"network": "none", "ports": {}}, ("", 0)),
+        ({"serfd.port": "None"}, {"network": "host", "ports": {}}, ("", 0)),
+        ({"serfd.port": "none"}, {"ports": TWO}, ("", 0)),
+        ({"serfd.port": "none", "serfd.address": "192.0.2.9"}, {"ports": {}}, ("192.0.2.9", 0)),
         ({"serfd.port": "90"}, {"network": "host", "ports": {}}, ("", 90)),
         ({"serfd.address": "web.example.org"}, {}, ("web.example.org", 8080)),
         ({"serfd.address": "192.0.2.9", "serfd.port": "90"}, {"ports": {}}, ("192.0.2.9", 90)),
@@ -42,6 +47,21 @@ def test_where_an_instance_is(host, engine, is_docker, labels, container, expect
     engine.is_docker = is_docker
     engine.run("c", WEB | labels, **container)
     assert described(host) == {"c": ("web", *expected)}
+
+
+def test_a_worker_gets_no_check_of_a_port_while_the_engine_is_away(host, engine):
+    engine.run("plain", WORKER, ports={})
+    engine.run("reporting", {**WORKER, "serfd.check.ttl": "1h"}, ports={})
+    assert host.health() == {"plain": "passing", "reporting": "critical"}
+    engine.crash()
+    assert host.health(after=20) == {"plain": "passing", "reporting": "critical"}
+    assert host.instances()["plain"].checks == ()
+
+
+def test_traefiks_labels_pass_over_an_instance_without_a_port(host, engine):
+    engine.run("c", {**WORKER, "serfd.80.service": "web", "traefik.enable": "true"})
+    tags = {key: each.tags for key, each in host.instances().items()}
+    assert tags == {"c": (), "c:80": ("traefik.enable=true",)}
 
 
 def test_a_container_in_the_network_of_another_has_its_ports(host, engine):
@@ -162,6 +182,10 @@ def test_a_program_reports_for_a_ttl(host, engine, labels):
         (WEB, {"ports": {"80/tcp": ("127.0.0.1", 8080)}}, "published only at 127.0.0.1"),
         (WEB, {"ports": {"80/tcp": ("172.17.0.1", 8080)}}, "only at 172.17.0.1, for this host"),
         (WEB, {"ports": {"80/tcp": ("::", 8080)}}, "only at ::, but this node's address is"),
+        (WEB, {"ports": {}}, "if it needs none, set serfd.port=none"),
+        ({**WORKER, "serfd.check.tcp": "true"}, {}, "its check needs a port"),
+        ({**WORKER, "serfd.check.https": "/"}, {}, "its check needs a port"),
+        ({**WORKER, "serfd.check.grpc": ""}, {}, "its check needs a port"),
         (WEB, {"networks": LAN}, "it publishes no port (a macvlan"),
         ({**WEB, "com.docker.swarm.task.id": "x"}, {"ports": {}}, "only ports with mode=host"),
         ({"serfd.service": "web,api"}, {}, "serfd.service has a comma, expected one name"),
