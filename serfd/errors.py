@@ -45,6 +45,10 @@ class JoinFailed(CommandError):
     """None of the addresses to join answered. The message lists each one with the reason."""
 
 
+class ArgumentError(ValueError, TypeError):
+    """An argument of a public method has a wrong type. The message names both."""
+
+
 class AnswerTooLong(CommandError):
     """The answer to a query exceeds `query_response_size_limit`, so it was not sent."""
 

@@ -2,7 +2,6 @@
 
 import ipaddress
 from collections.abc import Mapping, Sequence
-from enum import Enum, IntEnum
 from functools import lru_cache
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -11,10 +10,14 @@ from msgspec.structs import replace
 
 from serfd.address import unmap_ipv4
 from serfd.config.instance_fields import InstanceFields
+from serfd.text_enums import NumberedTextEnum, TextEnum
 
 
-class Status(IntEnum):
-    """A member's status in Serf; the numbers are those on the wire (spec/serf 6)."""
+class Status(NumberedTextEnum):
+    """A member's status in Serf; the numbers are those on the wire (spec/serf 6).
+
+    It is also equal to its text: `member.status == "alive"`.
+    """
 
     NONE = 0
     ALIVE = 1
@@ -31,7 +34,7 @@ class Status(IntEnum):
 _STATUS_TEXT = {status: status.name.lower() for status in Status}
 
 
-class Trust(Enum):
+class Trust(TextEnum):
     """Whether a node's list of members is fit to act on. Only `TRUSTED` is true."""
 
     TRUSTED = "trusted"
@@ -59,8 +62,8 @@ _DISTRUST = {
 }
 
 
-Health: TypeAlias = Literal["passing", "warning", "critical", "maint"]
-HEALTHS: tuple[Health, ...] = ("passing", "warning", "critical", "maint")
+HealthText: TypeAlias = Literal["passing", "warning", "critical", "maint"]
+HEALTHS: tuple[HealthText, ...] = ("passing", "warning", "critical", "maint")
 """From best to worst."""
 SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
@@ -80,7 +83,7 @@ class Service(InstanceFields, frozen=True, kw_only=True, gc=False):
     """Its share of the traffic while it passes; `Instance.weight` is the one that counts now."""
     checks: tuple[str, ...] = ()
     """The ids of its checks."""
-    health: Health = "passing"
+    health: HealthText = "passing"
     """By its own checks, without those of its member."""
     is_last_resort: bool = False
     """Whether this node serves it although it is critical: see `serve_when_all_fail`."""
@@ -147,8 +150,11 @@ class Instance(Struct, frozen=True):
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     @property
-    def health(self) -> Health:
-        """The worse of its own health and its member's; an unknown tag `health` is a warning."""
+    def health(self) -> HealthText:
+        """The worse of its own health and its member's; an unknown tag `health` is a warning.
+
+        It is `"passing"`, `"warning"`, `"critical"` or `"maint"`, and compares with `Health`.
+        """
         is_alive = self.member.status is Status.ALIVE
         node = self.member.tags.get("health", "passing") if is_alive else "critical"
         rank = HEALTHS.index(node) if node in HEALTHS else 1
@@ -180,7 +186,7 @@ def _ipv6_text(addr: bytes) -> str:
     return ip_text(unmapped) if len(unmapped) == 4 else str(ipaddress.IPv6Address(addr))
 
 
-class MemberEventKind(Enum):
+class MemberEventKind(TextEnum):
     """What can happen to members; the values are Serf's event names."""
 
     JOIN = "member-join"

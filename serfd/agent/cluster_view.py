@@ -16,6 +16,7 @@ from serfd.agent.services.registry import Registry
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
+from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
 from serfd.events import Instance, Member, Query, Status, Trust
 from serfd.serf.coordinates import distance
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("serfd.agent")
 
 
+@checks_arguments
 class ClusterView(NodeView):
     """The methods that need not wait. Plugins and applications on any loop have them in common."""
 
@@ -50,8 +52,9 @@ class ClusterView(NodeView):
         return me
 
     def members(
-        self, *, status: Status | Collection[Status] | None = None, tags: Mapping[str, str] = {}
-    ) -> list[Member]:
+        self, *, status: Status | str | Collection[Status | str] | None = None,
+        tags: Mapping[str, str] = {},
+    ) -> list[Member]:  # fmt: skip
         """Return the known members, sorted by name, with any of these statuses and matching tags.
 
         A pattern in `tags` is a regular expression in Go's dialect for the whole value; a tag that
@@ -59,10 +62,14 @@ class ClusterView(NodeView):
         """
         statuses = list(Status) if status is None else status
         wanted = Selection(
-            statuses=[statuses] if isinstance(statuses, Status) else statuses, tags=tags
+            statuses=[statuses] if isinstance(statuses, Status | str) else statuses, tags=tags
         )
         found = filter(wanted, self._agent.members() if statuses else ())
         return sorted(found, key=lambda member: member.name)
+
+    def member(self, name: str | None) -> Member | None:
+        """Return the member of this name, or None."""
+        return None if name is None else self._agent.member(name)
 
     def watch(
         self,
@@ -122,12 +129,12 @@ class ClusterView(NodeView):
         """Call `function(trust)` at first and after each change; the result ends the calls."""
         return self.watch(lambda _: False, lambda _: function(self.trust)).close
 
-    def rtt(self, name: str, other: str = "") -> Seconds | None:
+    def rtt(self, name: str | None, other: str = "") -> Seconds | None:
         """Return the estimated round trip between two members, or None if it is unknown.
 
         `other` is by default this node.
         """
-        a, b = self.coordinate(name), self.coordinate(other)
+        a, b = self.coordinate(name or ""), self.coordinate(other)
         return None if a is None or b is None else Seconds(distance(a, b))
 
     def query(
@@ -155,6 +162,7 @@ class ClusterView(NodeView):
         return answers
 
 
+@checks_arguments
 class ClusterAgent(ClusterView):
     """The methods by which a plugin reads and changes the cluster."""
 
@@ -256,9 +264,12 @@ class ClusterAgent(ClusterView):
         return self._agent.force_leave(name, prune=prune)
 
     def update_tags(
-        self, tags: Mapping[str, str], *, delete: Sequence[str] = (), store_first: bool = True
-    ) -> "Deferred[None]":
+        self, tags: Mapping[str, str | None],
+        *, delete: Sequence[str] = (), store_first: bool = True,
+    ) -> "Deferred[None]":  # fmt: skip
         """Delete some tags of this node, then set others; fires when that has been gossiped.
+
+        A tag's value is a string, so write a number as `str(load)`. None deletes the tag.
 
         Without `tags_file`, a restart brings back the tags of the configuration. With it, the tags
         change once they are stored; if that fails, so does the command, and nothing has changed.
@@ -266,7 +277,9 @@ class ClusterAgent(ClusterView):
         `health` to `critical` or `maint`, or only deletes other tags. `store_first=False` treats
         any change in that way.
         """
-        return self._agent.update_tags(tags, delete=delete, store_first=store_first)
+        to_set = {tag: value for tag, value in tags.items() if value is not None}
+        delete = [*delete, *(tag for tag in tags if tag not in to_set)]
+        return self._agent.update_tags(to_set, delete=delete, store_first=store_first)
 
     def user_event(
         self, name: str, payload: bytes = b"", *, coalesce: bool = True

@@ -1,9 +1,10 @@
 """The status of one check, which changes only after several results that agree."""
 
-from enum import IntEnum
 from typing import Final, Literal, NamedTuple
 
+from serfd.events import HEALTHS
 from serfd.text import is_printable
+from serfd.text_enums import NumberedTextEnum
 
 _TEXTS: Final = ("passing", "warning", "critical")
 
@@ -11,8 +12,12 @@ NOTE_MAX = 200
 """Characters of a note; the rest is cut off."""
 
 
-class Health(IntEnum):
-    """How well something works; the highest of several is the worst."""
+class Health(NumberedTextEnum):
+    """How well something works; the highest of several is the worst.
+
+    It compares with the text of `Instance.health`, where `"maint"` is worse than `CRITICAL`:
+    `instance.health == Health.CRITICAL`, `instance.health >= Health.WARNING`.
+    """
 
     PASSING = 0
     WARNING = 1
@@ -22,6 +27,26 @@ class Health(IntEnum):
     def text(self) -> Literal["passing", "warning", "critical"]:
         """The value of a tag."""
         return _TEXTS[self]
+
+    def __lt__(self, other: int | str) -> bool:
+        return int(self) < _rank(other)
+
+    def __le__(self, other: int | str) -> bool:
+        return int(self) <= _rank(other)
+
+    def __gt__(self, other: int | str) -> bool:
+        return int(self) > _rank(other)
+
+    def __ge__(self, other: int | str) -> bool:
+        return int(self) >= _rank(other)
+
+
+def _rank(health: int | str) -> int:
+    if not isinstance(health, str):
+        return +health  # a plain number, even of a `Health`
+    if health not in HEALTHS:
+        raise TypeError(f"{health!r} is no health, expected {', '.join(HEALTHS)}")
+    return HEALTHS.index(health)
 
 
 class Finding(NamedTuple):

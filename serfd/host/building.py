@@ -27,6 +27,7 @@ from serfd.host.checking import (
 )
 from serfd.host.finding import Found, PluginFile, run_plugin_code
 from serfd.host.plugin_agent import PluginAgent
+from serfd.host.plugin_log import adopt_logger
 from serfd.host.plugin_modules import forget_module
 from serfd.host.specs import HOOKS, PROJECT
 from serfd.net.load_tls import import_tls
@@ -151,7 +152,12 @@ class Prepared(Struct, frozen=True):
 
 def prepare(found: Found, table: Mapping[str, Any], host_keys: HostKeys) -> Prepared:
     """Import and check a plugin. Raises ConfigError."""
+    if not found.is_bundled:
+        adopt_logger(found.module_name, found.name)  # already for the records of its import
     definition, module = found.load()
+    if not found.is_bundled:
+        home = definition.__name__ if isinstance(definition, ModuleType) else definition.__module__
+        adopt_logger(home, found.name)
     warnings = check_hooks(found.name, definition, module)
     settings = typed_settings(found.name, definition, table)
     if settings is not None and any(isinstance(v, TlsFiles) for v in structs.astuple(settings)):

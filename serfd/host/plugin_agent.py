@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cached_property, partial, wraps
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
 
 from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
 from twisted.internet.interfaces import IProtocolFactory
@@ -20,6 +20,7 @@ from serfd.agent.outages.values import Outage
 from serfd.agent.problem_feed.values import MemberProblems
 from serfd.agent.services.check_output import CHECK_OUTPUT
 from serfd.agent.view.watches import Watch
+from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.denials import permission_hint
@@ -27,12 +28,13 @@ from serfd.errors import ConfigError
 from serfd.events import Event, Instance, Member, ServiceEvent, Status
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
+from serfd.host.plugin_log import if_unawaited, names_failed_commands
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.plugin_topics import PluginTopics, Reply, name_on_the_wire
 from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
 from serfd.http.messages import HttpAnswer, HttpRequest
 from serfd.logs.formats import level_number
-from serfd.metrics import Metrics, Unit
+from serfd.metrics import BOUNDS, Metrics, Unit
 from serfd.net.ports import OpenPort, Received
 from serfd.net.threads import pool_of
 from serfd.problems import HistoryEntry, NodeProblem
@@ -54,11 +56,15 @@ THREADS_MAX = 4
 """Calls of a plugin's `in_thread` that run at the same time; further ones wait."""
 
 
+@names_failed_commands
+@checks_arguments
 class PluginAgent(ClusterAgent):
     """The node as one plugin sees it; `serfd.hooks.Agent`.
 
     All results are plain values or Deferreds, which a coroutine awaits. A command that
     the cluster refuses fails with CommandError. An invalid argument raises ValueError immediately.
+    Text is accepted for a payload, a status, a number or a duration (`"5s"`), and one string for a
+    list of strings.
     """
 
     def __init__(self, agent: Agent, plugin: str, state_root: Path | None) -> None:
@@ -69,13 +75,15 @@ class PluginAgent(ClusterAgent):
         self._topics = PluginTopics(agent, plugin)
         self._threads = PluginThreads(agent, plugin)
         self._ports: PluginPorts
+        self._has_warned_of_sleep = False
         self._unfinished: list[Callable[[], str]] = []
         self.reads: list[str] = []  # the `service` of each reader, for the host
         self.plugin = plugin
         """The plugin's name in the configuration: `notebook` for `[plugins.notebook]`."""
         self.logger = logging.getLogger(f"serfd.plugins.{plugin}{agent.log_suffix}")
-        """A logger with the plugin's name, whose lines go where serfd's own go. Line breaks are
-        escaped; pass longer text as `extra={"details": text}`."""
+        """A logger with the plugin's name, whose lines go where serfd's own go, as do those of
+        `logging.getLogger(__name__)`. Line breaks are escaped; pass longer text as
+        `extra={"details": text}`."""
         self.metrics = PluginMetrics(agent.metrics, plugin)
         """The plugin's own metrics, among those of the daemon."""
         self.hook_timeout = Seconds(0.0)
@@ -236,7 +244,7 @@ class PluginAgent(ClusterAgent):
     # Questions to one member.
 
     def ask(
-        self, member: str, topic: Topic[Q, A], question: Q,
+        self, member: str | None, topic: Topic[Q, A], question: Q,
         *, timeout: float = TIMEOUT, interval: float = INTERVAL,
     ) -> "Deferred[A | NoAnswer]":  # fmt: skip
         """Ask the plugin of the same name on one member; return its answer, or a `NoAnswer`.
@@ -246,7 +254,7 @@ class PluginAgent(ClusterAgent):
         seconds (0.25), then at four times that interval. Raises ValueError if the question is not
         of the topic's type, or has more than 1,024 bytes.
         """
-        return self._topics.ask(member, topic, question, timeout=timeout, interval=interval)
+        return self._topics.ask(member or "", topic, question, timeout=timeout, interval=interval)
 
     def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> Callable[[], None]:
         """Answer a topic's questions, until the result is called or the plugin has stopped.
@@ -355,7 +363,14 @@ class PluginAgent(ClusterAgent):
 
     def sleep(self, seconds: float) -> "Deferred[None]":
         """Wait: `await agent.sleep(5)`. The daemon and all other plugins continue meanwhile."""
-        return deferLater(self._agent.reactor, seconds, lambda: None)
+        slept = deferLater(self._agent.reactor, seconds, lambda: None)
+        if_unawaited(slept, self._agent.reactor, self._warn_of_sleep)
+        return slept
+
+    def _warn_of_sleep(self) -> None:
+        if not self._has_warned_of_sleep:
+            self._has_warned_of_sleep = True
+            self.logger.warning("agent.sleep() was never awaited, so the plugin has not waited")
 
     def later(
         self, delay: float, function: Callable[P, object], *args: P.args, **kwargs: P.kwargs
@@ -423,7 +438,7 @@ class PluginAgent(ClusterAgent):
         where: str,
         factory: IProtocolFactory,
         *,
-        mode: int = 0o600,
+        mode: int | None = 0o600,
         group: str = "",
         tls: TlsFiles | None = None,
     ) -> OpenPort:
@@ -443,6 +458,7 @@ class PluginAgent(ClusterAgent):
 
         Raises ConfigError if the address is invalid or not available, or a file of `tls` unusable.
         """
+        mode = 0o600 if mode is None else mode
         return self._ports.listen(where, factory, mode=mode, group=group, tls=tls)
 
     def listen_udp(self, where: str, received: Received) -> OpenPort:
@@ -547,6 +563,7 @@ def _step(function: Callable[..., object], args: Any, kwargs: Any) -> Step:
     return lambda caller: caller.call(bound)
 
 
+@checks_arguments
 class PluginMetrics:
     """A plugin's own metrics; in the daemon's metrics their names begin with `plugins.NAME.`."""
 
@@ -563,14 +580,16 @@ class PluginMetrics:
         self._metrics.gauge(self._prefix + name, value)
 
     def sample(
-        self, name: str, value: float, *, unit: Unit = "seconds", bounds: Sequence[float] = ()
+        self, name: str, value: float, *, unit: str = "seconds", bounds: Sequence[float] = ()
     ) -> None:
         """Record one observation in a histogram.
 
         `unit` is `seconds`, `bytes` or empty, for a plain number. `bounds` are the upper bounds of
         the buckets, ascending; by default they depend on the unit. The first call decides both.
         """
-        self._metrics.sample(self._prefix + name, value, unit=unit, bounds=bounds)
+        if not bounds and unit not in BOUNDS:
+            raise ValueError(f"unit is {unit!r}, expected 'seconds', 'bytes' or '', or else bounds")
+        self._metrics.sample(self._prefix + name, value, unit=cast(Unit, unit), bounds=bounds)
 
     def all(self) -> Metrics:
         """Return the metrics of the daemon and of all plugins, to be read only.

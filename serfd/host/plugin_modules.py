@@ -5,6 +5,7 @@ worker of `multiprocessing` that is not forked imports each function by the name
 a worker gets a pickled copy of `sys.path` first, and an entry of that list brings the files along.
 """
 
+import logging
 import sys
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -51,10 +52,11 @@ def offer_to_workers(name: str, source: Source) -> None:
 
 
 def forget_module(name: str) -> None:
-    """Drop an imported plugin, with the other modules of its folder."""
+    """Drop an imported plugin, with the other modules of its folder, and their loggers."""
     _sources.pop(name, None)
-    for each in [each for each in sys.modules if each == name or each.startswith(f"{name}.")]:
-        del sys.modules[each]
+    for known in (sys.modules, logging.root.manager.loggerDict):
+        for each in [each for each in known if each == name or each.startswith(f"{name}.")]:
+            del known[each]
 
 
 class _Entry(str):

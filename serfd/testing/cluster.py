@@ -11,7 +11,7 @@ from typing import Any
 
 from serfd.agent.agent import PluginStats
 from serfd.config.load import load
-from serfd.events import HEALTHS, Event, Health, Member, Query, Status, UserEvent
+from serfd.events import HEALTHS, Event, HealthText, Member, Query, Status, UserEvent
 from serfd.metrics import Metrics
 from serfd.serf.query_values import QueryParams
 from serfd.sim.cluster import Cluster
@@ -306,7 +306,7 @@ class SerfCluster:
         self.settle()
 
     def set_service(
-        self, name: str, instance: str, health: Health | None = "passing", /,
+        self, name: str, instance: str, health: HealthText | None = "passing", /,
         *, output: str = "", **settings: Any,
     ) -> None:  # fmt: skip
         """Give a node an instance with this health; with None, remove the instance.
@@ -321,7 +321,7 @@ class SerfCluster:
         if health is None:
             self._wait.deferred(registry.deregister(instance))
         else:
-            stored = []
+            health, stored = HEALTHS[HEALTHS.index(health)], []  # it may be a `Health`
             if settings or all(each.instance != instance for each in registry.checks()):
                 check = {"ttl": _CHECK_TTL, "status": "passing" if health == "maint" else health}
                 stored.append(registry.register(instance, {**_toml(settings), "check": check}))

@@ -30,6 +30,7 @@ from serfd.agent.resources.reports import (
     conclude,
 )
 from serfd.agent.surveys import Asker, SharedSurvey
+from serfd.arguments import checks_arguments
 from serfd.bounded import BoundedMap
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.errors import CommandError
@@ -69,6 +70,7 @@ class _Agent(Asker, Protocol):
     def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]: ...
 
 
+@checks_arguments
 class Resources:
     """Lists and moves the resources of the whole cluster: `agent.resources`."""
 

@@ -13,6 +13,7 @@ from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.agent.services.definitions import NODE
 from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_health import MAINTENANCE, TAG, NodeHealth, PluginResults
+from serfd.arguments import checks_arguments
 from serfd.checks.verdict import Health
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ class CheckResult(Struct, frozen=True):
     """Whether a program reports the status."""
 
 
+@checks_arguments
 class NodeChecks:
     """Checks that set the node's tag `health`; `Registry.node_checks` returns them."""
 

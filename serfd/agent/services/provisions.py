@@ -127,7 +127,7 @@ class Provisions:
         for key in self._admitted:
             provided = self._entries[key].provided
             if provided.status is not None:
-                health = Health[provided.status.upper()]
+                health = next(each for each in Health if each == provided.status)
                 found[_verdict_id(*key)] = Finding(health, one_line(provided.note))
         return found
 

@@ -29,6 +29,7 @@ from serfd.agent.services.registrations import Registrations
 from serfd.agent.services.return_limit import ReturnLimit
 from serfd.agent.services.returns import Returns
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, requested
+from serfd.arguments import checks_arguments
 from serfd.checks.verdict import Health, one_line
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
@@ -38,6 +39,7 @@ from serfd.net.timer import Timer
 from serfd.storage.state_file import StateFile, load_with_unknowns
 
 
+@checks_arguments
 class Registry:
     """The instances that the configuration declares, programs register and plugins provide.
 

@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cached_property, partial, wraps
+from inspect import unwrap
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, cast
@@ -13,6 +14,7 @@ from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Pending
 from serfd.agent.view.catalog import ServiceRule
 from serfd.agent.view.watches import Watches
+from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
 from serfd.events import Trust
 from serfd.host.building import LoadedPlugin, Prepared, build, first_tags_of, prepare
@@ -85,9 +87,17 @@ class ChildAgent(PluginAgent):
     """A plugin's agent in a child. Each member of `NodeView` is that of its `RemoteAgent`."""
 
 
+def _forwarded(member: Any, name: str) -> object:
+    find = attrgetter(f"_agent.{name}")
+    if isinstance(member, property):
+        return property(find)
+    return wraps(member)(lambda agent, *args, **kwargs: find(agent)(*args, **kwargs))
+
+
 for _name, _member in vars(NodeView).items():
-    if not _name.startswith("_") and getattr(PluginAgent, _name) is _member:
-        setattr(ChildAgent, _name, property(attrgetter(f"_agent.{_name}")))
+    if not _name.startswith("_") and unwrap(getattr(PluginAgent, _name)) is _member:
+        setattr(ChildAgent, _name, _forwarded(_member, _name))
+checks_arguments(ChildAgent)
 
 
 class PluginServer:

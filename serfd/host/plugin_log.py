@@ -1,0 +1,126 @@
+"""Brings into a plugin's log what does not go through `agent.logger`.
+
+That is what the plugin's modules log under their own names, Python's warnings about their code, and
+the signs of a forgotten `await`.
+"""
+
+import logging
+import sys
+import warnings
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, TextIO, TypeVar
+from weakref import ref
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from serfd.logs.others import FAILED_COMMAND, Others
+
+C = TypeVar("C", bound=type)
+
+_SERFD = logging.getLogger("serfd")
+
+
+def adopt_logger(module: str, plugin: str) -> None:
+    """Let `logging.getLogger(__name__)` in a module and its submodules log as the plugin.
+
+    Of several tables that share the module, the records bear the name of the last one loaded.
+    """
+    if module.partition(".")[0] in ("", "serfd"):
+        return
+    logger = logging.getLogger(module)
+    logger.parent = logging.getLogger(f"serfd.plugins.{plugin}")
+    others = [each for each in logger.handlers if not isinstance(each, _Renaming)]
+    logger.handlers = [*others, _Renaming(logger.parent.name)]
+    logger.setLevel(logger.level)  # which drops the cached levels
+    if not isinstance(warnings.showwarning, _Warnings):
+        warnings.showwarning = _Warnings(warnings.showwarning)
+
+
+class _Renaming(logging.Handler):
+    """Gives a record the plugin's name, on its way to the plugin's logger."""
+
+    def __init__(self, logger: str) -> None:
+        super().__init__()
+        self._logger = logger
+
+    def emit(self, record: logging.LogRecord) -> None:
+        # In a daemon, serfd's records do not reach handlers that a plugin has given to the root.
+        if not _SERFD.propagate and record.levelno >= logging.root.level:
+            for handler in logging.root.handlers:
+                if not isinstance(handler, Others) and record.levelno >= handler.level:
+                    handler.handle(record)
+        record.name = self._logger
+
+
+class _Warnings:
+    """Logs Python's warnings about a plugin's code, such as a coroutine that was never awaited."""
+
+    def __init__(self, show: Callable[..., None]) -> None:
+        """`show` gets all other warnings."""
+        self._show = show
+
+    def __call__(
+        self, message: Warning | str, category: type[Warning], filename: str, lineno: int,
+        file: TextIO | None = None, line: str | None = None,
+    ) -> None:  # fmt: skip
+        logger = _logger_of(filename)
+        if logger is not None:
+            logger.warning("%s:%d: %s: %s", filename, lineno, category.__name__, message)
+        if logger is None or _SERFD.propagate:  # the tests of a plugin may expect the warning
+            self._show(message, category, filename, lineno, file, line)
+
+
+def _logger_of(file: str) -> logging.Logger | None:
+    """Return the adopted logger of the module that was read from a file, if there is one."""
+    for name, module in reversed(list(sys.modules.items())):
+        if getattr(module, "__dict__", {}).get("__file__") == file:
+            while name:
+                logger = logging.root.manager.loggerDict.get(name)
+                if isinstance(logger, logging.Logger) and any(
+                    isinstance(each, _Renaming) for each in logger.handlers
+                ):
+                    return logger
+                name = name.rpartition(".")[0]
+    return None
+
+
+def names_failed_commands(kind: C) -> C:
+    """Mark the failures of the agent's methods that return a Deferred.
+
+    If nothing awaits such a Deferred, Twisted reports its failure when it is freed. The mark lets
+    the log name the plugin and the method.
+    """
+    for name in dir(kind):
+        method = getattr(kind, name)
+        returns = getattr(method, "__annotations__", {}).get("return")
+        if not name.startswith("_") and str(returns).startswith("Deferred["):
+            setattr(kind, name, _marking(method))
+    return kind
+
+
+def _marking(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred[Any]"]:
+    def mark(failure: Failure, logger: logging.Logger) -> Failure:
+        vars(failure)[FAILED_COMMAND] = logger.name, method.__name__
+        return failure
+
+    @wraps(method)
+    def call(agent: Any, /, *args: object, **kwargs: object) -> "Deferred[Any]":
+        return method(agent, *args, **kwargs).addErrback(mark, agent.logger)
+
+    return call
+
+
+def if_unawaited(waiting: "Deferred[None]", clock: IReactorTime, call: Callable[[], None]) -> None:
+    """Call a function if a Deferred fires while nothing waits for it, or has kept it to do so."""
+    kept = ref(waiting)
+
+    def fired(_: None) -> None:
+        fields = vars(kept())
+        # Twisted has renamed the list. The one entry that is left comes from `_marking`.
+        if len(fields.get("_callbacks", fields.get("callbacks", "unknown"))) <= 1:
+            clock.callLater(0, lambda: call() if kept() is None else None)
+
+    _ = waiting.addCallback(fired)

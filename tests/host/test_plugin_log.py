@@ -1,0 +1,74 @@
+"""What reaches a plugin's log without going through `agent.logger`."""
+
+import gc
+import logging
+import textwrap
+import warnings
+
+import pytest
+
+pytestmark = pytest.mark.usefixtures("both_modes")
+
+
+@pytest.fixture
+def run(serf_cluster, tmp_path):
+    """Return a function that runs statements in a plugin's `start`, and returns the log."""
+
+    def run(statements):
+        (tmp_path / "notes.py").write_text(
+            "import logging\nfrom serfd.hooks import hookimpl\n"
+            "log = logging.getLogger(__name__)\nlog.info('imported')\n"
+            "async def save(): pass\n"
+            f"@hookimpl\nasync def start(agent):\n{textwrap.indent(statements, '    ')}\n"
+        )
+        cluster = serf_cluster(1)
+        cluster.load(tmp_path / "notes.py")
+        cluster.run(10)
+        return cluster
+
+    return run
+
+
+def test_a_modules_own_logger_logs_once_as_the_plugin_at_every_level(run):
+    lines = run("log.debug('small')\nlog.getChild('db').error('big')").log.splitlines()
+    assert [line for line in lines if "serfd.plugins" in line] == [
+        "INFO serfd.plugins.notes: imported",
+        "DEBUG serfd.plugins.notes: small",
+        "ERROR serfd.plugins.notes: big",
+    ]
+
+
+def test_the_logger_of_a_file_goes_with_the_file(run):
+    cluster = run("pass")
+    name = cluster.plugin().__name__
+    assert name in logging.root.manager.loggerDict
+    cluster.close()
+    assert name not in logging.root.manager.loggerDict
+
+
+def test_a_coroutine_that_is_never_awaited_is_logged_with_its_line(run):
+    with warnings.catch_warnings(record=True):
+        warnings.simplefilter("always")
+        log = run("save()").log
+    assert "WARNING serfd.plugins.notes: " in log
+    assert "notes.py:8: RuntimeWarning: coroutine 'save' was never awaited" in log
+
+
+def test_a_sleep_that_is_never_awaited_is_logged_once(run):
+    assert run("agent.sleep(1)\nagent.sleep(2)").log.count("agent.sleep() was never awaited") == 1
+
+
+def test_a_command_that_fails_unawaited_is_logged(run):
+    cluster = run("agent.update_tags({'long': 'x' * 600})")
+    gc.collect()
+    assert "ERROR serfd.plugins.notes: agent.update_tags() has failed, and nothing" in cluster.log
+
+
+def test_what_is_awaited_in_any_way_is_not_logged(run):
+    cluster = run(
+        "early = agent.sleep(1)\nagent.sleep(1).addCallback(str)\nawait agent.sleep(2)\n"
+        "await early\nagent.update_tags({'a': 'b'})\n"
+        "try: await agent.update_tags({'long': 'x' * 600})\nexcept Exception: pass"
+    )
+    gc.collect()
+    assert " awaited" not in cluster.log
