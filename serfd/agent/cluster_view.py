@@ -85,6 +85,9 @@ class ClusterView(NodeView):
         again before it has ended. With `trusted`, the last trusted list stays while this node
         distrusts its view, and a change of trust is reported too. A reload causes a call as well.
         With `service`, only members with a healthy instance of it are selected.
+
+        In a plugin, a call that fails is repeated after 1 s, then after pauses that double up to
+        30 s, or after the seconds of a `RetryLater`.
         """
 
         def offers(member: Member) -> bool:
@@ -95,11 +98,12 @@ class ClusterView(NodeView):
 
         watch = Watch(self._agent.watches, offers if service else selection, trusted=trusted)
 
-        def call() -> "Deferred[object] | None":
-            assert on_change is not None
-            return self._call_back(on_change, watch) if watch.take_due() else None
-
-        notify = None if on_change is None else partial(deferLater, self._agent.reactor, 0, call)
+        notify = None
+        if on_change is not None:
+            call = self._caller_of(on_change, watch)
+            notify = partial(
+                deferLater, self._agent.reactor, 0, lambda: call() if watch.take_due() else None
+            )
         watch.close = self._while_running(partial(watch.start, notify))
         return watch
 
@@ -107,8 +111,11 @@ class ClusterView(NodeView):
         """Begin a subscription, and return the function that ends it."""
         return begin()
 
-    def _call_back(self, function: Callable[[Watch], object], watch: Watch) -> "Deferred[object]":
-        return maybeDeferred(function, watch).addErrback(
+    def _caller_of(
+        self, function: Callable[[Watch], object], watch: Watch
+    ) -> "Callable[[], Deferred[object]]":
+        """Return what calls the `on_change` of a watch; its result never fails."""
+        return lambda: maybeDeferred(function, watch).addErrback(
             lambda why: _log.error("on_change failed", extra={"details": why})
         )
 

@@ -91,6 +91,7 @@ if TYPE_CHECKING:
     from serfd.http.unix_client import StreamedResponse, UnixHttp
     from serfd.ownership.backlog import Backlog
     from serfd.ownership.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
+    from serfd.ownership.in_step import InStep, keep_in_step
     from serfd.ownership.owned_resource import OwnedResource, ResourceSettings
     from serfd.ownership.owners import Owners, quorum_size
     from serfd.ownership.rendezvous import Rendezvous
@@ -172,6 +173,8 @@ __all__ = [
     "Needs",
     "permission_hint",
     "netlink_request",
+    "keep_in_step",
+    "InStep",
     "GeneratedFile",
     "FileSettings",
     "FilePlugin",
@@ -250,6 +253,7 @@ _HOMES = {
     "toolkit.readiness": "why_not_ready",
     "toolkit.backends": "Backends Backend",
     "ownership.backlog": "Backlog",
+    "ownership.in_step": "keep_in_step InStep",
     "ownership.rendezvous": "Rendezvous",
     "ownership.owners": "Owners quorum_size",
     "ownership.owned_resource": "OwnedResource ResourceSettings",

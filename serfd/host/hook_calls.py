@@ -63,7 +63,10 @@ class RetryLater(Exception):
     """Raised by the hook of an event to get that event again after `seconds`; it is no error.
 
     Meanwhile this event and all later ones wait in the mailbox, on disk if the plugin is durable.
-    So a plugin can wait for longer than `hook_timeout`. In other hooks it is an ordinary error.
+    So a plugin can wait for longer than `hook_timeout`.
+
+    The functions of `keep_in_step`, `watch` and `Owners.on_change` may raise it too, and are then
+    called again after `seconds`. Anywhere else it is an ordinary error.
     """
 
     def __init__(self, seconds: float) -> None:

@@ -31,12 +31,14 @@ from serfd.gossip.questions import Question
 from serfd.host.plugin_log import if_unawaited, names_failed_commands
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.plugin_topics import PluginTopics, Reply, name_on_the_wire
+from serfd.host.retries import Retries
 from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
 from serfd.http.messages import HttpAnswer, HttpRequest
 from serfd.logs.formats import level_number
 from serfd.metrics import BOUNDS, Metrics, Unit
 from serfd.net.ports import OpenPort, Received
 from serfd.net.threads import pool_of
+from serfd.net.timer import Timer
 from serfd.problems import HistoryEntry, NodeProblem
 from serfd.subprocesses.process import ProcessResult, inherited_environment
 from serfd.telemetry.process_figures import measure_process
@@ -537,9 +539,17 @@ class PluginAgent(ClusterAgent):
     def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
         return self._subscriptions.add(begin)
 
-    def _call_back(self, function: Callable[[Watch], object], watch: Watch) -> "Deferred[object]":
-        assert self._subscriptions.caller is not None
-        return self._subscriptions.caller.call(wraps(function)(lambda: function(watch)))
+    def _caller_of(
+        self, function: Callable[[Watch], object], watch: Watch
+    ) -> "Callable[[], Deferred[object]]":
+        retries = Retries(Timer.in_plugin(self, watch.report_change))
+        attempt = retries.around(wraps(function)(lambda: function(watch)))
+
+        def call() -> "Deferred[object]":
+            assert self._subscriptions.caller is not None
+            return self._subscriptions.caller.call(attempt)
+
+        return call
 
     def use_ports(self, ports: PluginPorts) -> None:
         """Listen through `ports` from now on."""

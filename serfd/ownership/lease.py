@@ -102,6 +102,11 @@ class Lease:
         """The name of the member that holds; empty if none does, or if this node is no voter."""
         return self._state.holder or self._state.unleased_holder
 
+    @property
+    def outage(self) -> str:
+        """Why no member holds, once that has lasted longer than a failover; otherwise empty."""
+        return self._problems.outage
+
     def use(
         self, user: object, *, is_running: bool, is_starting: bool = False, stuck_for: float = 0.0
     ) -> None:

@@ -13,6 +13,7 @@ from twisted.internet.defer import DeferredLock
 
 from serfd.events import Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
+from serfd.host.retries import Retries
 from serfd.net.timer import Timer
 from serfd.ownership.candidates import DRAINED, HEALTH, STICKY, UNFIT, Candidates, key_text
 from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
@@ -120,6 +121,8 @@ class Owners:
         self._seen: object = None
         """What the owners depended on at the last report."""
         self._timer = Timer.in_plugin(agent, self._owners_changed)
+        self._retries = Retries(Timer.in_plugin(agent, self._retry))
+        self._is_retry_due = False
         self._reports = DeferredLock()
         """Held while the functions are called."""
         self._candidates = Candidates(
@@ -190,7 +193,8 @@ class Owners:
         """Call a function whenever owners may have changed, and once after the plugin's start.
 
         It is called like a hook, at the same time as other hooks, but not again before it has
-        ended.
+        ended. If it fails, all such functions are called again after 1 s, then after pauses that
+        double up to 30 s, or after the seconds of a `RetryLater`.
         """
         self._functions.append(function)
         self._plan(0)
@@ -486,17 +490,21 @@ class Owners:
             [getattr(self.owner(key), "name", "") for key in self._leases],
             self._election(),
         )
-        if seen == self._seen:
+        if seen == self._seen and not self._is_retry_due:
             self._elected.update()
             return
-        self._seen, self._declared_unleased = seen, {}
-        try:
+        self._seen, self._declared_unleased, self._is_retry_due = seen, {}, False
+
+        async def call_functions() -> None:
             for function in self._functions:
                 result = function()
                 if isinstance(result, Awaitable):
                     await result
             for lease in held.intersection(self._declared_leases):
                 lease.set_acted(self, has_acted=True)
+
+        try:
+            await self._retries.awaited(call_functions())
         finally:
             self._elected.update(
                 {} if self._is_stopped or not self._functions else self._declared_unleased
@@ -505,6 +513,10 @@ class Owners:
                 # A lease that was granted meanwhile waits for the next report.
                 if self._seen is not None:
                     lease.use(self, is_running=lease in held)
+
+    def _retry(self) -> None:
+        self._is_retry_due = True
+        self._plan(0)
 
     def _election(self) -> object:
         """Return what the election depends on; nothing if leases decide all the plugin asks for."""

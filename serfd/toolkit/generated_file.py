@@ -12,7 +12,6 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from enum import Enum, auto
 from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
@@ -27,7 +26,6 @@ from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.specs import hookimpl
 from serfd.limits import Backoff
-from serfd.net.timer import Timer
 from serfd.permissions.needs import Needs
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage import atomic_file
@@ -36,8 +34,9 @@ from serfd.storage.writer import eagerly
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
-from serfd.toolkit.file_reader import FileReader
 from serfd.toolkit.kept_list import KeptList
+from serfd.toolkit.run_progress import Phrases
+from serfd.toolkit.runs import USUAL_DISTRUST, WAIT, WAIT_MAX, Runs, watch_served
 
 T = TypeVar("T")
 
@@ -49,13 +48,8 @@ VERIFY_INTERVAL = Seconds(30.0)
 """How often the file is compared with what was rendered."""
 RELOAD_RETRY = Backoff(first=1.0, longest=60.0)
 """The pauses after failed reloads."""
-AWAITED = Seconds(30.0)
-"""The testing kit does not wait for a file whose `wait` is longer than this."""
 OUTPUT_SHOWN_MAX = 350
 """Characters from the end of a failed check's or reload's output that `serfctl status` shows."""
-
-_USUAL_DISTRUST = (Trust.JOINING, Trust.FETCHING, Trust.LEFT)
-"""Every start and every leave passes through these."""
 
 
 class RenderError(Exception):
@@ -96,10 +90,10 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     ] = ("alive",)
     """Only members with one of these statuses: `alive`, `leaving`, `left`, `failed`."""
 
-    wait: Seconds = Seconds(0.5)
+    wait: Seconds = WAIT
     """After a change, wait until nothing has changed for this long."""
 
-    wait_max: Seconds = Seconds(5.0)
+    wait_max: Seconds = WAIT_MAX
     """Never wait longer than this after the first change."""
 
     check: Command = ()
@@ -161,17 +155,6 @@ def _common(settings: FileSettings) -> FileSettings:
     return common_settings(settings, FileSettings(target="/", exclude=()), shared)
 
 
-class _Work(Enum):
-    """The state of the work on a file."""
-
-    NONE = auto()
-    RUNNING = auto()
-    RUNNING_AND_DUE = auto()
-    """Running, and more is due when it is done."""
-    STOPPING = auto()
-    """Running for the last time."""
-
-
 class _Edit(NamedTuple):
     """What a reload command did to the file, such as moving it away: hashes of its content."""
 
@@ -186,14 +169,8 @@ class GeneratedFile:
         self._agent = agent
         self._settings = _common(settings)
         self._render = render
-        self._timer = Timer.in_plugin(agent, self._start_work)
-        self._is_retrying = False
-        """Whether that timer is for another attempt after a failure."""
-        self._changed_since: float | None = None
-        """The time of the first change that is not in the file yet and not being worked on."""
-        self._work = _Work.NONE
-        self._running: Deferred[None] | None = None
-        """The work that is running."""
+        self._runs = Runs(agent, self._bring_up_to_date, self._inputs)
+        self._progress = self._runs.progress
         self._is_rendering = False
         """Whether the thread is busy, perhaps with a rendering that was given up."""
         self._refusal = ""
@@ -206,14 +183,12 @@ class GeneratedFile:
         self._has_failed = False
         self._reload_due = False
         self._reload_failures = 0
-        self._has_ended: Deferred[None] | None = None
         self._watch = self._new_watch()
-        self._me = agent.watch(lambda each: each.name == agent.name, self._follow, trusted=False)
+        self._me = agent.watch(lambda it: it.name == agent.name, self._runs.follow, trusted=False)
         self._ends = [
             self._me.close,
             agent.on_trust_change(self._verify),  # which a reload of the daemon calls too
             agent.every(VERIFY_INTERVAL, self._verify),
-            agent.report_unfinished(self._unfinished),
         ]
         self._kept = self._new_kept_list()
         """The last trusted members in the file, which restore it while none is selected."""
@@ -221,27 +196,20 @@ class GeneratedFile:
         """The hash of the file's content as it was last rendered."""
         self._edit: _Edit | None = None
         """What the last successful reload did to the file; None once the file is written again."""
-        self._used: object = None
-        """The `_inputs` of the last rendering; None before the first."""
-        self._reader = FileReader(agent, lambda: self._used == self._inputs())
-        self._reader.take(self._settings.target, self._settings.service, self._settings.tags)
+        self._configure_runs()
 
     def start(self) -> None:
         """Bring the file up to date now, and whenever the selected members or this node change."""
-        self._schedule(0)
+        self._runs.start()
 
     def changed(self) -> None:
         """Bring the file up to date once the members have stopped changing."""
-        now = self._agent.reactor.seconds()
-        if self._changed_since is None:
-            self._changed_since = now
-        left = self._changed_since + self._settings.wait_max - now
-        self._schedule(max(0.0, min(self._settings.wait, left)))
+        self._runs.changed()
 
     def take(self, settings: FileSettings, render: Render) -> None:
         """Use new settings immediately."""
         old, new = self._settings, _common(settings)
-        self._settings, self._used = new, None
+        self._settings = new
         if (old.target, old.reload) != (new.target, new.reload):
             self._edit = None
         if len({(_selection(it), it.service, it.allow_empty) for it in (old, new)}) > 1:
@@ -249,42 +217,32 @@ class GeneratedFile:
             self._kept.close()
             self._watch, self._kept = self._new_watch(), self._new_kept_list()
         self._render = render
-        self._reader.take(new.target, new.service, new.tags)
-        self._schedule(0)
+        self._configure_runs()
+        self._runs.start()
 
     async def stop(self) -> None:
         """Wait for the work that is running and start no more; cancelling cancels that work."""
-        self._used = None
         self._watch.close()
         self._kept.close()
-        self._reader.close()
         self._outdated.set(None)
         for end in self._ends:
             end()
-        self._timer.cancel()
-        if (running := self._running) is not None:
-            self._work = _Work.STOPPING
-            self._has_ended = Deferred()
-            try:
-                await self._has_ended
-            except CancelledError:
-                running.cancel()
-                raise
+        await self._runs.stop()
 
-    # Scheduling.
+    # What causes a run.
+
+    def _configure_runs(self) -> None:
+        settings, runs = self._settings, self._runs
+        runs.subject, runs.wait, runs.wait_max = settings.target, settings.wait, settings.wait_max
+        phrases = Phrases(runs.subject, "is about to be written", "is being written and reloaded")
+        self._progress.take(phrases, settings.service, settings.tags)
 
     def _new_watch(self) -> Watch:
-        settings, selection = self._settings, _selection(self._settings)
-
-        def is_served(member: Member) -> bool:
-            return selection(self._agent.catalog.as_served(member))
-
-        return self._agent.watch(
-            selection if settings.service else is_served,
-            self._follow,
-            service=settings.service,
-            trusted=not settings.allow_empty,
-        )
+        settings = self._settings
+        return watch_served(
+            self._agent, _selection(settings), self._runs.follow,
+            service=settings.service, trusted=not settings.allow_empty,
+        )  # fmt: skip
 
     def _new_kept_list(self) -> KeptList:
         settings = self._settings
@@ -294,24 +252,19 @@ class GeneratedFile:
         )  # fmt: skip
 
     def _follow_kept(self) -> None:
-        if self._used is not None and self._kept.replacement() is not None:
+        if self._runs.is_following and self._kept.replacement() is not None:
             self.changed()
 
     def _inputs(self) -> object:
         return self._watch.version, self._me.version, self._agent.trust, self._agent.catalog
 
-    def _follow(self, _: object = None) -> None:
-        self._reader.changes.wake()
-        if self._used not in (None, self._inputs()):
-            self.changed()
-
     async def _verify(self, _: object = None) -> None:
         """Bring the file back if another program has deleted or changed it."""
-        self._follow()
-        if self._expected is not None and self._work is _Work.NONE and not self._timer.is_set:
+        self._runs.follow()
+        if self._expected is not None and self._runs.is_idle:
             with suppress(OSError):  # the disk hangs, which is a problem already
                 is_damaged = await self._disk.wait(lambda: ensureDeferred(self._is_damaged()))
-                if is_damaged and self._used is not None:
+                if is_damaged and self._runs.is_following:
                     self.changed()
 
     async def _is_damaged(self) -> bool:
@@ -324,45 +277,8 @@ class GeneratedFile:
             return self._edit.before
         return found
 
-    def _unfinished(self) -> str:
-        """Return the file's name while a change is on its way into it. A retry may never end."""
-        is_planned = self._timer.is_set and not self._is_retrying
-        is_soon = self._changed_since is None or self._settings.wait <= AWAITED
-        is_busy = self._work is not _Work.NONE or (is_planned and is_soon)
-        return self._settings.target if is_busy else ""
-
-    def _schedule(self, delay: float, *, is_retry: bool = False) -> None:
-        self._is_retrying = is_retry
-        self._timer.set(delay)
-
-    def _start_work(self) -> None:
-        match self._work:
-            case _Work.NONE:
-                self._changed_since = None
-                self._work = _Work.RUNNING
-                # Not in the hook: a slow check and reload may take longer than a hook may.
-                work = Deferred.fromCoroutine(self._bring_up_to_date())
-                self._running = work
-                _ = work.addErrback(self._log_error).addCallback(self._done)
-            case _Work.RUNNING:
-                self._work = _Work.RUNNING_AND_DUE
-            case _Work.RUNNING_AND_DUE | _Work.STOPPING:
-                pass
-
-    def _log_error(self, failure: Failure) -> None:
-        if not failure.check(CancelledError):
-            self._agent.logger.error(
-                "Keeping %s up to date failed", self._settings.target, extra={"details": failure}
-            )
-
-    def _done(self, _: None) -> None:
-        done, self._work, self._running = self._work, _Work.NONE, None
-        if done is _Work.RUNNING_AND_DUE:
-            self._schedule(0)
-        elif self._has_ended is not None and not self._has_ended.called:
-            self._has_ended.callback(None)
-
-    async def _bring_up_to_date(self) -> None:
+    async def _bring_up_to_date(self) -> float | None:
+        """Write the file and reload it as necessary; return the seconds until a retry."""
         self._has_failed = False
         # A reload that is due is tried even if the content cannot be written.
         write = Deferred.fromCoroutine(self._write())
@@ -376,10 +292,8 @@ class GeneratedFile:
         if retry is None:
             kept = self._kept.members
             names = None if kept is None or not self._is_outdated else {each.name for each in kept}
-            self._reader.run_succeeded(self._refusal if self._is_outdated else "", names)
-        # A change that came in the meantime has set the timer already, to an earlier time.
-        if retry is not None and not self._timer.is_set and self._work is not _Work.STOPPING:
-            self._schedule(retry, is_retry=True)
+            self._progress.run_succeeded(self._refusal if self._is_outdated else "", names)
+        return retry
 
     # The content.
 
@@ -387,8 +301,7 @@ class GeneratedFile:
         """Render the content, write it if it differs, and return the seconds until a retry."""
         settings, agent = self._settings, self._agent
         members: Sequence[Member] = self._watch.members
-        self._used = self._inputs()
-        self._reader.run_begins()
+        self._runs.begin()
         trust, is_complete = agent.trust, self._watch.is_complete
         path, has_content = await self._on_disk(_found, settings.target)
         is_refused = self._refuses(members, trust, would_lose=has_content and not is_complete)
@@ -449,7 +362,7 @@ class GeneratedFile:
         else:
             self._refusal = "no member is selected" if is_empty else ""
         if self._refusal not in ("", before):
-            is_usual = trust in _USUAL_DISTRUST
+            is_usual = trust in USUAL_DISTRUST
             self._agent.logger.log(
                 logging.INFO if is_usual else logging.WARNING, "%s: %s, leaving it unchanged%s",
                 self._settings.target, self._refusal,
@@ -459,7 +372,7 @@ class GeneratedFile:
 
     def _report_outdated(self, trust: Trust, *, has_content: bool) -> None:
         problem = None
-        if self._refusal and has_content and trust not in _USUAL_DISTRUST:
+        if self._refusal and has_content and trust not in USUAL_DISTRUST:
             cause = f"{self._settings.target} keeps an outdated list: {self._refusal}"
             remedy = "bring a member back; allow_empty = true would write the file all the same"
             problem = NodeProblem("file", cause, remedy)
@@ -468,7 +381,7 @@ class GeneratedFile:
     def _replacement(self, trust: Trust) -> Sequence[Member] | None:
         """Return the members that replace a kept list with dead ones; None if the list stays."""
         is_about_the_living = "alive" in self._settings.statuses
-        if trust and is_about_the_living and self._work is not _Work.STOPPING:
+        if trust and is_about_the_living and not self._runs.is_stopping:
             return self._kept.replacement()
         self._kept.close()
         return None
@@ -521,7 +434,7 @@ class GeneratedFile:
         if isinstance(error, _ProgramError) and error.output:
             cause += f"; it printed: {error.output}"
         self._has_failed = True
-        self._reader.run_failed(cause)
+        self._progress.run_failed(cause)
         remedy = f"correct that; serfd keeps trying{permission_hint(error)}"
         self._problem.set(NodeProblem("file", cause, remedy))
 
@@ -537,8 +450,8 @@ class GeneratedFile:
         self._hanging.set(NodeProblem("file", cause, "check that disk") if why else None)
         if why:
             self._agent.logger.error("%s", cause)
-            if self._work is not _Work.NONE:
-                self._reader.run_failed(cause)
+            if self._runs.is_running:
+                self._progress.run_failed(cause)
 
     # The programs.
 

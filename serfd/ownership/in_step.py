@@ -1,0 +1,289 @@
+"""`keep_in_step`: one function of a plugin makes something outside equal to the cluster."""
+
+import logging
+from collections.abc import Callable, Mapping
+from inspect import isasyncgenfunction, isgeneratorfunction, signature
+from math import inf
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from twisted.internet import defer
+
+from serfd.agent.view.selection import NOT_WELL, Selection
+from serfd.events import Instance, Member, Status
+from serfd.host.hook_calls import RetryLater
+from serfd.host.plugin_agent import PluginAgent
+from serfd.host.retries import pause_after
+from serfd.ownership.one_caller import OneCaller
+from serfd.problems import NodeProblem, ProblemSet
+from serfd.text import is_printable
+from serfd.toolkit.run_progress import Phrases
+from serfd.toolkit.runs import USUAL_DISTRUST, Runs, watch_served
+from serfd.toolkit.serial_calls import Ended, SerialCalls
+
+NAME_MAX = 128
+"""Bytes of the name of what is kept in step, which travels in questions to the holder."""
+
+log = logging.getLogger("serfd.hooks.in_step")
+
+_OPEN: "WeakKeyDictionary[PluginAgent, set[str]]" = WeakKeyDictionary()
+"""The names that each instance of a plugin has in use."""
+
+
+def keep_in_step(
+    agent: PluginAgent,
+    function: Callable[[list[Any]], object],
+    *,
+    service: str = "",
+    tags: Mapping[str, str] = {},
+    allow_empty: bool = False,
+    interval: float = 60.0,
+    timeout: float = 60.0,
+    quorum: int | str | None = None,
+    holder_tags: Mapping[str, str] = {},
+    name: str = "",
+) -> "InStep":
+    """Let a function keep something outside of serfd equal to the healthy instances or members.
+
+    Call this in the plugin's `__init__`; the plugin needs no hook. serfd calls `function` with the
+    whole current list: at the start, half a second after changes, and every `interval`. It never
+    makes two calls at once, and none while this node distrusts its view of the cluster.
+
+    If a call raises an exception, it is repeated after 1 s, then after pauses that double up to
+    30 s, or after the seconds of a `RetryLater`. `serfctl status` lists the failure until a call
+    succeeds. Drains and deploys wait until a call has succeeded with their change.
+
+    Args:
+        agent: the plugin's agent.
+        function: gets the list, sorted by member, and makes the outside equal to it. A plain
+            function runs in a thread, so it may block, and may use only `logger` of the agent.
+            It cannot be cancelled, so give its requests timeouts. An `async def` runs as hooks do.
+        service: the list has the healthy `Instance`s of this service. Without a service, it has
+            the living `Member`s that are neither critical nor in maintenance.
+        tags: only members with these tags count; each value is a regular expression.
+        allow_empty: call the function with an empty list too. Otherwise the outside keeps the last
+            list, which `serfctl status` reports.
+        interval: seconds after which the function is called though nothing has changed, so that it
+            repairs what others have changed outside.
+        timeout: seconds after which a call counts as failed, and is cancelled.
+        quorum: if given, only the member that holds a lease calls the function, and another one
+            takes over when it fails, leaves or is drained. Write `"majority of 3"` if three members
+            can hold the lease; with 0, each side of a partition has a holder. Losing the lease
+            cancels the call. `serfctl owner` shows and moves the holder.
+        holder_tags: with `quorum`, only members with these tags can hold the lease; by default all
+            can. Each of these members needs the plugin.
+        name: what `serfctl owner` and problems call it; by default the service, or `members`. A
+            plugin that keeps several things in step needs another name for each.
+
+    Raises TypeError or ValueError for an invalid argument.
+    """
+    if not isinstance(agent, PluginAgent):
+        raise TypeError(f"agent is {agent!r}, expected the plugin's agent")
+    _check_function(function)
+    for key, value, kinds, expected in (
+        ("service", service, (str,), "the name of a service"),
+        ("name", name, (str,), "a string"),
+        ("allow_empty", allow_empty, (bool,), "True or False"),
+        ("interval", interval, (int, float), "a number of seconds"),
+        ("timeout", timeout, (int, float), "a number of seconds"),
+        ("quorum", quorum, (int, str, type(None)), "a number, or a string like 'majority of 3'"),
+    ):
+        if not isinstance(value, kinds) or isinstance(value, bool) is not (bool in kinds):
+            raise TypeError(f"{key} is {value!r}, expected {expected}")
+    for key, patterns in (("tags", tags), ("holder_tags", holder_tags)):
+        is_mapping = isinstance(patterns, Mapping)
+        if not (is_mapping and all(isinstance(it, str) for it in (*patterns, *patterns.values()))):
+            raise TypeError(f"{key} is {patterns!r}, expected strings like {{'role': 'web'}}")
+    for key, seconds in (("interval", interval), ("timeout", timeout)):
+        if not 0 < seconds < inf:
+            raise ValueError(f"{key} is {seconds:g} s, expected more than 0 and a finite time")
+    if holder_tags and quorum is None:
+        raise ValueError("holder_tags needs a quorum, such as 'majority of 3'")
+    name = name or service.lower() or "members"
+    if not is_printable(name) or len(name.encode()) > NAME_MAX:
+        raise ValueError(f"name is {name!r}, expected printable text of at most {NAME_MAX} bytes")
+    if name in _OPEN.setdefault(agent, set()):
+        raise ValueError(
+            f"the plugin keeps {name!r} in step already: call keep_in_step once, in __init__, or "
+            "pass another name"
+        )
+    return InStep(
+        agent, function, service=service, tags=tags, allow_empty=allow_empty, interval=interval,
+        timeout=timeout, quorum=quorum, holder_tags=holder_tags, name=name,
+    )  # fmt: skip
+
+
+def _check_function(function: Any) -> None:
+    if not callable(function):
+        raise TypeError(f"function is {function!r}, expected a function; pass it without calling")
+    if isgeneratorfunction(function) or isasyncgenfunction(function):
+        raise TypeError("function contains yield, so a call would do nothing")
+    try:
+        signature(function).bind([])
+    except TypeError:
+        raise TypeError(
+            f"function takes {signature(function)}, expected one argument for the list"
+        ) from None
+    except ValueError:  # some built-in functions have no signature
+        pass
+
+
+class InStep:
+    """What `keep_in_step` returns. Most plugins can ignore it: it ends when the plugin stops."""
+
+    def __init__(
+        self, agent: PluginAgent, function: Callable[[list[Any]], object], *, service: str,
+        tags: Mapping[str, str], allow_empty: bool, interval: float, timeout: float,
+        quorum: int | str | None, holder_tags: Mapping[str, str], name: str,
+    ) -> None:  # fmt: skip
+        """Use `keep_in_step`, which checks and describes these arguments."""
+        selection = Selection(statuses=[Status.ALIVE], tags=tags, exclude=NOT_WELL)
+        self._agent, self._name, self._service = agent, name, service
+        self._allow_empty, self._interval, self._timeout = allow_empty, interval, timeout
+        self._label = f"{getattr(function, '__name__', 'its function')}()"
+        self._calls = SerialCalls(agent, name, function)
+        self._problems = ProblemSet(agent.report_problem)
+        self._failures = 0
+        """The number of calls in a row that have failed."""
+        self._listed: set[str] | None = None
+        """The names of the members that the outside has; None if that is unknown."""
+        self._is_closed = False
+        self._runs = runs = Runs(agent, self._run, self._inputs)
+        runs.subject = name
+        self._lease: OneCaller | None = None
+        if quorum is not None:
+            self._lease = OneCaller(
+                agent, runs.progress, self._calls, self._lease_changed,
+                name=name, quorum=quorum, tags=holder_tags, timeout=timeout,
+            )  # fmt: skip
+        self._watch = watch_served(agent, selection, runs.follow, service=service, trusted=True)
+        phrases = Phrases(name, "is about to be updated", "is being updated")
+        wait = None if self._lease is None else self._lease.wait_for_holder
+        runs.progress.take(phrases, service, tags, wait)
+        _OPEN[agent].add(name)
+        self._end = agent.at_stop(self._suspend)
+        if self._lease is None:
+            runs.start()
+
+    @property
+    def holder(self) -> str:
+        """The name of the member that calls the function; empty if this node knows of none."""
+        return self._agent.name if self._lease is None else self._lease.holder
+
+    def refresh(self) -> None:
+        """Call the function soon although the list is the same, if this node is the one to call."""
+        if self._is_caller:
+            self._runs.changed()
+
+    def close(self) -> None:
+        """Cancel the call that is under way, make no further one, and give up the lease."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self._suspend()
+        self._end()
+        self._runs.close()
+        self._watch.close()
+        if self._lease is not None:
+            self._lease.close()
+        _OPEN[self._agent].discard(self._name)
+
+    @property
+    def _is_caller(self) -> bool:
+        return not self._is_closed and (self._lease is None or self._lease.is_held)
+
+    def _inputs(self) -> object:
+        return self._watch.version, self._agent.trust, self._agent.catalog
+
+    def _lease_changed(self) -> None:
+        self._suspend()
+        if self._is_caller:
+            self._runs.start()
+
+    def _suspend(self) -> None:
+        """Leave the outside to another member, or to the plugin that replaces this one."""
+        self._runs.suspend()
+        self._runs.progress.run_failed("")
+        self._problems.replace(())
+        self._failures, self._listed = 0, None
+
+    async def _run(self) -> float | None:
+        if not self._is_caller:
+            return None
+        attempt = defer.Deferred.fromCoroutine(self._attempt())
+        try:
+            ended = await attempt.addTimeout(self._timeout, self._agent.reactor)
+        except defer.TimeoutError:
+            ended = Ended(TimeoutError(f"it has not ended within {self._timeout:g} s"))
+        if self._is_closed:  # by the function itself
+            return None
+        if ended is None:
+            return self._interval
+        if ended.error is not None:
+            return self._failed(ended.error)
+        if self._failures:
+            self._agent.logger.info("%s is in step again", self._name)
+        self._failures = 0
+        self._problems.replace(())
+        self._runs.progress.run_succeeded()
+        return self._interval
+
+    async def _attempt(self) -> Ended | None:
+        """Call the function with the current list; return None if it must not be called."""
+        await self._calls.idle()
+        if not self._is_caller:
+            return None
+        self._runs.begin()
+        members, trust = self._watch.members, self._agent.trust
+        refusal = trust.reason
+        if not (refusal or members or self._allow_empty):
+            refusal = "no instance is healthy" if self._service else "no member is selected"
+        self._report_refusal("" if trust in USUAL_DISTRUST else refusal)
+        if refusal:
+            self._runs.progress.run_succeeded(refusal, self._listed)
+            return None
+        listed: list[Member] | list[Instance] = list(members)
+        if self._service:
+            instances = self._agent.catalog.instances(members, self._service)
+            listed = [each for each in instances if each.is_healthy]
+        self._listed = None
+        self._agent.metrics.count("updates")
+        ended = await self._calls.call(listed)
+        if ended.error is None:
+            self._listed = {each.name for each in members}
+        return ended
+
+    def _failed(self, error: BaseException) -> float:
+        """Report a failed call, and return the seconds until the next one."""
+        self._failures += 1
+        pause = pause_after(error, self._failures)
+        self._runs.hold_off(pause)
+        if isinstance(error, RetryLater):
+            why = f"{self._label} has asked to be called again later"
+        else:
+            why = f"{self._label} failed: {type(error).__name__}: {error}".removesuffix(": ")
+            self._agent.failed(why)
+            self._agent.metrics.count("failures")
+            if self._failures == 1:
+                log.error("plugin %s: %s failed", self._agent.plugin, self._label, exc_info=error)
+            else:
+                log.error("plugin %s: %s; next attempt in %g s", self._agent.plugin, why, pause)
+        self._runs.progress.run_failed(why)
+        self._report("failure", why, "correct that; serfd keeps trying")
+        return pause
+
+    def _report_refusal(self, refusal: str) -> None:
+        if not refusal:
+            self._problems.set("refusal", None)
+            return
+        remedy = "bring the other members back"
+        if self._agent.trust:
+            remedy = "bring one back, or check `service` and `tags`; allow_empty would apply it"
+        if "refusal" not in self._problems.current:
+            self._agent.logger.warning("%s: %s, leaving it unchanged", self._name, refusal)
+        self._report("refusal", f"it keeps its old list: {refusal}", remedy)
+
+    def _report(self, key: str, why: str, remedy: str) -> None:
+        subject = f"{self._agent.plugin} {self._name}"
+        cause = f"{subject} is out of step: {why}"
+        self._problems.set(key, NodeProblem("in-step", cause, remedy, subject=subject))

@@ -1,0 +1,215 @@
+"""`OneCaller`: the lease of `keep_in_step`, and how all members wait for its holder's calls.
+
+n1 holds and is drained. If n2 confirmed the drain because it does not hold, and n1 because it holds
+no longer, the drain would end before n2, the new holder, has removed n1's instance. So each member
+confirms only when the holder, whichever that is by then, has succeeded with the change.
+docs/spec/draining.md has the questions.
+"""
+
+from collections.abc import Callable, Mapping
+from math import inf
+from zlib import crc32
+
+from msgspec import Struct
+
+from serfd.agent.asking import NoAnswer, Topic
+from serfd.agent.drain.rounds import ROUND_INTERVAL
+from serfd.agent.drain.values import MaintenanceChange
+from serfd.agent.services.node_health import TAG
+from serfd.events import Status
+from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.lease_problems import GRACE, PLUGINS_START
+from serfd.ownership.owners import Owners
+from serfd.problems import NodeProblem, ProblemSlot, printable
+from serfd.toolkit.run_progress import RunProgress
+from serfd.toolkit.serial_calls import SerialCalls
+
+WHY_MAX = 200
+"""Characters of the holder's reason that fit into its answer, at four bytes each."""
+
+
+class _Question(Struct, frozen=True, array_like=True):
+    """Asks the holder whether a call has succeeded with a change."""
+
+    member: str
+    instance: str
+    is_withdrawn: bool
+    digest: int
+    """Of what the change is about, as the asker sees it."""
+    session: int = 0
+    needed: int = 0
+    """These two repeat the last answer."""
+
+
+class _Answer(Struct, frozen=True, array_like=True):
+    why: str
+    """Why the change is not applied yet; empty if it is."""
+    is_stuck: bool = False
+    session: int = 0
+    """Identifies the instance of the plugin whose runs `needed` counts."""
+    needed: int = 0
+
+
+class OneCaller:
+    """Lets one member at a time make the calls."""
+
+    def __init__(
+        self, agent: PluginAgent, progress: RunProgress, calls: SerialCalls,
+        changed: Callable[[], None],
+        *, name: str, quorum: int | str, tags: Mapping[str, str], timeout: float,
+    ) -> None:  # fmt: skip
+        """`changed` is called when `is_held` has changed, and must cancel the call under way.
+
+        The next holder waits until that call has ended, but for no more than `timeout` seconds.
+        """
+        self._agent, self._progress, self._calls = agent, progress, calls
+        self._changed, self._name, self._timeout = changed, name, timeout
+        self._owners = Owners(agent, tags=tags, quorum=quorum)
+        self._lease = self._owners.lease(name, self._lease_changed)
+        self._was_held = False
+        self._session = agent.random.getrandbits(48)
+        self._unheld_since = inf
+        self._unserved = ProblemSlot(agent.report_problem)
+        self._applied = Topic(f"in-step {name}", _Question, _Answer)
+        self._who_holds = Topic(f"holder {name}", bool, str)
+        self._ends = [
+            agent.answer(self._applied, lambda _, question: self._judge(question)),
+            agent.answer(self._who_holds, lambda *_: self.holder),
+            agent.later(0, self._end_leftovers),
+            agent.every(PLUGINS_START, self._check_voters),
+            agent.report_unfinished(self._unfinished),
+        ]
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this node may call the function now."""
+        return self._lease.is_held
+
+    @property
+    def holder(self) -> str:
+        """The name of the member that holds; empty if none does, or if this node is no voter."""
+        return self._lease.holder
+
+    def close(self) -> None:
+        """Give up the lease, and answer no more questions."""
+        for end in self._ends:
+            end()
+        self._unserved.set(None)
+        self._owners.close()
+
+    async def wait_for_holder(self, change: MaintenanceChange) -> None:
+        """Return when a call of the holder has succeeded with the change of a drain."""
+        if not self._progress.concerns(change.member):
+            return
+        last = _Answer("")
+        while True:
+            question = _Question(
+                change.member, change.instance, change.is_withdrawn,
+                self._digest(change.member, change.instance), last.session, last.needed,
+            )  # fmt: skip
+            answer = self._judge(question) if self.is_held else await self._ask_holder(question)
+            if not answer.why:
+                return
+            if (answer.why, answer.is_stuck) != (last.why, last.is_stuck):
+                change.explain(answer.why, is_stuck=answer.is_stuck)
+            last = answer
+            await self._progress.changes.wait(ROUND_INTERVAL)
+
+    # The lease.
+
+    def _lease_changed(self) -> None:
+        if self.is_held is self._was_held:
+            return
+        self._was_held = self.is_held
+        if self._was_held:
+            self._agent.logger.info("%s: this node keeps it in step now", self._name)
+            self._report_use()
+            self._changed()
+        else:
+            self._agent.logger.info("%s: this node no longer keeps it in step", self._name)
+            self._changed()
+            idle = self._calls.idle().addTimeout(self._timeout, self._agent.reactor)
+            _ = idle.addBoth(self._report_use)
+
+    def _report_use(self, _: object = None) -> None:
+        self._lease.use(self, is_running=self._was_held)
+
+    def _end_leftovers(self) -> None:
+        """Tell the voters that nothing of an earlier start of the plugin is running any more."""
+        _ = self._calls.idle().addCallback(lambda _: self._lease.set_acted(self, has_acted=True))
+
+    def _unfinished(self) -> str:
+        """Make the testing kit wait for a holder, for as long as a takeover may take."""
+        holder, now = self._agent.member(self.holder), self._agent.reactor.seconds()
+        is_held = holder is not None and holder.status is Status.ALIVE
+        if is_held or not self._lease.first_candidate:
+            self._unheld_since = inf
+            return ""
+        self._unheld_since = min(self._unheld_since, now)
+        is_due = now < self._unheld_since + self._lease.terms.memory + GRACE
+        return f"the lease of {self._name}" if is_due else ""
+
+    async def _check_voters(self) -> None:
+        """Report it if none of the voters has the plugin, because then no lease reports it."""
+        problem = None
+        if self._agent.trust and self._lease.view.order and await self._find_holder() is None:
+            subject, voters = self._lease.subject, ", ".join(self._lease.view.voters)
+            problem = NodeProblem(
+                "owner", f"{subject} has no holder: the plugin runs on none of its voters {voters}",
+                "run the plugin there, or name the members that have it in `holder_tags`",
+                subject=subject, is_outage=True,
+            )  # fmt: skip
+        self._unserved.set(problem)
+
+    # Drains.
+
+    async def _find_holder(self) -> str | None:
+        """Return the holder's name: empty if there is none, and None if no voter has the plugin."""
+        voters = self._lease.view.voters
+        if self._agent.name in voters:
+            return self.holder
+        found = None
+        for voter in [name for name in voters if name not in self._lease.view.failed]:
+            answer = await self._agent.ask(voter, self._who_holds, question=True)
+            if isinstance(answer, str):
+                if answer:
+                    return answer
+                found = ""
+        return found
+
+    async def _ask_holder(self, question: _Question) -> _Answer:
+        agent = self._agent
+        if not agent.trust:
+            return _Answer(agent.trust.reason, is_stuck=True)
+        if not (holder := await self._find_holder()):
+            # A takeover ends within seconds, but a forced drain must not wait for a lost quorum.
+            is_stuck = holder is None or bool(self._lease.outage)
+            return _Answer(f"{self._name} has no holder", is_stuck=is_stuck)
+        answer = await agent.ask(holder, self._applied, question)
+        if isinstance(answer, NoAnswer):
+            return _Answer(f"{holder}, which holds {self._name}, does not answer")
+        why = answer.why and f"on {holder}: {answer.why}"
+        return _Answer(why, answer.is_stuck, answer.session, answer.needed)
+
+    def _judge(self, question: _Question) -> _Answer:
+        if not self.is_held:
+            return _Answer(f"{self._name} is being handed over")
+        if not (trust := self._agent.trust):
+            return _Answer(trust.reason, is_stuck=question.member == self._agent.name)
+        if question.digest != self._digest(question.member, question.instance):
+            return _Answer("the change has not reached it")
+        verdict = self._progress.judge(
+            question.member, is_withdrawn=question.is_withdrawn,
+            needed=question.needed if question.session == self._session else 0,
+        )  # fmt: skip
+        why = printable(verdict.why)[:WHY_MAX]
+        return _Answer(why, verdict.is_stuck, self._session, verdict.needed)
+
+    def _digest(self, name: str, instance: str) -> int:
+        """Return a hash of whether one instance of a member is healthy, or of all and its own."""
+        if (member := self._agent.member(name)) is None:
+            return 0
+        found = self._agent.catalog.instances([member])
+        healthy = sorted(it.service.id for it in found if it.is_healthy)
+        state = instance in healthy if instance else (healthy, member.tags.get(TAG))
+        return crc32(ascii(state).encode())

@@ -1,0 +1,127 @@
+"""`RunProgress`: tells a drain whether a run has succeeded with its change."""
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import NamedTuple
+
+from serfd.agent.drain.values import MaintenanceChange
+from serfd.agent.services.node_health import TAG
+from serfd.agent.view.selection import Selection
+from serfd.events import SERVICES_TAG
+from serfd.host.plugin_agent import PluginAgent
+from serfd.net.wakeup import Wakeup
+
+
+class Phrases(NamedTuple):
+    """The words in which a drain says what it is waiting for."""
+
+    subject: str
+    """What is kept in step, such as the path of a file."""
+    before_run: str
+    """The predicate while the run has not begun: `is about to be written`."""
+    during_run: str
+
+
+class Verdict(NamedTuple):
+    """How far one change has been applied."""
+
+    needed: int
+    """The number of the first run that has the change; the next `judge` of the change gets it."""
+    why: str = ""
+    """Why the change is not applied yet; empty if it is."""
+    is_stuck: bool = False
+    """Whether the old list is kept on purpose."""
+
+
+class RunProgress:
+    """Numbers the runs of one `Runs`, and is the reader that drains wait for."""
+
+    def __init__(self, agent: PluginAgent, is_current: Callable[[], bool]) -> None:
+        """`is_current` says whether the latest run has read the members as they are now."""
+        self._agent = agent
+        self._is_current = is_current
+        self._phrases = Phrases("", "", "")
+        self._tags: Mapping[str, str] = {}
+        self._service: str | None = None
+        self.close: Callable[[], None] = lambda: None
+        self._begun = self._succeeded = 0
+        """The numbers of the latest run, and of the latest one without a failure."""
+        self._failure = ""
+        self._refusal = ""
+        self._kept: Collection[str] | None = None
+        self.changes = Wakeup(agent.reactor)
+        """To be woken when the result of `is_current` may have changed."""
+
+    def take(
+        self, phrases: Phrases, service: str, tags: Mapping[str, str],
+        wait: Callable[[MaintenanceChange], Awaitable[None]] | None = None,
+    ) -> None:  # fmt: skip
+        """Make drains of `service` on members with `tags` wait for the runs on this node.
+
+        If the runs may take place on another member, `wait` does the waiting instead.
+        """
+        self._phrases = phrases
+        self._tags = {tag: it for tag, it in tags.items() if tag not in (TAG, SERVICES_TAG)}
+        if service != self._service:
+            before = self.close
+            self.close = self._agent.add_reader(wait or self._wait, service=service)
+            self._service = service
+            before()
+
+    def run_begins(self) -> None:
+        """Note that a run reads the members now."""
+        self._begun += 1
+        self.changes.wake()
+
+    def run_failed(self, why: str) -> None:
+        """Note that the latest run could not apply the members."""
+        self._failure = why
+        self.changes.wake()
+
+    def run_succeeded(self, refusal: str = "", kept: Collection[str] | None = None) -> None:
+        """Note the end of the latest run.
+
+        With a `refusal`, the run has left the old list in place. `kept` has the names of the
+        members in that list, or is None if they are unknown.
+        """
+        self._succeeded, self._failure = self._begun, ""
+        self._refusal, self._kept = refusal, kept
+        self.changes.wake()
+
+    def concerns(self, name: str) -> bool:
+        """Return whether a change of the member with this name can matter to a run."""
+        member = self._agent.member(name)
+        return member is None or name == self._agent.name or Selection(tags=self._tags)(member)
+
+    def judge(self, member: str, *, is_withdrawn: bool, needed: int = 0) -> Verdict:
+        """Return how far a member's change, which this node has seen, is applied.
+
+        `needed` comes from the last verdict on that change. Without it, a drain would wait for ever
+        while other changes keep making each run outdated.
+        """
+        needed = needed or self._begun + 1
+        if self._is_current():
+            needed = min(needed, self._begun)
+        has_run = self._succeeded >= needed
+        may_have = self._kept is None or member in self._kept
+        if has_run and not (is_withdrawn and self._refusal and may_have):
+            return Verdict(needed)
+        if self._failure:
+            return Verdict(needed, self._failure)
+        subject, before_run, during_run = self._phrases
+        if has_run:
+            why = f"{subject} keeps its old list, because {self._refusal}"
+            return Verdict(needed, why, is_stuck=True)
+        return Verdict(needed, f"{subject} {before_run if self._begun < needed else during_run}")
+
+    async def _wait(self, change: MaintenanceChange) -> None:
+        if not self.concerns(change.member):
+            return
+        last = Verdict(0)
+        while True:
+            now = self.judge(change.member, is_withdrawn=change.is_withdrawn, needed=last.needed)
+            if not now.why:
+                return
+            if now.why != last.why:
+                change.explain(now.why, is_stuck=now.is_stuck)
+            last = now
+            await self.changes.wait()

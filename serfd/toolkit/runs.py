@@ -1,0 +1,211 @@
+"""`Runs`: the mechanism that keeps something outside of serfd in step with the members.
+
+A *run* reads the members and makes the outside equal to them. `GeneratedFile` and `keep_in_step`
+each supply their kind of run; this module decides when one takes place.
+"""
+
+from collections.abc import Callable, Coroutine
+from enum import Enum, auto
+from math import inf
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from serfd.agent.view.selection import Selection
+from serfd.agent.view.watches import Watch
+from serfd.config.durations import Seconds
+from serfd.events import Member, Trust
+from serfd.host.plugin_agent import PluginAgent
+from serfd.net.timer import Timer
+from serfd.toolkit.run_progress import RunProgress
+
+WAIT = Seconds(0.5)
+"""By default, a run begins when nothing has changed for this long."""
+WAIT_MAX = Seconds(5.0)
+"""By default, a run begins at most this long after the first change that it has to apply."""
+AWAITED = Seconds(30.0)
+"""The testing kit does not wait for a run whose `wait` is longer than this."""
+
+USUAL_DISTRUST = (Trust.JOINING, Trust.FETCHING, Trust.LEFT)
+"""Every start and every leave passes through these, so an old list is no problem meanwhile."""
+
+
+class _Work(Enum):
+    """Whether a run is under way."""
+
+    NONE = auto()
+    RUNNING = auto()
+    RUNNING_AND_DUE = auto()
+    """Running, and another run is due when it is done."""
+    STOPPING = auto()
+    """Running for the last time."""
+
+
+class Runs:
+    """Starts one run at a time, merges the changes that wait, and repeats a run when asked to."""
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        run: Callable[[], Coroutine[Any, Any, float | None]],
+        inputs: Callable[[], object],
+    ) -> None:
+        """Nothing runs before `start`.
+
+        Args:
+            agent: the plugin's agent.
+            run: calls `begin` when it reads the members. It returns the seconds after which it is
+                to be repeated even if nothing changes, or None.
+            inputs: returns a value that differs whenever a run might have another result.
+        """
+        self._agent = agent
+        self._run = run
+        self._inputs = inputs
+        self.subject = ""
+        """What is kept in step, for the log and the testing kit."""
+        self.wait, self.wait_max = WAIT, WAIT_MAX
+        self.progress = RunProgress(agent, lambda: self._used == inputs())
+        self._used: object = None
+        """The inputs of the latest run; None while changes are not followed."""
+        self._timer = Timer.in_plugin(agent, self._start_work)
+        self._is_repeating = False
+        """Whether the timer is set for a repetition, and not for a change."""
+        self._not_before = -inf
+        self._changed_since: float | None = None
+        """The time of the first change that no run has read yet."""
+        self._work = _Work.NONE
+        self._running: Deferred[Any] | None = None
+        self._has_ended: Deferred[None] | None = None
+        self._end_report = agent.report_unfinished(self._unfinished)
+
+    @property
+    def is_following(self) -> bool:
+        """Whether a run has read the members since `start`, so that changes cause further runs."""
+        return self._used is not None
+
+    @property
+    def is_running(self) -> bool:
+        """Whether a run is under way."""
+        return self._work is not _Work.NONE
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no run is under way or planned."""
+        return not (self.is_running or self._timer.is_set)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the run that is under way is the last one."""
+        return self._work is _Work.STOPPING
+
+    def start(self) -> None:
+        """Run as soon as possible. No earlier run counts as current any longer."""
+        self._used = None
+        self._schedule(0)
+
+    def begin(self) -> None:
+        """Note that the run reads the members now."""
+        self._used = self._inputs()
+        self.progress.run_begins()
+
+    def follow(self, _: object = None) -> None:
+        """Plan a run if the inputs differ from those of the latest one; a listener for watches."""
+        self.progress.changes.wake()
+        if self._used not in (None, self._inputs()):
+            self.changed()
+
+    def changed(self) -> None:
+        """Run once the members have stopped changing."""
+        now = self._agent.reactor.seconds()
+        if self._changed_since is None:
+            self._changed_since = now
+        self._schedule(max(0.0, min(self.wait, self._changed_since + self.wait_max - now)))
+
+    def hold_off(self, seconds: float) -> None:
+        """Begin no run for so many seconds, even if the members change."""
+        self._not_before = self._agent.reactor.seconds() + seconds
+
+    def suspend(self) -> None:
+        """Cancel the run that is under way, and begin none until the next `start`."""
+        if self._running is not None:
+            self._running.cancel()
+        self._used, self._not_before, self._changed_since = None, -inf, None
+        self._timer.cancel()
+        self.progress.changes.wake()
+
+    def close(self) -> None:
+        """Begin no further run, and let drains no longer wait."""
+        self._used = None
+        self.progress.close()
+        self._end_report()
+        self._timer.cancel()
+        if self.is_running:
+            self._work = _Work.STOPPING
+
+    async def stop(self) -> None:
+        """Close, and wait for the run that is under way; cancelling the wait cancels that run."""
+        self.close()
+        if (running := self._running) is not None:
+            self._has_ended = Deferred()
+            try:
+                await self._has_ended
+            except CancelledError:
+                running.cancel()
+                raise
+
+    def _unfinished(self) -> str:
+        """Return the subject while a change is on its way out. Repetitions may never end."""
+        is_planned = self._timer.is_set and not self._is_repeating
+        is_soon = self._changed_since is None or self.wait <= AWAITED
+        return self.subject if self.is_running or (is_planned and is_soon) else ""
+
+    def _schedule(self, delay: float, *, is_repetition: bool = False) -> None:
+        self._is_repeating = is_repetition
+        self._timer.set(delay)
+
+    def _start_work(self) -> None:
+        match self._work:
+            case _Work.NONE if self._agent.reactor.seconds() < self._not_before:
+                self._is_repeating = True
+                self._timer.set_at(self._not_before)
+            case _Work.NONE:
+                self._changed_since = None
+                self._work = _Work.RUNNING
+                # Not in the hook: a run may take longer than a hook may.
+                self._running = work = Deferred.fromCoroutine(self._run())
+                _ = work.addErrback(self._log_error).addCallback(self._done)
+            case _Work.RUNNING:
+                self._work = _Work.RUNNING_AND_DUE
+            case _Work.RUNNING_AND_DUE | _Work.STOPPING:
+                pass
+
+    def _log_error(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            self._agent.logger.error(
+                "Keeping %s up to date failed", self.subject, extra={"details": failure}
+            )
+
+    def _done(self, repeat_in: float | None) -> None:
+        done, self._work, self._running = self._work, _Work.NONE, None
+        if done is _Work.STOPPING:
+            if self._has_ended is not None and not self._has_ended.called:
+                self._has_ended.callback(None)
+        elif done is _Work.RUNNING_AND_DUE:
+            self._schedule(0)
+        # A change that came in the meantime has set the timer already, to an earlier time.
+        elif repeat_in is not None and not self._timer.is_set:
+            self._schedule(repeat_in, is_repetition=True)
+
+
+def watch_served(
+    agent: PluginAgent, selection: Selection, on_change: Callable[[Watch], object],
+    *, service: str, trusted: bool,
+) -> Watch:  # fmt: skip
+    """Like `agent.watch`, but a member that is served as a last resort counts as healthy."""
+
+    def is_served(member: Member) -> bool:
+        return selection(agent.catalog.as_served(member))
+
+    wanted = selection if service else is_served
+    return agent.watch(wanted, on_change, service=service, trusted=trusted)

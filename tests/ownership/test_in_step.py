@@ -1,0 +1,477 @@
+"""`keep_in_step`, in simulated clusters."""
+
+import asyncio
+import re
+import sys
+from threading import current_thread, main_thread
+from typing import ClassVar
+
+import pytest
+from twisted.internet.defer import Deferred, succeed
+
+from serfd.hooks import ConfigError, DrainIncomplete, RetryLater, keep_in_step
+from serfd.testing import HookFailed
+
+pytestmark = pytest.mark.slow
+
+QUORUM = "majority of 3"
+BOTH_PROCESSES = pytest.mark.parametrize("own_process", [False, True])
+
+
+class Outside:
+    """What the plugins of a test keep in step: the names of members."""
+
+    def __init__(self):
+        self.names = None
+        self.calls = []
+        """The time, the caller and the list of each call that has begun."""
+        self.error = None
+        self.takes = 0.0
+        self.running = set()
+        self.overlaps = self.cancelled = 0
+
+    def plugin(self, **options):
+        outside = self
+
+        class Mirror:
+            def __init__(self, agent):
+                self.agent = agent
+                self.step = keep_in_step(agent, self.update, **options)
+
+            async def update(self, listed):
+                names = [getattr(each, "member", each).name for each in listed]
+                outside.calls.append((self.agent.reactor.seconds(), self.agent.name, names))
+                outside.overlaps += bool(outside.running)
+                outside.running.add(self)
+                try:
+                    await asyncio.sleep(outside.takes)
+                except asyncio.CancelledError:
+                    outside.cancelled += 1
+                    raise
+                finally:
+                    outside.running.discard(self)
+                if outside.error is not None:
+                    raise outside.error
+                outside.names = names
+
+        return Mirror
+
+    @property
+    def caller(self):
+        return self.calls[-1][1]
+
+
+@pytest.fixture
+def outside():
+    return Outside()
+
+
+@pytest.fixture
+def web(serf_cluster):
+    """Three members, each with an instance of `web`."""
+    cluster = serf_cluster(3)
+    for name in cluster.names:
+        cluster.set_service(name, "web", port=80)
+    return cluster
+
+
+class Bystander:
+    def __init__(self, agent):
+        self.agent = agent
+
+
+def agent_of(cluster, name):
+    agents = vars(cluster).setdefault("bystanders", {})
+    if name not in agents:
+        agents[name] = cluster.load(Bystander, on=name).agent
+    return agents[name]
+
+
+def problems(cluster, name="n1", kind="in-step"):
+    return [each.cause for each in agent_of(cluster, name).problems() if each.kind == kind]
+
+
+class Drain:
+    """A drain under way, which notes what the outside has when it ends."""
+
+    def __init__(self, cluster, outside, name, instance="web", *, undo=False, **options):
+        agent, self.texts, self.result, self.names = agent_of(cluster, name), [], None, None
+        begin = agent.undrain if undo else agent.drain
+
+        def ended(result):
+            self.result, self.names = getattr(result, "value", result), outside.names
+
+        show = lambda state: self.texts.extend(state.waiting.values())  # noqa: E731
+        begin(instance, delay=0, progress=show, **options).addBoth(ended)
+
+    @property
+    def has_succeeded(self):
+        return getattr(self.result, "stage", "") == "done"
+
+
+def others(cluster, *names):
+    return [each for each in cluster.names if each not in names]
+
+
+# The calls.
+
+
+@BOTH_PROCESSES
+def test_the_function_gets_the_healthy_instances_at_first_and_after_changes(
+    web, outside, own_process
+):
+    web.load(outside.plugin(service="web"), own_process=own_process)
+    web.set_service("n2", "web", "critical")
+    web.set_service("n2", "web", "warning")
+    assert [names for *_, names in outside.calls] == [
+        ["n1", "n2", "n3"], ["n1", "n3"], ["n1", "n2", "n3"],
+    ]  # fmt: skip
+
+
+def test_an_unhealthy_instance_beside_a_healthy_one_is_left_out(web, outside):
+    web.set_service("n1", "second", "critical", name="web", port=81)
+    web.load(outside.plugin(service="web"))
+    assert outside.names == ["n1", "n2", "n3"]
+
+
+def test_without_a_service_it_gets_the_well_members_with_the_tags(serf_cluster, outside):
+    cluster = serf_cluster(4)
+    for name in "n2", "n3", "n4":
+        cluster.update_tags(name, role="db")
+    cluster.update_tags("n3", health="critical")
+    cluster.load(outside.plugin(tags={"role": "d."}))
+    assert outside.names == ["n2", "n4"]
+    cluster.fail("n4")
+    assert outside.names == ["n2"]
+
+
+def test_drift_is_repaired_at_the_interval_or_by_refresh(web, outside):
+    mirror = web.load(outside.plugin(service="web", interval=20))
+    outside.names = ["stray"]
+    web.run(20)
+    assert (outside.names, len(outside.calls)) == (["n1", "n2", "n3"], 2)
+    mirror.step.refresh()
+    web.settle()
+    assert len(outside.calls) == 3
+
+
+def test_changes_during_a_call_are_merged_into_one_later_call(web, outside):
+    outside.takes = 10
+    mirror = web.load(outside.plugin(service="web"))
+    mirror.step.refresh()
+    for name in "n2", "n3":
+        web.run(2)
+        web.simulation.update_tags(name, {"health": "critical"})
+    web.settle()
+    assert [names for *_, names in outside.calls[1:]] == [["n1", "n2", "n3"], ["n1"]]
+    assert outside.overlaps == 0
+
+
+def test_an_isolated_node_makes_no_call_and_reports_that(web, outside):
+    web.load(outside.plugin(service="web", allow_empty=True))
+    with web.partition("n1"):
+        calls = len(outside.calls)
+        web.run(130)
+        assert len(outside.calls) == calls
+        assert "keeps its old list: isolated" in problems(web)[0]
+    web.run(5)
+    assert (outside.names, problems(web)) == (["n1", "n2", "n3"], [])
+
+
+@pytest.mark.parametrize("allow_empty", [False, True])
+def test_an_empty_list_is_passed_only_if_that_is_allowed(web, outside, allow_empty):
+    web.load(outside.plugin(service="web", allow_empty=allow_empty))
+    for name in web.names:
+        web.set_service(name, "web", "critical")
+    kept = "mirror web is out of step: it keeps its old list: no instance is healthy"
+    assert (outside.names, problems(web)) == (([], []) if allow_empty else (["n3"], [kept]))
+    web.set_service("n1", "web")
+    assert (outside.names, problems(web)) == (["n1"], [])
+
+
+@BOTH_PROCESSES
+def test_a_failure_is_repeated_with_back_off_and_listed_until_a_success(web, outside, own_process):
+    outside.error = OSError("503")
+    with web.errors_allowed():
+        web.load(outside.plugin(service="web"), own_process=own_process)
+        web.run(20)
+        web.set_service("n2", "web", "critical")  # which does not shorten the pause
+        web.run(75)
+    times = [round(time - outside.calls[0][0]) for time, *_ in outside.calls]
+    assert times == [0, 1, 3, 7, 15, 31, 61, 91]
+    assert problems(web) == ["mirror web is out of step: update() failed: OSError: 503"]
+    assert web.stats("mirror").errors == 8
+    outside.error = None
+    web.run(30)
+    assert (outside.names, problems(web)) == (["n1", "n3"], [])
+
+
+def test_retry_later_sets_the_pause_and_is_no_error(web, outside):
+    outside.error = RetryLater(45)
+    web.load(outside.plugin(service="web"))
+    outside.error = None
+    web.run(40)
+    assert (outside.names, len(problems(web))) == (None, 1)
+    web.run(6)
+    assert (len(outside.names), problems(web), web.stats("mirror").errors) == (3, [], 0)
+
+
+def test_a_call_that_hangs_is_cancelled_and_repeated(web, outside):
+    outside.takes = 1000
+    with web.errors_allowed():
+        web.load(outside.plugin(service="web", timeout=5))
+    assert outside.cancelled == 1
+    assert "has not ended within 5 s" in problems(web)[0]
+    outside.takes = 0
+    web.run(2)
+    assert len(outside.names) == 3
+
+
+def test_close_cancels_the_call_and_ends_all(web, outside):
+    mirror = web.load(outside.plugin(service="web", quorum=0))
+    outside.takes = 10
+    mirror.step.refresh()
+    web.run(1)
+    mirror.step.close()
+    web.set_service("n2", "web", "critical")
+    drain = Drain(web, outside, "n3")
+    web.run(100)
+    assert (outside.cancelled, len(outside.calls), drain.has_succeeded) == (1, 2, True)
+    keep_in_step(mirror.agent, mirror.update, service="web")  # the name is free again
+
+
+# Plain functions.
+
+
+def plain(function, **options):
+    class Plain:
+        def __init__(self, agent):
+            keep_in_step(agent, function, **options)
+
+    return Plain
+
+
+def test_a_plain_function_runs_in_a_thread_and_may_return_a_coroutine(web):
+    seen = []
+
+    async def finish(count):
+        seen.append((count, current_thread() is main_thread()))
+
+    def begin(members):
+        seen.append(current_thread() is main_thread())
+        return finish(len(members))
+
+    web.load(plain(begin))
+    assert seen == [False, (3, True)]
+
+
+@pytest.mark.parametrize(
+    ("function", "message"),
+    [(lambda _: succeed(None), "use async def"), (lambda _: sys.exit(3), "SystemExit: 3")],
+)
+def test_a_mistake_in_the_function_fails_the_test(web, function, message):
+    with pytest.raises(HookFailed, match=message):
+        web.load(plain(function))
+
+
+class Threaded:
+    """Its threads end when the test says so."""
+
+    threads: ClassVar[list] = []
+
+    def __init__(self, agent):
+        self.agent = agent
+        agent.in_thread = self.in_thread
+        keep_in_step(agent, len, quorum=QUORUM, timeout=20)
+
+    def in_thread(self, function):
+        self.threads.append((self.agent.name, ended := Deferred()))
+        return ended
+
+
+def test_a_thread_that_has_timed_out_delays_the_next_call_even_after_a_reload(web):
+    Threaded.threads = threads = []
+    with web.errors_allowed():
+        web.load(Threaded, on=["n1"])
+        web.unload("threaded")
+        web.load(Threaded, on=["n1"])
+        web.run(100)
+        assert len(threads) == 1
+        threads[0][1].callback(None)
+        web.run(30)
+        assert len(threads) == 2
+
+
+# Drains.
+
+
+@BOTH_PROCESSES
+def test_a_drain_and_a_return_wait_for_a_successful_call(web, outside, own_process):
+    web.load(outside.plugin(service="web"), own_process=own_process)
+    outside.error, outside.takes = OSError("503"), 1
+    with web.errors_allowed():
+        drain = Drain(web, outside, "n2")
+        web.run(10)
+    assert drain.result is None
+    assert "mirror: update() failed: OSError: 503" in drain.texts
+    outside.error = None
+    web.run(20)
+    assert (drain.has_succeeded, drain.names) == (True, ["n1", "n3"])
+    back = Drain(web, outside, "n2", undo=True)
+    web.run(3)
+    agent_of(web, "n2").registry.report("web", "passing", "")
+    web.run(10)
+    assert (back.has_succeeded, back.names) == (True, ["n1", "n2", "n3"])
+
+
+@pytest.mark.parametrize("quorum", [None, QUORUM])
+@pytest.mark.parametrize("force", [False, True])
+def test_only_a_forced_drain_ends_while_the_last_instance_is_kept(web, outside, quorum, force):
+    web.load(outside.plugin(service="web", quorum=quorum), on=web.names)
+    for name in "n1", "n2":
+        web.set_service(name, "web", None)
+    drain = Drain(web, outside, "n3", keep=0, force=force, timeout=10)
+    web.run(12)
+    assert (drain.has_succeeded, isinstance(drain.result, DrainIncomplete)) == (force, not force)
+
+
+# One holder.
+
+
+@pytest.fixture
+def held(web, outside, request):
+    own_process = getattr(request, "param", False)
+    web.load(outside.plugin(service="web", quorum=QUORUM), on=web.names, own_process=own_process)
+    web.run(30)
+    return web
+
+
+HELD_IN_BOTH = pytest.mark.parametrize("held", [False, True], indirect=True)
+
+
+@HELD_IN_BOTH
+def test_only_the_holder_calls_and_serfctl_owner_lists_it(held, outside):
+    holder = outside.caller
+    outside.calls.clear()
+    held.set_service("n2", "web", "critical")
+    held.run(100)
+    assert {caller for _, caller, _ in outside.calls} == {holder}
+    assert {each.step.holder for each in held.plugin("mirror", on=held.names)} == {holder}
+    listed = []
+    agent_of(held, "n1").resources.survey().addCallback(lambda it: listed.extend(it.resources))
+    held.run(3)
+    assert [(each.plugin, each.name, each.holder) for each in listed] == [("mirror", "web", holder)]
+
+
+@HELD_IN_BOTH
+@pytest.mark.parametrize("end", ["fail", "leave"])
+def test_another_member_takes_over_and_removes_the_holder(held, outside, end):
+    getattr(held, end)(outside.caller)
+    assert outside.names == held.names
+
+
+def test_losing_the_lease_cancels_the_call_and_ends_its_problem(held, outside):
+    holder = outside.caller
+    outside.error = OSError("503")
+    with held.errors_allowed():
+        held.plugin("mirror", on=holder).step.refresh()
+        held.settle()
+    assert problems(held, holder)
+    outside.error, outside.takes = None, 40
+    held.run(2)
+    assert outside.running
+    with held.partition(holder):
+        assert outside.names == others(held, holder)
+        assert (outside.cancelled, outside.overlaps, problems(held, holder)) == (1, 0, [])
+
+
+@HELD_IN_BOTH
+@pytest.mark.parametrize("instance", ["web", ""])
+@pytest.mark.parametrize("of_holder", [False, True])
+def test_a_drain_on_any_member_waits_for_the_holders_call(held, outside, instance, of_holder):
+    name = outside.caller if of_holder else others(held, outside.caller)[0]
+    outside.takes = 8
+    drain = Drain(held, outside, name, instance)
+    held.run(30)
+    assert (drain.has_succeeded, drain.names) == (True, others(held, name))
+    assert outside.overlaps == 0
+
+
+def test_a_drain_waits_across_a_move_during_an_outage(held, outside):
+    drained, successor = others(held, outside.caller)
+    outside.error = OSError("503")
+    with held.errors_allowed():
+        drain = Drain(held, outside, drained)
+        held.run(5)
+        agent_of(held, successor).resources.move("web", successor)
+        held.run(12)
+    assert (outside.caller, drain.result) == (successor, None)
+    outside.error = None
+    held.run(20)
+    assert (drain.has_succeeded, drain.names) == (True, others(held, drained))
+
+
+def test_members_that_are_no_voters_find_the_holder_for_a_drain(serf_cluster, outside):
+    cluster = serf_cluster(8)
+    cluster.load(outside.plugin(quorum=2), on=cluster.names)
+    cluster.run(30)
+    assert "" in [each.step.holder for each in cluster.plugin(on=cluster.names)]
+    outside.takes = 5
+    drain = Drain(cluster, outside, holder := outside.caller, "")
+    cluster.run(30)
+    assert (drain.has_succeeded, drain.names) == (True, others(cluster, holder))
+
+
+def test_it_is_an_outage_if_no_member_that_can_hold_has_the_plugin(web, outside):
+    web.update_tags("n2", role="dns")
+    mirror = outside.plugin(quorum=1, holder_tags={"role": "dns"})
+    web.load(mirror)
+    web.run(35)
+    assert problems(web, kind="owner") == [
+        "mirror members has no holder: the plugin runs on none of its voters n2"
+    ]
+    web.load(mirror, on="n2")
+    web.run(35)
+    assert (outside.caller, problems(web, kind="owner")) == ("n2", [])
+
+
+# Arguments.
+
+
+def generator(listed):
+    yield listed
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"function": None}, "pass it without calling"),
+        ({"function": lambda: None}, "expected one argument"),
+        ({"function": generator}, "contains yield"),
+        ({"service": ["web"]}, "service is ['web']"),
+        ({"tags": "role=web"}, "tags is 'role=web'"),
+        ({"tags": {"port": 80}}, "tags is {'port': 80}"),
+        ({"tags": {"role": "("}}, "the pattern of 'role'"),
+        ({"interval": "60s"}, "expected a number of seconds"),
+        ({"interval": 0}, "interval is 0 s"),
+        ({"timeout": float("nan")}, "timeout is nan s"),
+        ({"allow_empty": "no"}, "expected True or False"),
+        ({"quorum": True}, "quorum is True"),
+        ({"quorum": "majority"}, "like 'majority of 5'"),
+        ({"holder_tags": {"role": "dns"}}, "needs a quorum"),
+        ({"name": "a\nb"}, "expected printable text"),
+    ],
+)
+def test_an_invalid_argument_is_named(serf_cluster, options, message):
+    with pytest.raises(ConfigError, match=re.escape(message)):
+        serf_cluster(1).load(plain(**{"function": len, **options}))
+
+
+def test_two_functions_need_two_names(serf_cluster):
+    agent, seen = agent_of(cluster := serf_cluster(1), "n1"), []
+    keep_in_step(agent, seen.append)
+    with pytest.raises(ValueError, match="pass another name"):
+        keep_in_step(agent, seen.append)
+    keep_in_step(agent, seen.append, name="again")
+    cluster.settle()
+    assert len(seen) == 2
