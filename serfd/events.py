@@ -166,6 +166,23 @@ class Instance(Struct, frozen=True):
         return self.health in ("passing", "warning") or self.service.is_last_resort
 
     @property
+    def is_implied(self) -> bool:
+        """Whether only its member's tags imply it, so that it has no maintenance of its own."""
+        return all(each.name != self.service.name for each in self.member.services)
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether it counts as down although its `health` is `maint`.
+
+        That is so when its member runs, but has not returned from a reboot or a deploy within
+        `return_timeout`, unless the instance is also in maintenance of its own.
+        """
+        member = self.member
+        if member.tags.get(UNATTENDED_TAG) != OVERDUE or member.status is not Status.ALIVE:
+            return False
+        return self.health == "maint" and self.service.health != "maint"
+
+    @property
     def weight(self) -> int:
         """Its share of the traffic now, which may be 0 while it or its member has a warning."""
         if self.service.warning_weight is not None and self.health == "warning":

@@ -51,7 +51,9 @@ def instance_json(instance: Instance) -> InstanceJson:
     service = instance.service
     return InstanceJson(
         service.name, service.id, instance.member.name, instance.host, service.port,
-        service.tags, dict(service.meta), instance.weight, instance.health, **later_values(service),
+        service.tags, dict(service.meta), instance.weight, instance.health,
+        is_implied=instance.is_implied or UNSET, is_overdue=instance.is_overdue or UNSET,
+        **later_values(service),
     )  # fmt: skip
 
 

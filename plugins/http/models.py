@@ -196,6 +196,11 @@ class InstanceJson(_LaterFields):  # type: ignore[misc]
     meta: Mapping[str, str]
     weight: int
     health: str
+    is_implied: bool | UnsetType = UNSET
+    """Present if only its member's tags imply it, so that it cannot be drained alone."""
+    is_overdue: bool | UnsetType = UNSET
+    """Present if it counts as down although it is in maintenance, because its member has not
+    returned within `return_timeout`."""
 
 
 class InstanceList(Struct):

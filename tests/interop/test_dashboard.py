@@ -444,6 +444,37 @@ def test_an_admin_drains_and_returns_another_member(dashboard: Dashboard, agents
     expect(drained).to_have_count(0)
 
 
+def test_an_instance_that_a_tag_implies_has_no_drain_of_its_own(dashboard: Dashboard) -> None:
+    with connect(dashboard.agent.rpc_addr) as client:
+        client.register("shop")
+    page = dashboard.open("members")
+    log_in(page, "admin")
+    row(page, "lb1").click()
+    instances = page.locator("dialog .instance")
+    expect(instances.locator(".name")).to_have_text(["lb", "shop"])
+    expect(instances.last.get_by_role("button")).to_have_text("Drain")
+    expect(instances.first.get_by_role("button")).to_have_count(0)
+    expect(page.get_by_role("button", name="Drain member")).to_be_visible()
+
+
+def test_all_views_show_the_instances_of_an_overdue_member_as_down(
+    dashboard: Dashboard, agents: Agents
+) -> None:
+    config = {"return_timeout": "1s", "services": {"shop": {}, "blog": {}}}
+    other = agents.start("serfd", "web1", LOCAL, config=config)
+    dashboard.agent.join(other)
+    page = dashboard.open("services")
+    with connect(other.rpc_addr) as client:
+        client.drain("blog", force=True, delay=0)
+        client.drain(until_restart=True, force=True, delay=0)  # but no restart follows
+    expect(row(page, "shop").locator(".state")).to_have_text("critical")
+    expect(row(page, "blog").locator(".state")).to_have_text("maint")
+    page.goto(f"{dashboard.url}#problems")
+    expect(page.locator("h1")).to_contain_text("1 critical instance, 1 service down")
+    page.goto(f"{dashboard.url}#members")
+    expect(page.locator("member-list .row .state").first).to_have_text("1 of 2 critical")
+
+
 class _OtherSite(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_response(200)

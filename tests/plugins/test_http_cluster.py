@@ -50,6 +50,28 @@ def test_a_service_of_a_member_that_is_only_remembered_is_down_until_it_is_given
     assert (client.reply().status, web.agent("n1").outages()) == (200, ())
 
 
+def test_an_instance_says_whether_it_is_implied_and_whether_it_is_overdue(site):
+    web = site(return_timeout="20s")
+    web.cluster.load("http")
+    web.agent("n2").update_tags({"role": "db"})
+
+    def flags(after):
+        web.cluster.run(after)
+        listed = ask(web.cluster, "GET", "/v1/services").json["instances"]
+        return {
+            each["id"]: (each["health"], *(key for key in each if key.startswith("is_")))
+            for each in listed
+            if each["node"] == "n2"
+        }
+
+    web.agent("n2").drain(until_restart=True, force=True, delay=0)
+    assert flags(after=10) == {"web": ("maint",), "db": ("maint", "is_implied")}
+    assert flags(after=15) == {
+        "web": ("maint", "is_overdue"),
+        "db": ("maint", "is_implied", "is_overdue"),
+    }
+
+
 def act(web, verb, seconds=5, **body):
     """Return the records of a drain or a return, each as its kind and its data."""
     client = Client(web.cluster)

@@ -44,8 +44,12 @@ export class MemberDetails extends LinkedDialog {
           h("span", { class: "name" }, dot(each.health), link({ view: "services", name: each.name }, instanceName(each))),
           h("span", { class: "address" }, each.endpoint),
           h("span", { class: "state" }, each.health),
-          mayAct && (each.health === "maint" ? returnButton : drainButton)(name, each.id),
+          mayAct && !each.is_implied && (each.health === "maint" ? returnButton : drainButton)(name, each.id),
           h("span", { class: "tags" }, instanceTags(each)))),
+      mayAct && instances.some((each) => each.is_implied) &&
+        h("p", {}, "An instance that only a tag implies is drained with its member."),
+      instances.some((each) => each.is_overdue) &&
+        h("p", {}, "Its instances count as down, because it has not returned within return_timeout."),
     ];
   }
 

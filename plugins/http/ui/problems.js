@@ -80,12 +80,9 @@ export class ClusterProblems extends HTMLElement {
   }
 }
 
-/** Return the services with critical instances, those that are down first. The catalog is the more recent
- * source, but it lists the instances of an overdue member as in maintenance. */
+/** Return the services with critical instances, those that are down first. */
 function servicesOf({ outages }, { byService }) {
-  const overdue = outages.filter(({ kind, is_overdue: isOverdue }) => kind === "instance" && isOverdue);
-  const keys = new Set(overdue.map(({ member, instance }) => JSON.stringify([member, instance])));
-  const isCritical = ({ health, node, id }) => health === "critical" || (health === "maint" && keys.has(JSON.stringify([node, id])));
+  const isCritical = ({ health }) => health === "critical";
   const down = new Set(outages.filter(({ kind }) => kind === "service").map(({ service }) => service));
   return [...byService].map(([key, instances]) => {
     const healthy = instances.filter(isHealthy).length;

@@ -126,12 +126,13 @@ const pairs = (tags) => Object.entries(tags).map(([key, value]) => `${key}=${val
 /** Return the text that filters search. */
 const wordsOf = (...texts) => texts.flat().join("\n").toLowerCase();
 
-/** Add an instance's `endpoint`, its `status` and its `words`. */
+/** Add an instance's `endpoint`, `status` and `words`. An overdue one is down, so all views show it as critical. */
 function described(instance) {
-  const { name, id, node, address, port, health, tags, meta } = instance;
+  const { name, id, node, address, port, tags, meta } = instance;
+  const health = instance.is_overdue ? "critical" : instance.health;
   const host = address.includes(":") ? `[${address}]` : address;
   const endpoint = port ? `${host}:${port}` : host;
-  return { ...instance, endpoint, status: health, words: wordsOf(name, id, node, endpoint, health, tags, pairs(meta)) };
+  return { ...instance, endpoint, health, status: health, words: wordsOf(name, id, node, endpoint, health, tags, pairs(meta)) };
 }
 
 /** Add a member's `state`, which gives its colour, its `health` in words, and `words`. */
@@ -142,7 +143,7 @@ function judged(member, instances = []) {
   if (state === "alive" && (instances.length || "health" in tags)) {
     const own = HEALTHS.find((each) => each === (tags.health ?? "passing")) ?? "warning";
     state = health = own;
-    if (own !== "maint" && rank(instances[0]?.health) < rank(own)) {
+    if ((own !== "maint" || instances[0]?.is_overdue) && rank(instances[0]?.health) < rank(own)) {
       state = instances[0].health;
       health = `${instances.filter((each) => each.health === state).length} of ${instances.length} ${state}`;
     }

@@ -150,14 +150,12 @@ def _is_overdue(member: Member) -> bool:
 
 def _is_down(instance: Instance) -> bool:
     """Whether an instance on a living member is down, although no person has taken it out."""
-    if _is_overdue(instance.member):
-        return instance.service.health != "maint"
-    return instance.health == "critical"
+    return instance.health == "critical" or instance.is_overdue
 
 
 def _of_living(instance: Instance, *, is_pending: bool) -> Outage:
     member, service, id_ = instance.key
-    is_overdue = _is_overdue(instance.member)
+    is_overdue = instance.is_overdue
     state = "has not returned within return_timeout" if is_overdue else "is critical"
     return Outage(
         kind="instance", member=member, service=service, instance=id_,
