@@ -28,7 +28,7 @@ from serfd.errors import ConfigError
 from serfd.events import Event, Instance, Member, ServiceEvent, Status
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
-from serfd.host.plugin_log import if_unawaited, names_failed_commands
+from serfd.host.plugin_log import if_unawaited, logs_unawaited_failures
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.plugin_topics import PluginTopics, Reply, name_on_the_wire
 from serfd.host.retries import Retries
@@ -58,7 +58,7 @@ THREADS_MAX = 4
 """Calls of a plugin's `in_thread` that run at the same time; further ones wait."""
 
 
-@names_failed_commands
+@logs_unawaited_failures
 @checks_arguments
 class PluginAgent(ClusterAgent):
     """The node as one plugin sees it; `serfd.hooks.Agent`.

@@ -12,13 +12,16 @@ from functools import wraps
 from typing import Any, TextIO, TypeVar
 from weakref import ref
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from serfd.logs.others import FAILED_COMMAND, Others
+from serfd.logs.others import Others
 
 C = TypeVar("C", bound=type)
+
+UNAWAITED_TIME = 5.0
+"""Seconds after which a failed command is logged if nothing has awaited it."""
 
 _SERFD = logging.getLogger("serfd")
 
@@ -87,28 +90,43 @@ def _logger_of(file: str) -> logging.Logger | None:
     return None
 
 
-def names_failed_commands(kind: C) -> C:
-    """Mark the failures of the agent's methods that return a Deferred.
+def logs_unawaited_failures(kind: C) -> C:
+    """Log the failure of an agent's method that returns a Deferred, if nothing takes it in time.
 
-    If nothing awaits such a Deferred, Twisted reports its failure when it is freed. The mark lets
-    the log name the plugin and the method.
+    Twisted reports such a failure only when the garbage collector frees it, which may be days
+    later, and without the plugin's name.
     """
     for name in dir(kind):
         method = getattr(kind, name)
         returns = getattr(method, "__annotations__", {}).get("return")
         if not name.startswith("_") and str(returns).startswith("Deferred["):
-            setattr(kind, name, _marking(method))
+            setattr(kind, name, _watching(method))
     return kind
 
 
-def _marking(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred[Any]"]:
-    def mark(failure: Failure, logger: logging.Logger) -> Failure:
-        vars(failure)[FAILED_COMMAND] = logger.name, method.__name__
-        return failure
-
+def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred[Any]"]:
     @wraps(method)
     def call(agent: Any, /, *args: object, **kwargs: object) -> "Deferred[Any]":
-        return method(agent, *args, **kwargs).addErrback(mark, agent.logger)
+        result = method(agent, *args, **kwargs)
+        return result.addErrback(failed, agent, ref(result))
+
+    def failed(failure: Failure, agent: Any, result: "ref[Deferred[Any]]") -> Failure:
+        if not failure.check(CancelledError):
+            agent.reactor.callLater(0, look, failure, agent, result(), is_last=False)
+        return failure
+
+    def look(failure: Failure, agent: Any, result: "Deferred[Any]", *, is_last: bool) -> None:
+        unhandled: Any = getattr(result, "_debugInfo", None)  # what Twisted would report
+        if getattr(unhandled, "failResult", None) is not failure:
+            return
+        if not is_last:
+            agent.reactor.callLater(UNAWAITED_TIME, look, failure, agent, result, is_last=True)
+            return
+        unhandled.failResult = None
+        agent.logger.error(
+            "agent.%s() has failed, and nothing has awaited it or handled the error: %s: %s",
+            method.__name__, type(failure.value).__name__, failure.getErrorMessage(),
+        )  # fmt: skip
 
     return call
 
@@ -119,7 +137,7 @@ def if_unawaited(waiting: "Deferred[None]", clock: IReactorTime, call: Callable[
 
     def fired(_: None) -> None:
         fields = vars(kept())
-        # Twisted has renamed the list. The one entry that is left comes from `_marking`.
+        # Twisted has renamed the list. The one entry that is left comes from `_watching`.
         if len(fields.get("_callbacks", fields.get("callbacks", "unknown"))) <= 1:
             clock.callLater(0, lambda: call() if kept() is None else None)
 

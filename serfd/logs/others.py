@@ -4,7 +4,6 @@ import logging
 import time
 from collections.abc import Callable
 from functools import cache
-from typing import Any
 
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent, globalLogBeginner
 from zope.interface import implementer
@@ -13,9 +12,6 @@ from serfd.limits import LimitedLog
 
 _NO_DESCRIPTORS = ("EMFILE encountered", "Could not accept new connection")
 """Starts of messages that Twisted logs only at INFO, although connections are refused."""
-
-FAILED_COMMAND = "serfd_command"
-"""The attribute of a `Failure` that names a plugin's logger and the method that has failed."""
 
 _log = logging.getLogger("serfd.twisted")
 
@@ -43,8 +39,6 @@ class TwistedLog:
 
     def __call__(self, event: LogEvent) -> None:
         """Pass on one event."""
-        if log_failed_command(event):
-            return
         failure = event.get("log_failure")
         level = event.get("log_level", LogLevel.info)
         if failure is None and level < LogLevel.warn:
@@ -60,19 +54,6 @@ class TwistedLog:
         number = logging.WARNING if level is LogLevel.warn else logging.ERROR
         details = {} if failure is None else {"details": failure}
         _log.log(number, "%s", text, extra=details)
-
-
-def log_failed_command(event: LogEvent) -> bool:
-    """If an event reports an unhandled failure of a plugin's command, log it and return True."""
-    failure: Any = event.get("log_failure")
-    if (command := getattr(failure, FAILED_COMMAND, None)) is None:
-        return False
-    logger, method = command
-    logging.getLogger(logger).error(
-        "agent.%s() has failed, and nothing has awaited it or handled the error: %s: %s",
-        method, failure.type.__name__, failure.getErrorMessage(), extra={"details": failure},
-    )  # fmt: skip
-    return True
 
 
 @cache

@@ -3,12 +3,8 @@
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
-
-from twisted.logger import globalLogPublisher
 
 from serfd.logs.formats import details_of
-from serfd.logs.others import log_failed_command
 
 __all__ = ["HookFailed", "PluginLog"]
 
@@ -36,12 +32,9 @@ class PluginLog(logging.Handler):
         for logger in loggers:
             logger.addHandler(self)
             logger.setLevel(logging.DEBUG)
-        observer: Any = log_failed_command
-        globalLogPublisher.addObserver(observer)
         try:
             yield self
         finally:
-            globalLogPublisher.removeObserver(observer)
             for logger, level in levels.items():
                 logger.removeHandler(self)
                 logger.setLevel(level)

@@ -1,6 +1,5 @@
 """What reaches a plugin's log without going through `agent.logger`."""
 
-import gc
 import logging
 import textwrap
 import warnings
@@ -60,7 +59,6 @@ def test_a_sleep_that_is_never_awaited_is_logged_once(run):
 
 def test_a_command_that_fails_unawaited_is_logged(run):
     cluster = run("agent.update_tags({'long': 'x' * 600})")
-    gc.collect()
     assert "ERROR serfd.plugins.notes: agent.update_tags() has failed, and nothing" in cluster.log
 
 
@@ -68,7 +66,8 @@ def test_what_is_awaited_in_any_way_is_not_logged(run):
     cluster = run(
         "early = agent.sleep(1)\nagent.sleep(1).addCallback(str)\nawait agent.sleep(2)\n"
         "await early\nagent.update_tags({'a': 'b'})\n"
-        "try: await agent.update_tags({'long': 'x' * 600})\nexcept Exception: pass"
+        "try: await agent.update_tags({'long': 'x' * 600})\nexcept Exception: pass\n"
+        "late = agent.update_tags({'long': 'x' * 600})\nawait agent.sleep(1)\n"
+        "try: await late\nexcept Exception: pass"
     )
-    gc.collect()
     assert " awaited" not in cluster.log
