@@ -72,8 +72,9 @@ deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/
 help:  ## list these commands
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' Makefile | expand -t 23
 
-run: .venv/run  ## start a daemon from conf/serfd.toml; Ctrl-C leaves the cluster and ends it
-	@exec $(BIN)/serfd --config conf/serfd.toml
+run: .venv/run  ## start a daemon from conf/serfd.toml, with the plugins in plugins.d; Ctrl-C leaves the cluster and ends it
+	@mkdir -p plugins.d
+	@exec $(BIN)/serfd --config conf/serfd.toml --drop-in-dir plugins.d
 
 demo: .venv/run  ## three daemons on loopback: join, fail, leave; LIVE=1 continues, to be watched in a browser
 	@exec $(BIN)/python -m scripts.demo $(if $(LIVE),--live)

@@ -7,6 +7,8 @@ EXIT_DONE = 0
 """The daemon left the cluster, or its service manager stopped it."""
 EXIT_NOT_LEFT = 1
 """A signal stopped the daemon before it left the cluster."""
+EXIT_DROP_INS = 1
+"""`--check` has found files in `drop_in_dir` that cannot be loaded. The daemon would start."""
 EXIT_CANNOT = 2
 """The daemon could not start or continue, for a reason that may be temporary."""
 EXIT_CONFIG = 78
@@ -89,6 +91,13 @@ class ConfigError(SerfdError):
         """Return the message; if it quotes a huge value, without the middle."""
         text, half = super().__str__(), _MESSAGE_MAX // 2
         return text if len(text) <= _MESSAGE_MAX else f"{text[:half]}…{text[1 - half :]}"
+
+
+class DropInsRefused(SerfdError):
+    """The verdict of `--check` if all is well but some files of `drop_in_dir`."""
+
+    HEADING = "The configuration is good, but these drop-ins cannot be loaded: "
+    """The beginning of the message; their names follow, separated by commas."""
 
 
 class UnavailableError(ConfigError):

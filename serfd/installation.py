@@ -5,6 +5,11 @@ import shlex
 import sys
 from importlib.util import find_spec
 
+ADDED_PACKAGES = "/var/lib/serfd-packages"
+"""Where `serfctl plugin install` keeps packages. The Debian package's `rules` name it too."""
+BUILT_FOR = "built-for"
+"""The file there that has the `environment` for which the packages were installed."""
+
 _DEBIAN_PREFIX = "/usr/lib/serfd"
 _DEBIAN_NAMES = {"pyopenssl": "openssl"}
 
@@ -12,7 +17,10 @@ _DEBIAN_NAMES = {"pyopenssl": "openssl"}
 def install_command(*packages: str) -> str:
     """Return the shell command that installs packages, given by their names on PyPI."""
     python, venv = sys.executable or "python3", _venv_settings()
-    if sys.prefix == _DEBIAN_PREFIX and venv.get("include-system-site-packages") == "true":
+    uses_system = venv.get("include-system-site-packages") if is_debian_package() else None
+    if uses_system == "false":
+        command = ["serfctl", "plugin", "install"]
+    elif uses_system == "true":
         packages = tuple(f"python3-{_DEBIAN_NAMES.get(name, name)}" for name in packages)
         command = ["apt", "install"]
     elif os.path.exists(os.path.join(sys.prefix, "pipx_metadata.json")):
@@ -24,6 +32,27 @@ def install_command(*packages: str) -> str:
     else:
         command = ["pip", "--python", python, "install"]
     return shlex.join([*command, *packages])
+
+
+def is_debian_package() -> bool:
+    """Whether this serfd was installed from its Debian package."""
+    return sys.prefix == _DEBIAN_PREFIX
+
+
+def environment() -> str:
+    """Return the versions of Python and of the packages that are installed beside serfd."""
+    beside = os.listdir(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+    packages = sorted(name for name in beside if name.endswith(".dist-info"))
+    return "".join(f"{each}\n" for each in (sys.implementation.cache_tag, *packages))
+
+
+def are_added_packages_outdated() -> bool:
+    """Whether the Debian package has added packages that were installed for other versions."""
+    try:
+        with open(os.path.join(ADDED_PACKAGES, "current", BUILT_FOR), errors="replace") as file:
+            return is_debian_package() and file.read() != environment()
+    except OSError:
+        return False
 
 
 def _venv_settings() -> dict[str, str]:

@@ -63,6 +63,8 @@ class Reloaded(Struct, frozen=True):
     """Why it has failed; empty if it has not."""
     needs_restart: list[str] = []
     """The settings that differ from those of the start, and that no reload applies."""
+    refused: dict[str, str] = {}
+    """Why each file of `drop_in_dir` that does not run as it is was refused, by its name."""
 
 
 Report: TypeAlias = Callable[[NodeProblem], Callable[[], None]]

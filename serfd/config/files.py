@@ -114,7 +114,8 @@ def _parse(path: str) -> tuple[dict[str, Any], bool]:
 def _beside(path: str, table: dict[str, Any]) -> dict[str, Any]:
     """Resolve relative paths in the table against the directory of the file at `path`.
 
-    A path that does not exist there is left as it is, relative to the working directory.
+    A path that does not exist there is left as it is, relative to the working directory, unless it
+    is `drop_in_dir`.
     """
 
     def found(text: Any) -> Any:
@@ -132,6 +133,9 @@ def _beside(path: str, table: dict[str, Any]) -> dict[str, Any]:
             for folder, first in zip(folders, table["plugin_dirs"], strict=True)
             if first is not folder and os.path.isdir(folder) and not os.path.samefile(first, folder)
         ]
+    if isinstance(drop_in_dir := table.get("drop_in_dir"), str) and drop_in_dir:
+        # Never the working directory: the service can write there, and all in it would be run.
+        table["drop_in_dir"] = os.path.join(os.path.dirname(path), drop_in_dir)
     if isinstance(tls, dict):
         table["rpc_tls"] = {key: found(file) for key, file in tls.items()}
     return table

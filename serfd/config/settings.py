@@ -367,6 +367,10 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     event_handlers: list[str] = field(default_factory=list)
     """Serf's event scripts, "FILTER=SCRIPT", which the bundled plugin `script` runs."""
 
+    drop_in_dir: str = ""
+    """Directory whose plugins all run, and need a table only for settings. A relative path begins
+    beside this file. Empty: none."""
+
     plugin_dirs: list[str] = field(default_factory=list)
     """Directories with plugins, one per file, in addition to the bundled ones. A relative path is
     looked up first beside this file, then in the working directory."""

@@ -355,10 +355,13 @@ COMMANDS = {
         Command(
             "plugin",
             "tools.plugin",
-            "Creates a plugin and its tests",
-            arguments="new NAME",
-            about="NAME.py has settings and two hooks; test_NAME.py runs it in simulated clusters.",
-            example="serfctl plugin new -dir /etc/serfd/plugins notebook",
+            "Creates a plugin and its tests, or installs one",
+            arguments="new NAME | install|remove PACKAGE... | rebuild",
+            about="new writes NAME.py, with settings and two hooks, and test_NAME.py.\n"
+            "With the Debian package, install adds or upgrades plugins and libraries, given by\n"
+            "name, file or URL. It restarts serfd if code was replaced, as does remove.\n"
+            "rebuild installs them again for another version of serfd or Python.",
+            example="serfctl plugin new -dir /etc/serfd/plugins.d notebook",
             options=(
                 Option(
                     "dir",

@@ -68,7 +68,8 @@ Wrote @FILES@.
 Run its tests with pytest, which must be installed next to serfd once:
     @INSTALL@
     @PYTHON@ -m pytest @TEST@
-Enable it in serfd's configuration, then reload serfd:
+In serfd's drop_in_dir, such as /etc/serfd/plugins.d, it runs after `serfctl reload`.
+Anywhere else, enable it in serfd's configuration first:
     plugin_dirs = ["@DIR@"]
 
     [plugins.@NAME@]

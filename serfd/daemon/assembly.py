@@ -16,8 +16,10 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Journal
 from serfd.config.settings import Config
+from serfd.daemon.refused_drop_ins import RefusedDropIns
 from serfd.daemon.voter_file import VoterFile
 from serfd.errors import CommandError
+from serfd.host.drop_ins import Refusal
 from serfd.host.guest_loop import GuestLoop
 from serfd.host.host import PluginHost
 from serfd.host.loader import LoadedPlugin, load, load_again
@@ -85,6 +87,8 @@ class Daemon:
             opener=surroundings.opener,
             loop=surroundings.loop,
         )
+        self.refused_drop_ins = RefusedDropIns(agent.report_problem)
+        self.host.first_tags.drop_in_answered = self.refused_drop_ins.first_tags_answered
         self._joining = joining
         self._in_thread = eagerly(agent.in_thread)
         self._surroundings = surroundings
@@ -103,9 +107,9 @@ class Daemon:
         is only read comes first, so that a start that fails has changed nothing.
         """
         config, agent = self.config, self.agent
-        self.plugins = load(
-            config, agent, spawn=self._surroundings.spawn, watchdog=self.host.watchdog
-        )
+        spawn, watchdog, refusals = self._surroundings.spawn, self.host.watchdog, list[Refusal]()
+        self.plugins = load(config, agent, spawn=spawn, watchdog=watchdog, refused=refusals.append)
+        self.refused_drop_ins.loaded(self.plugins, refusals)
         self._joining.listen()
         self._voter_file.resume()
         agent.history.start(config.state_dir if self._surroundings.stores_history else "")
@@ -135,13 +139,18 @@ class Daemon:
         declare_services = agent.registry.prepare(config.services)
         # Last, because it builds the new plugins.
         held, spawn, watchdog = self.host.kept(), self._surroundings.spawn, self.host.watchdog
+        refusals: list[Refusal] = []
+        refused = refusals.append
         if spawn is None:
-            plugins = await load_again(config, agent, held=held, watchdog=watchdog)
+            plugins = await load_again(config, agent, held=held, watchdog=watchdog, refused=refused)
         else:  # a simulated process answers at once
-            plugins = load(config, agent, held=held, spawn=spawn, watchdog=watchdog)
+            plugins = load(
+                config, agent, held=held, spawn=spawn, watchdog=watchdog, refused=refused
+            )
 
         async def change() -> None:
             self.config, self.plugins = config, plugins
+            self.refused_drop_ins.loaded(plugins, refusals)
             declare_services()
             agent.watches.serves_when_all_fail = config.serve_when_all_fail
             agent.registry.return_timeout = config.return_timeout

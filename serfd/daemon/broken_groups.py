@@ -54,7 +54,8 @@ def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
     if plugin.child is not None and plugin.is_bundled:
         # The typed settings are in the other process. A bundled plugin is safe to import here.
         alone = {plugin.name: config.plugins.get(plugin.name, {})}
-        [prepared] = prepare_all(structs.replace(config, plugins=alone, event_handlers=[]))
+        only = structs.replace(config, plugins=alone, event_handlers=[], drop_in_dir="")
+        [prepared] = prepare_all(only)
         settings = prepared.settings
     process = "" if plugin.child is None else plugin.name
     for value in () if settings is None else structs.astuple(settings):

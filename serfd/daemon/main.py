@@ -20,8 +20,10 @@ from serfd.errors import (
     EXIT_CANNOT,
     EXIT_CONFIG,
     EXIT_DONE,
+    EXIT_DROP_INS,
     EXIT_NOT_LEFT,
     ConfigError,
+    DropInsRefused,
     SerfdError,
 )
 from serfd.options import Option, OptionError
@@ -82,6 +84,7 @@ OPTIONS = (
     Option("encrypt", "KEY", "base64 key that all members share; safer in the configuration file"),
     Option("keyring-file", "FILE", "JSON file with a list of base64 keys"),
     Option("disable-compression", "", "send gossip and state exchanges uncompressed", flag=True),
+    Option("drop-in-dir", "DIR", "run every plugin in this directory"),
     Option("event-handler", "FILTER=SCRIPT", "run a script on events", many=True),
     Option(
         "broadcast-timeout",
@@ -156,6 +159,11 @@ def main(argv: Sequence[str] | None = None, *, title: str = "") -> int:
     except OptionError as error:
         print(f"serfd: {error}\nserfd --help lists the options.", file=sys.stderr)
         return EXIT_CONFIG
+    except DropInsRefused as verdict:
+        print(f"serfd: {verdict}", file=sys.stderr)
+        # systemd sets the variable for the check before a reload. That reload must go on, so that
+        # the other changes apply, and the daemon lists these files as problems.
+        return EXIT_DONE if "MAINPID" in os.environ else EXIT_DROP_INS
     except SerfdError as error:
         # The message of a failed join has a line for each address.
         print(f"serfd: {' '.join(str(error).split())}", file=sys.stderr)

@@ -22,6 +22,7 @@ from serfd.config.settings import Config
 from serfd.daemon import systemd
 from serfd.daemon.assembly import Daemon
 from serfd.daemon.exposure import exposed
+from serfd.daemon.outdated_packages import report_outdated_packages
 from serfd.daemon.pending_restart import PendingRestart
 from serfd.daemon.refused_reload import RefusedReload
 from serfd.daemon.setup import (
@@ -37,7 +38,8 @@ from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
 from serfd.daemon.state_directories import StateDirectories, foreign_directories
 from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.doctor.doctor import Doctor
-from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, SerfdError
+from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, DropInsRefused, SerfdError
+from serfd.host.drop_ins import Refusal, files_without_table
 from serfd.host.loader import load as load_plugins
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
@@ -163,17 +165,22 @@ class Service:
         else:
             self._rpc_host, _ = rpc_address(config.rpc_addr)
         self._warn()
-        for warning in foreign_directories(config):
+        for warning in (*foreign_directories(config), *files_without_table(config, self._files)):
             _log.warning("%s", warning)
         agent = LocalNode(
             config, self._reactor, self._metrics, stop=lambda reason: None, only_check=True
         ).agent
         ClusterJoin(agent, config, self._reactor, rng=Random())
         agent.registry.prepare(config.services)
+        refusals: list[Refusal] = []
         with no_bytecode(), scratch_state(config) as scratch:
-            plugins = load_plugins(scratch, agent)
+            plugins = load_plugins(scratch, agent, refused=refusals.append)
             for warning in broken_groups(scratch, plugins):
                 _log.warning("%s", warning)
+        for refusal in refusals:
+            _log.error("%s", refusal.why)
+        if refusals:
+            raise DropInsRefused(DropInsRefused.HEADING + ", ".join(it.name for it in refusals))
         names = ", ".join(plugin.name for plugin in plugins)
         return f"The configuration is good. Plugins: {names or 'none'}."
 
@@ -217,6 +224,7 @@ class Service:
         self._state_directories = StateDirectories(agent, config)
         self._state_directories.start()
         daemon.load()
+        report_outdated_packages(agent.report_problem)
 
         self._rpc = RpcFactory(agent, ring, auth=config.rpc_auth, clock=reactor)
         self._rpc.clients.reload = self._reload_with_outcome
@@ -422,4 +430,5 @@ class Service:
         self._refused_reload.succeeded()
         systemd.notify("READY=1")
         _log.info("Reload complete")
-        return Reloaded(needs_restart=waiting)
+        refused = {each.name: each.why for each in self._daemon.refused_drop_ins.current}
+        return Reloaded(needs_restart=waiting, refused=refused)

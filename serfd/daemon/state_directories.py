@@ -12,6 +12,7 @@ from pathlib import Path
 from serfd.agent.running_node import RunningNode
 from serfd.config.settings import Config
 from serfd.denials import REMEDY
+from serfd.host.drop_ins import plugin_names
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.text import cut
@@ -29,7 +30,7 @@ class StateDirectories:
         """`config` is the configuration of the start. No directory is examined yet."""
         self._node = node
         self._root = config.state_dir
-        self._plugins = list(config.plugins)
+        self._plugins = plugin_names(config)
         self._problem = ProblemSlot(node.report_problem)
         self._timer = Timer(node.reactor, self._look)
 
@@ -49,7 +50,7 @@ class StateDirectories:
 
     def reloaded(self, config: Config) -> None:
         """Examine the directories of the plugins that a reload has enabled or kept."""
-        self._plugins = list(config.plugins)
+        self._plugins = plugin_names(config)
         if self._root:
             self._look()
 
@@ -69,7 +70,7 @@ def foreign_directories(config: Config) -> Iterator[str]:
 
     This is for `--check`, whose user is seldom the daemon's. It takes that owner for the daemon's.
     """
-    for name in config.plugins if config.state_dir else ():
+    for name in plugin_names(config) if config.state_dir else ():
         own = Path(config.state_dir, name)
         with suppress(OSError):
             user, status = own.parent.stat().st_uid, own.stat()

@@ -107,6 +107,8 @@ class LoadedPlugin:
     """Notes for its author about what works but is probably a mistake."""
     is_bundled: bool = False
     """Whether it comes with serfd."""
+    is_dropped: bool = False
+    """Whether its file is in `drop_in_dir`."""
     child: OwnProcess | None = None
     """Its own process, which then has the real settings, definition, instance and hooks."""
     event_retries: int = 0
@@ -208,6 +210,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         warnings=prepared.warnings,
         is_bundled=found.is_bundled,
         event_retries=prepared.host_keys.event_retries,
+        is_dropped=found.is_dropped,
     )
 
 

@@ -3,6 +3,7 @@
 import inspect
 import logging
 import re
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import Any, NamedTuple, TypeAlias, get_args
@@ -202,6 +203,7 @@ def _check_arguments(
         ):
             raise ConfigError(
                 f"{place}: {attribute} takes settings, but the plugin has no class Settings"
+                f"{_settings_hint(definition)}"
             )
 
 
@@ -242,7 +244,7 @@ def check_init(name: str, make: type, settings: Struct | None) -> None:
         arguments = "agent, settings" if given else "agent"
         raise ConfigError(
             f"plugin {name!r}: __init__ must take (self, {arguments}), found "
-            f"{inspect.signature(make)}"
+            f"{inspect.signature(make)}{_settings_hint(make)}"
         ) from None
 
 
@@ -258,7 +260,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
             key = next(iter(table))
             raise ConfigError(
                 f"plugin {name!r}: takes no settings, found {key!r} in {section}"
-                f"{_key_hint(key, HOST_KEYS + PROCESS_KEYS)}"
+                f"{_settings_hint(definition) or _key_hint(key, HOST_KEYS + PROCESS_KEYS)}"
             )
         return None
     if not (isinstance(kind, type) and issubclass(kind, Struct)):
@@ -336,6 +338,16 @@ def hint(found: str, known: Iterable[str]) -> str:
     """Return `; did you mean 'url'?` if a known name is similar to what was found."""
     near = nearest(found, known, cutoff=0.5)
     return f"; did you mean {near!r}?" if near else ""
+
+
+def _settings_hint(definition: Definition) -> str:
+    """Return the next step if a class lacks the `Settings` that stands beside it in its module."""
+    if not isinstance(definition, type) or hasattr(definition, "Settings"):
+        return ""
+    if not isinstance(getattr(sys.modules.get(definition.__module__), "Settings", None), type):
+        return ""
+    name = definition.__name__
+    return f"; the class Settings is beside the class {name}: add `Settings = Settings` to {name}"
 
 
 def _key_hint(key: str, known: Iterable[str]) -> str:

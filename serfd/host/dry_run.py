@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from msgspec.structs import replace
 
 from serfd.config.settings import Config
+from serfd.host.drop_ins import plugin_names
 
 COPIED_BYTES_MAX = 16 << 20
 """The most bytes that are copied of one plugin's directory; further files are linked to."""
@@ -46,7 +47,7 @@ def scratch_state(config: Config) -> Iterator[Config]:
         yield config
         return
     with scratch as root:
-        for name in config.plugins:
+        for name in plugin_names(config):
             _copy(os.path.join(config.state_dir, name), os.path.join(root, name))
         yield replace(config, state_dir=root)
 

@@ -1,7 +1,6 @@
 """Finds plugins: files in directories, installed packages, and the plugins that come with serfd."""
 
 import inspect
-import re
 import stat
 import sys
 import traceback
@@ -16,9 +15,12 @@ from msgspec import Struct, structs
 from serfd.config.load import OWN_TABLES
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.checking import Definition, hook_options
+from serfd.host.drop_ins import INIT, PLUGIN_NAME
 from serfd.host.installed_packages import may_have_entry_points
+from serfd.host.other_writers import other_writers
 from serfd.host.plugin_modules import Source, offer_to_workers
 from serfd.host.specs import HOOKS
+from serfd.installation import are_added_packages_outdated, install_command
 from serfd.text import nearest
 from serfd.user_files import is_litter, why_unreadable
 
@@ -28,16 +30,24 @@ if TYPE_CHECKING:
 ENTRY_POINTS = "serfd.plugins"
 """The entry point group in which installed packages offer plugins."""
 
-_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]*")
-_INIT = "__init__.py"
 _SERVED_BY = {
     "docker": "containers", "podman": "containers", "haproxy": "template", "nginx": "template",
     "slack": "webhook", "alertmanager": "webhook", "consul": "http", "keepalived": "vip",
     "cron": "runner",
 }  # fmt: skip
 """The bundled plugin that works with a program, or takes its place."""
+_PACKAGE_OF = {
+    "yaml": "pyyaml", "dns": "dnspython", "dateutil": "python-dateutil", "jwt": "pyjwt",
+    "OpenSSL": "pyopenssl", "paho": "paho-mqtt", "bs4": "beautifulsoup4", "grpc": "grpcio",
+    "dotenv": "python-dotenv", "PIL": "pillow", "git": "gitpython", "serial": "pyserial",
+}  # fmt: skip
+"""Common modules whose package on PyPI has another name."""
 
 T = TypeVar("T")
+
+
+class UnsafeFile(ConfigError):
+    """Other users can change a file of `drop_in_dir`."""
 
 
 class PluginFile(Struct, frozen=True):
@@ -54,11 +64,13 @@ class PluginFile(Struct, frozen=True):
     """Paths and contents of the other modules in the folder, which make up the digest too."""
     is_bundled: bool = False
     """Whether it comes with serfd."""
+    is_dropped: bool = False
+    """Whether it is in `drop_in_dir`."""
 
     @property
     def file(self) -> Path:
         """The file that defines the plugin."""
-        return self.path / _INIT if self.path.is_dir() else self.path
+        return self.path / INIT if self.path.is_dir() else self.path
 
     @property
     def digest(self) -> str:
@@ -102,6 +114,7 @@ class InstalledPlugin(Struct, frozen=True):
     digest = ""
     module_name = ""
     is_bundled = False
+    is_dropped = False
 
     @property
     def source(self) -> str:
@@ -135,6 +148,22 @@ class Places:
         self._folders = [Path(text) for text in plugin_dirs]
         self._bundled = bundled
 
+    def find_dropped(self, name: str, file: str, folder: Path) -> PluginFile:
+        """Read the plugin `file` of `drop_in_dir`, which is `folder`. Raises ConfigError."""
+        try:
+            path = _in_folder(folder, file)
+            if path is not None and path.exists() and (why := other_writers(path)):
+                raise UnsafeFile(f"plugin {name!r} is refused, because {why}")
+        except OSError as error:
+            raise _unreadable(name, folder / file, error) from None
+        if path is None:
+            raise ConfigError(f"plugin {name!r}: {folder / file}.py is not a regular file")
+        return structs.replace(_read(name, path, "drop_in_dir"), is_dropped=True)
+
+    def is_bundled(self, file: str) -> bool:
+        """Whether a plugin of this name comes with serfd."""
+        return _in_folder(self._bundled, file) is not None
+
     def find(self, name: str, file: str) -> Found:
         """Find a plugin in `plugin_dirs`, then in installed packages, then among the bundled ones.
 
@@ -142,7 +171,7 @@ class Places:
         without `.py`. Raises ConfigError.
         """
         for text in {name: None, file: None}:
-            if not _NAME.fullmatch(text):
+            if not PLUGIN_NAME.fullmatch(text):
                 raise ConfigError(
                     f"[plugins.{name}]: {text!r} is not a plugin's name, expected letters, digits, "
                     "'_' and '-'"
@@ -177,12 +206,16 @@ class Places:
         if name in OWN_TABLES:
             return f"; did you mean [{name}], which is no plugin?"
         near = _SERVED_BY.get(name.lower()) or nearest(name, self._names())
-        return f"; did you mean {near!r}?" if near else ""
+        if near:
+            return f"; did you mean {near!r}?"
+        if self._folders:
+            return ""
+        return "; if it is a file, put it into drop_in_dir, or name its directory in plugin_dirs"
 
     def _names(self) -> list[str]:
         folders = (*self._folders, self._bundled)
         names = {path.stem for folder in folders for path in folder.glob("*.py")}
-        names |= {path.parent.name for folder in folders for path in folder.glob(f"*/{_INIT}")}
+        names |= {path.parent.name for folder in folders for path in folder.glob(f"*/{INIT}")}
         names |= {entry_point.name for entry_point in self._entry_points}
         return sorted(name for name in names if not is_litter(name))
 
@@ -213,21 +246,41 @@ def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
             place = f"{error.filename}:{error.lineno}"
         else:
             place = f"{own[-1].filename}:{own[-1].lineno}" if own else "before its first line"
-        text = f"{what}: {place}: {type(error).__name__}: {error}"
+        text = f"{what}: {place}: {type(error).__name__}: {error}{_next_step(error, path)}"
         # Most errors can disappear by themselves, for example when a database is up again. Wrong
         # syntax and missing packages cannot.
         kind = ConfigError if isinstance(error, (SyntaxError, ImportError)) else UnavailableError
         raise kind(text) from error
 
 
+def _next_step(error: BaseException, path: Path | None) -> str:
+    """Return what to do about a module that the plugin at `path` cannot import; else nothing."""
+    if not isinstance(error, ModuleNotFoundError) or not error.name:
+        return ""
+    module = error.name
+    if are_added_packages_outdated():
+        return "; serfd or Python was upgraded: type serfctl plugin rebuild"
+    if "." in module or module in sys.stdlib_module_names:
+        return ""  # its package is there, so the name is wrong or the version is
+    if path is not None and path.is_dir() and _in_folder(path, module):
+        return f"; import a module of the plugin's folder with `from . import {module}`"
+    if path is not None and _in_folder(path.parent, module):
+        return (
+            f"; a plugin cannot import the files beside it: put both into a folder, the plugin as "
+            f"{INIT}, and write `from . import {module}`"
+        )
+    command = install_command(_PACKAGE_OF.get(module, module.replace("_", "-")))
+    return f"; install the package that has this module for serfd's Python, probably: {command}"
+
+
 def _in_folder(folder: Path, name: str) -> Path | None:
     """Return the plugin's file `NAME.py` or its folder `NAME`, if there is one."""
     if (path := folder / f"{name}.py").is_file():
         return path
-    if (folder / name / _INIT).is_file():
+    if (folder / name / INIT).is_file():
         return folder / name
     # A dangling link is found too, or another plugin of this name would run in its place.
-    links = (path, folder / name, folder / name / _INIT)
+    links = (path, folder / name, folder / name / INIT)
     return next((link for link in links if link.is_symlink() and not link.exists()), None)
 
 
@@ -238,10 +291,14 @@ def _read(name: str, path: Path, origin: str) -> PluginFile:
             return PluginFile(name, source, path, _source(path))
         files = sorted(each for each in path.rglob("*.py") if not is_litter(each.name))
         contents = {str(each.relative_to(path)): _source(each) for each in files}
-        return PluginFile(name, source, path, contents.pop(_INIT), tuple(contents.items()))
+        return PluginFile(name, source, path, contents.pop(INIT), tuple(contents.items()))
     except OSError as error:
-        why = f"cannot read {error.filename or path}: {why_unreadable(error)}"
-        raise ConfigError(f"plugin {name!r}: {why}") from None
+        raise _unreadable(name, path, error) from None
+
+
+def _unreadable(name: str, path: Path, error: OSError) -> ConfigError:
+    why = f"cannot read {error.filename or path}: {why_unreadable(error)}"
+    return ConfigError(f"plugin {name!r}: {why}")
 
 
 def _source(path: Path) -> bytes:

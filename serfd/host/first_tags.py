@@ -1,11 +1,12 @@
 """`FirstTags`: sets the tags that plugins return from their hook `first_tags`."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from serfd.agent.agent import Agent
 from serfd.agent.services.node_health import TAG as HEALTH
-from serfd.errors import CommandError, ConfigError
+from serfd.errors import CommandError, ConfigError, SerfdError
 from serfd.host.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
+from serfd.host.loader import is_signal
 from serfd.host.watchdog import Watchdog
 
 
@@ -21,24 +22,33 @@ class FirstTags:
         self._watchdog = watchdog
         self._results: dict[str, Mapping[str, str]] = {}
         """By the name of the plugin; empty for a plugin without the hook."""
+        self.drop_in_answered: Callable[[LoadedPlugin, str], None] = lambda plugin, why: None
+        """Gets each dropped plugin that was asked, and why it has failed; empty if it has not."""
 
     async def set(self, plugins: Sequence[LoadedPlugin], *, blocking: bool) -> None:
         """Ask these plugins for tags, and change them all together.
 
         Raises ConfigError or UnavailableError, and changes nothing, if a hook fails or the tags are
-        too long.
+        too long. A plugin of `drop_in_dir` is passed over instead, and keeps its last result.
         """
         # A bundled plugin that has run keeps its tags up to date by itself.
         asked = [it for it in plugins if not (it.is_bundled and it.name in self._results)]
         results: dict[str, Mapping[str, str]] = {plugin.name: {} for plugin in asked}
         tags: dict[str, str] = {}
         for plugin in in_call_order(asked, FIRST_TAGS):
-            results[plugin.name] = await self._ask(plugin, blocking=blocking)
-            tags |= self._changed(plugin.name, results[plugin.name])
+            why = ""
             try:
-                self._agent.check_tags(tags, delete=self._abandoned(results))
-            except CommandError as error:
-                raise ConfigError(f"plugin {plugin.name!r}: {FIRST_TAGS}: {error}") from None
+                results[plugin.name] = await self._ask(plugin, blocking=blocking)
+                more = tags | dict(self._changed(plugin.name, results[plugin.name]))
+                self._check(plugin.name, more, delete=self._abandoned(results))
+                tags = more
+            except SerfdError as error:
+                if not plugin.is_dropped or is_signal(error):
+                    raise
+                why = str(error)
+                del results[plugin.name]
+            if plugin.is_dropped:
+                self.drop_in_answered(plugin, why)
         delete = self._abandoned(results)
         self._results |= results
         if tags or delete:
@@ -51,10 +61,17 @@ class FirstTags:
         """Forget the result of a plugin that was removed. Its tags stay."""
         self._results.pop(plugin, None)
 
+    def _check(self, plugin: str, tags: Mapping[str, str], *, delete: Sequence[str]) -> None:
+        try:
+            self._agent.check_tags(tags, delete=delete)
+        except CommandError as error:
+            raise ConfigError(f"plugin {plugin!r}: {FIRST_TAGS}: {error}") from None
+
     async def _ask(self, plugin: LoadedPlugin, *, blocking: bool) -> dict[str, str]:
         if plugin.child is not None:
             return dict(await plugin.child.first_tags(blocking=blocking))
-        with self._watchdog.loading(plugin.name, FIRST_TAGS, plugin.agent.hook_timeout):
+        limit = plugin.agent.hook_timeout
+        with self._watchdog.loading(plugin.name, FIRST_TAGS, limit, must_end=plugin.is_dropped):
             return dict(first_tags_of(plugin))
 
     def _changed(self, plugin: str, result: Mapping[str, str]) -> Mapping[str, str]:

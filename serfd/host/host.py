@@ -77,7 +77,7 @@ class PluginHost:
         self._hook_timeout = hook_timeout
         loop = loop or GuestLoop(clock)
         self.watchdog = Watchdog(loop.authors, seconds, load_timeout=load_timeout)
-        self._first_tags = FirstTags(agent, self.watchdog)
+        self.first_tags = FirstTags(agent, self.watchdog)
         self._journal = journal
         self._opener = PortOpener(clock) if opener is None else opener
         self.runtime = Runtime(clock, loop, self._opener, self.watchdog)
@@ -111,7 +111,7 @@ class PluginHost:
         self._agent.built_in_queries.plugins_come_first = True
         self._install({plugin.name: self._runner(plugin) for plugin in loaded})
         self._agent.declare_readers({each.name: each.agent.reads for each in loaded})
-        without_waiting(self._first_tags.set(loaded, blocking=True))
+        without_waiting(self.first_tags.set(loaded, blocking=True))
 
     def start(self) -> Deferred[None]:
         """Start the plugins in order, without waiting for one to finish before the next.
@@ -322,7 +322,7 @@ class PluginHost:
         for old in leaving:
             if old.plugin.name not in after:
                 self._agent.take_over(old.plugin.name)  # it has no successor
-                self._first_tags.forget(old.plugin.name)
+                self.first_tags.forget(old.plugin.name)
             if id(old.plugin.module) not in in_use:
                 old.plugin.forget()
         self._agent.registry.keep_providers(
@@ -358,7 +358,7 @@ class PluginHost:
     async def _set_first_tags(self, runners: Sequence[PluginRunner]) -> None:
         """Set the first tags of plugins that a reload has built or changed; log an error."""
         try:
-            await self._first_tags.set([each.plugin for each in runners], blocking=False)
+            await self.first_tags.set([each.plugin for each in runners], blocking=False)
         except SerfdError as error:
             log.error("%s", error)
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import importlib
+import logging
 import sys
-from collections.abc import Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -12,12 +14,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec import structs
 
 from serfd.agent.agent import Agent
-from serfd.config.settings import Config
-from serfd.errors import ConfigError, UnavailableError
+from serfd.config.settings import ABOVE_TABLES, Config
+from serfd.errors import ConfigError, SerfdError, UnavailableError
 from serfd.host.building import LoadedPlugin as LoadedPlugin
 from serfd.host.building import Prepared, build, prepare
 from serfd.host.checking import HostKeys, split_table, typed_settings, with_process_keys
-from serfd.host.finding import Found, Places
+from serfd.host.drop_ins import DropIns, Refusal
+from serfd.host.finding import Found, Places, UnsafeFile
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_modules import forget_module
 from serfd.host.watchdog import Watchdog, load_time
@@ -32,6 +35,8 @@ T = TypeVar("T")
 SCRIPT_PLUGIN = "script"
 """The plugin that Serf's `event_handlers` enable."""
 
+log = logging.getLogger("serfd.hooks.loader")
+
 
 def load(
     config: Config,
@@ -41,8 +46,9 @@ def load(
     bundled: Path | None = None,
     spawn: Spawn | None = None,
     watchdog: Watchdog | None = None,
+    refused: Callable[[Refusal], None] | None = None,
 ) -> list[LoadedPlugin]:
-    """Return every plugin that the configuration enables, in its order.
+    """Return every plugin that the configuration enables, in its order, then those dropped in.
 
     A plugin of `held` is returned as it is if its file and settings are unchanged, and with its new
     settings if only those have changed and it has the hook `reload`. All other plugins are built.
@@ -56,28 +62,44 @@ def load(
         bundled: the directory of the plugins that come with serfd.
         spawn: starts a plugin's own process; by default a real one.
         watchdog: limits the time of the plugins' code in this process; by default nothing does.
+        refused: gets each file of `drop_in_dir` that cannot be loaded. Such a file is then left
+            out, or its plugin of `held` is returned. By default it is an error like any other.
 
     Raises:
         ConfigError: it names the plugin or file, what was found and what was expected.
     """
     return without_waiting(
-        _Loader(config, agent, bundled, spawn, watchdog, blocking=True).load(held)
+        _Loader(config, agent, bundled, spawn, watchdog, refused, blocking=True).load(held)
     )
 
 
 async def load_again(
-    config: Config, agent: Agent, *, held: Sequence[LoadedPlugin], watchdog: Watchdog | None = None
+    config: Config,
+    agent: Agent,
+    *,
+    held: Sequence[LoadedPlugin],
+    watchdog: Watchdog | None = None,
+    refused: Callable[[Refusal], None] | None = None,
 ) -> list[LoadedPlugin]:
     """Like `load`, but the daemon keeps running while plugins start their own processes."""
-    return await _Loader(config, agent, None, None, watchdog, blocking=False).load(held)
+    importlib.invalidate_caches()  # a library may have been installed since the start
+    return await _Loader(config, agent, None, None, watchdog, refused, blocking=False).load(held)
 
 
 def prepare_all(config: Config) -> Iterator[Prepared]:
     """Import and check each enabled plugin in this process, and build none. Raises ConfigError."""
-    places = Places(config.plugin_dirs, Path(bundled_plugins()))
-    for name, whole in _tables(config).items():
+    enabled = _Enabled(config, Path(bundled_plugins()))
+    for name, whole in enabled.tables.items():
         table, keys = split_table(name, whole)
-        yield prepare(places.find(name, keys.plugin), table, keys)
+        yield prepare(enabled.find(name, keys.plugin), table, keys)
+
+
+def is_signal(error: Exception) -> bool:
+    """Whether a plugin's code has failed only because a signal is ending the daemon's start.
+
+    The signal's handler raises a subclass of SystemExit, unlike a plugin that calls `sys.exit`.
+    """
+    return isinstance(error.__cause__, SystemExit) and type(error.__cause__) is not SystemExit
 
 
 def without_waiting(steps: Coroutine[Any, Any, T]) -> T:
@@ -90,6 +112,42 @@ def without_waiting(steps: Coroutine[Any, Any, T]) -> T:
     raise AssertionError(f"{steps} has to wait")
 
 
+class _Enabled:
+    """The plugins that a configuration enables, by a table or by a file in `drop_in_dir`."""
+
+    def __init__(self, config: Config, bundled: Path) -> None:
+        self._config = config
+        self._places = Places(config.plugin_dirs, bundled)
+        self.drop_ins = DropIns(config)
+        named = _tables(config)
+        self.tables = named | {k: v for k, v in self.drop_ins.tables.items() if k not in named}
+
+    def find(self, name: str, file: str) -> Found:
+        """Return the plugin that a table names. Raises ConfigError."""
+        if file in self.drop_ins.files:
+            if self._places.is_bundled(file):
+                log.warning("plugin %s: the file in drop_in_dir replaces the bundled plugin", name)
+            return self._places.find_dropped(name, file, Path(self._config.drop_in_dir))
+        try:
+            return self._places.find(name, file)
+        except ConfigError as error:
+            for owner, table in self.tables.items():
+                for key in sorted(table.keys() & {"plugin_dirs", "drop_in_dir"}):
+                    why = f"{error}. {key} is in [plugins.{owner}]. {ABOVE_TABLES}"
+                    raise ConfigError(why) from None
+            raise
+
+    def is_dropped(self, name: str) -> bool:
+        """Whether the plugin's file is in `drop_in_dir`, or may be because that is unreadable."""
+        file = str(self.tables[name].get("plugin", name))
+        if self.drop_ins.is_unreadable:
+            try:
+                self._places.find(name, file)
+            except ConfigError:
+                return True
+        return file in self.drop_ins.files
+
+
 class _Loader:
     def __init__(
         self,
@@ -98,28 +156,66 @@ class _Loader:
         bundled: Path | None,
         spawn: Spawn | None,
         watchdog: Watchdog | None,
+        refused: Callable[[Refusal], None] | None,
         *,
         blocking: bool,
     ) -> None:
         self._config = config
         self._agent = agent
-        self._places = Places(config.plugin_dirs, bundled or Path(bundled_plugins()))
+        self._enabled = _Enabled(config, bundled or Path(bundled_plugins()))
+        self._refused = refused
         self._state_root = Path(config.state_dir) if config.state_dir else None
         self._spawn = spawn
         self._watchdog = watchdog
         self._blocking = blocking
-        self._undo = ExitStack()
+        self._undo = {name: ExitStack() for name in self._enabled.tables}
+        """For each plugin, what ends its new process and forgets its new module."""
+        self._held: dict[str, LoadedPlugin] = {}
 
     async def load(self, held: Sequence[LoadedPlugin]) -> list[LoadedPlugin]:
-        by_name = {plugin.name: plugin for plugin in held}
-        with self._undo:
-            checked = [
-                await self._check(name, table, by_name.get(name))
-                for name, table in _tables(self._config).items()
+        self._held = {plugin.name: plugin for plugin in held}
+        for refusal in self._enabled.drop_ins.refusals:
+            if self._refused is None:
+                raise ConfigError(refusal.why)
+            self._refused(refusal)
+        with ExitStack() as undo_all:
+            checked = {}
+            for name, table in self._enabled.tables.items():
+                undo_all.enter_context(self._undo[name])
+                checked[name] = await self._attempt(
+                    name, self._check(name, table, self._held.get(name))
+                )
+            built = [
+                await self._attempt(name, self._build(each))
+                for name, each in checked.items()
+                if each is not None
             ]
-            loaded = [await self._build(each) for each in checked]
-            self._undo.pop_all()
+            undo_all.pop_all()
+        loaded = [each for each in built if each is not None]
+        for module in (each.module for each in loaded if each.module is not None):
+            # A refused plugin may have shared its file with this one, and forgotten the module.
+            sys.modules.setdefault(module.__name__, module)
         return loaded
+
+    async def _attempt(self, name: str, step: Coroutine[Any, Any, T]) -> T | LoadedPlugin | None:
+        """Return the result of a step of loading a plugin. Raises ConfigError.
+
+        If the step fails for a dropped file, report that, and return the plugin that keeps running
+        in its place, if there is one.
+        """
+        try:
+            return await step
+        except Exception as error:
+            if self._refused is None or is_signal(error) or not self._enabled.is_dropped(name):
+                raise
+            self._undo[name].close()
+            # A plugin that other users can change stops: it may still import its other modules.
+            kept = None if isinstance(error, UnsafeFile) else self._held.get(name)
+            why = str(error) if isinstance(error, SerfdError) else repr(error)
+            if kept is not None:
+                why = f"its previous version keeps running: {why}"
+            self._refused(Refusal(name, " ".join(why.split()), is_running=kept is not None))
+            return kept
 
     async def _check(
         self, name: str, table: Mapping[str, Any], held: LoadedPlugin | None
@@ -129,7 +225,7 @@ class _Loader:
             raise ConfigError(
                 f"key 'durable' in [plugins.{name}] needs a place for its file: set state_dir"
             )
-        found = self._places.find(name, keys.plugin)
+        found = self._enabled.find(name, keys.plugin)
         keys = keys._replace(own_process=self._config.own_process and not found.is_bundled)
         if held is not None and (kept := await self._kept(held, found, table, keys)) is not None:
             return kept
@@ -178,7 +274,7 @@ class _Loader:
     ) -> Prepared | Child:
         if not keys.own_process:
             if found.module_name and found.module_name not in sys.modules:
-                self._undo.callback(forget_module, found.module_name)
+                self._undo[found.name].callback(forget_module, found.module_name)
             with self._limited(found.name, "its import", keys):
                 return prepare(found, table, keys)
         from serfd.host.child.supervisor import Child
@@ -188,7 +284,7 @@ class _Loader:
         child = Child(
             found, table, keys, self._agent, self._state_root, self._spawn, load_max=load_max
         )
-        self._undo.callback(child.discard)
+        self._undo[found.name].callback(child.discard)
         await child.prepare(blocking=self._blocking)
         return child
 
@@ -206,7 +302,9 @@ class _Loader:
     def _limited(self, name: str, what: str, keys: HostKeys) -> AbstractContextManager[None]:
         if self._watchdog is None:
             return nullcontext()
-        return self._watchdog.loading(name, what, keys.hook_timeout or self._config.hook_timeout)
+        hook_timeout = keys.hook_timeout or self._config.hook_timeout
+        is_dropped = keys.plugin in self._enabled.drop_ins.files
+        return self._watchdog.loading(name, what, hook_timeout, must_end=is_dropped)
 
 
 def _tables(config: Config) -> dict[str, dict[str, Any]]:

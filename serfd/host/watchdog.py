@@ -184,9 +184,15 @@ class Watchdog:
         return self._charged(step, took)
 
     @contextmanager
-    def loading(self, plugin: str, what: str, hook_timeout: float) -> Iterator[None]:
-        """Run code that imports or builds a plugin; raise UnavailableError after `load_timeout`."""
-        step = self.begin(plugin, HookCall(what), self._load_timeout or math.inf)
+    def loading(
+        self, plugin: str, what: str, hook_timeout: float, *, must_end: bool = False
+    ) -> Iterator[None]:
+        """Run code that imports or builds a plugin; raise UnavailableError after `load_timeout`.
+
+        With `must_end` there is a limit even without that setting: the one of `load_time`.
+        """
+        limit = load_time(self._load_timeout, hook_timeout) if must_end else self._load_timeout
+        step = self.begin(plugin, HookCall(what), limit or math.inf)
         step.report_level = logging.WARNING  # a slow start is no failure
         step.advice = LOAD_ADVICE
         # Without a limit, only the service manager can end a daemon whose reload hangs.

@@ -298,7 +298,7 @@ async def reload(session: Session) -> Body:
     if outcome.error:
         raise CommandError(outcome.error)
     failing = {each.name: each.last_error for each in agent.plugins() if each.state == "failing"}
-    return {"NeedsRestart": outcome.needs_restart, "Failing": failing}
+    return {"NeedsRestart": outcome.needs_restart, "Failing": outcome.refused | failing}
 
 
 def doctor(session: Session, member: str) -> None:

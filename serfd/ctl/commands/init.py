@@ -26,6 +26,7 @@ STATE_DIR = "/var/lib/serfd"
 CONFIG_FILE = "site.toml"
 """It sorts after the packaged serfd.toml, which binds to loopback."""
 KEY_FILE = "cluster.key"
+DROP_IN_DIR = "plugins.d"
 
 _RUNTIME_DIR = "/run/serfd"
 """systemd keeps it while the service runs."""
@@ -49,7 +50,7 @@ def init(given: Parsed) -> str:
         texts = {config_file: "".join(lines)}
         if not given.text("key-file"):
             texts[key_file] = f"{settings['encrypt_key']}\n"
-        _write(texts, state_dir=settings.get("state_dir"))
+        _write(texts, state_dir=settings.get("state_dir"), drop_in_dir=settings.get("drop_in_dir"))
     except (ConfigError, ValueError) as error:
         raise Failure(f"{error}; nothing was written") from None
     joins = [word for seed in dict.fromkeys([*seeds, address]) for word in ("-join", seed)]
@@ -103,6 +104,12 @@ def _settings(given: Parsed, folder: str, existing: Mapping[str, Any]) -> dict[s
         "own_process": True,
         "remote_maint": True,  # the key keeps strangers out
     }
+    # Files that are there already were not meant to run without a table.
+    drop_in_dir = os.path.join(folder, DROP_IN_DIR)
+    if not os.path.lexists(drop_in_dir) or (
+        os.path.isdir(drop_in_dir) and not os.listdir(drop_in_dir)
+    ):
+        defaults["drop_in_dir"] = drop_in_dir
     return settings | {key: each for key, each in defaults.items() if existing.get(key, "") == ""}
 
 
@@ -160,7 +167,7 @@ def _split(text: str, key: str) -> tuple[str, int]:
     return split_address(text, default_port=GOSSIP_PORT, key=key)
 
 
-def _write(texts: Mapping[str, str], *, state_dir: str | None) -> None:
+def _write(texts: Mapping[str, str], *, state_dir: str | None, drop_in_dir: str | None) -> None:
     """Create all the files, or none. Raises ConfigError."""
     path = ""
     try:
@@ -176,6 +183,10 @@ def _write(texts: Mapping[str, str], *, state_dir: str | None) -> None:
                     file.flush()
                     os.fsync(created)
                 _share_with_service(path, 0o640)
+            if drop_in_dir is not None and not os.path.isdir(drop_in_dir):
+                os.mkdir(drop_in_dir)
+                undo.callback(os.rmdir, drop_in_dir)
+                os.chmod(drop_in_dir, 0o755)  # the directory above it keeps strangers out
             if state_dir is not None:
                 os.makedirs(state_dir, 0o700, exist_ok=True)  # systemd gives it to serfd's user
             _ = undo.pop_all()

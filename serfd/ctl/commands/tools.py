@@ -37,7 +37,13 @@ def help(given: Parsed) -> str:
 
 
 def plugin(given: Parsed) -> str:
-    """Write the files of a new plugin."""
+    """Write the files of a new plugin, or change the packages that are added to serfd's own."""
+    if given.arguments[:1] in (["install"], ["remove"], ["rebuild"]):
+        from serfd.ctl.commands.packages import change_packages
+
+        if given.text("dir"):
+            raise Misuse("-dir is only for new.")
+        return change_packages(given.arguments[0], given.arguments[1:])
     from serfd.ctl import skeleton
 
     if len(given.arguments) != 2 or given.arguments[0] != "new":

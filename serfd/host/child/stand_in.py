@@ -29,6 +29,7 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         module=None,
         warnings=warnings,
         is_bundled=child.found.is_bundled,
+        is_dropped=child.found.is_dropped,
         child=child,
         event_retries=child.host_keys.event_retries,
     )

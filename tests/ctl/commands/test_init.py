@@ -21,6 +21,8 @@ def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatc
     first = load([tmp_path])
     assert (first.bind, first.retry_join, first.own_process) == ("10.9.0.0/24", [], True)
     assert first.remote_maint
+    assert first.drop_in_dir == str(tmp_path / "plugins.d")
+    assert (tmp_path / "plugins.d").stat().st_mode & 0o777 == 0o755
     assert first.rejoin_after_leave
     assert first.snapshot_path == f"{first.state_dir}/snapshot" == f"{tmp_path}/state/snapshot"
     assert first.encrypt_key not in out
@@ -72,3 +74,10 @@ def test_a_refusal_changes_nothing(run, tmp_path, monkeypatch, file, text, optio
     assert code == 1
     assert cause in err
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {file: text}
+
+
+def test_files_that_are_in_the_plugins_folder_already_do_not_begin_to_run(run, tmp_path):
+    (tmp_path / "plugins.d").mkdir()
+    (tmp_path / "plugins.d/retired.py").touch()
+    assert run("init", f"-dir={tmp_path}")[0] == 0
+    assert load([tmp_path]).drop_in_dir == ""

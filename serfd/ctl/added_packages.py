@@ -1,0 +1,192 @@
+"""The Python packages that `serfctl plugin install` adds to the Debian package's own.
+
+Each change builds a whole new *generation*, a numbered directory, and then points the link
+`current` at it. So nothing of an older version stays behind, and a change that fails or is
+interrupted changes nothing. A generation has:
+
+    site/           the installed packages, which come last in `sys.path`
+    wheels/         their wheels, from which they can be installed again without a network
+    requested.json  the packages that the operator has named; the others are their libraries
+    built-for       the versions of Python, serfd and its libraries at that time
+"""
+
+import fcntl
+import json
+import os
+import re
+import shutil
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from importlib.metadata import distributions
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from serfd import installation
+from serfd.ctl.invocation import Failure
+from serfd.ctl.pip import Pip, normalized
+
+FORMAT = 1
+_REQUESTED = "requested.json"
+_EXTRAS = re.compile(r"\[[\w ,.-]+\]")
+
+Requested = dict[str, dict[str, Any]]
+"""By a package's name: its `source` as it was typed, its `extras`, and the file of its `wheel`."""
+
+
+class Generation:
+    """One complete set of added packages. If its directory does not exist, the set is empty."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.site, self.wheels = folder / "site", folder / "wheels"
+
+    def requested(self) -> Requested:
+        """Return the packages that the operator has named. Raises Failure."""
+        if not self.folder.exists():
+            return {}
+        file = self.folder / _REQUESTED
+        try:
+            stored = json.loads(file.read_bytes())
+            if stored["version"] > FORMAT:
+                raise Failure(f"{file} was written by a later release of serfd")
+            return {
+                name: {**each, **{key: str(each[key]) for key in ("source", "extras", "wheel")}}
+                for name, each in stored["packages"].items()
+            }
+        except (FileNotFoundError, ValueError, LookupError, TypeError, AttributeError):
+            advice = f"delete {self.folder.parent}, and install the packages again"
+            raise Failure(f"{file} is damaged: {advice}") from None
+
+    def versions(self) -> dict[str, str]:
+        """Return the version of each installed package, by its name."""
+        return {normalized(it.name): it.version for it in distributions(path=[str(self.site)])}
+
+    def plugins(self) -> set[str]:
+        """Return the names of the plugins that the packages offer."""
+        offered = (it.entry_points for it in distributions(path=[str(self.site)]))
+        return {it.name for each in offered for it in each.select(group="serfd.plugins")}
+
+    def has_all_of(self, other: "Generation") -> bool:
+        """Whether this generation has each wheel of the other one, with the same content."""
+        return all(
+            (same := self.wheels / wheel.name).exists() and same.read_bytes() == wheel.read_bytes()
+            for wheel in other.wheels.glob("*.whl")
+        )
+
+
+class Change:
+    """Builds the next generation. `changing` makes it."""
+
+    def __init__(self, root: Path, pip: Pip) -> None:
+        self._link = root / "current"
+        self._pip = pip
+        self.old = Generation(root / (self._link.readlink() if self._link.is_symlink() else "0"))
+        self.new = Generation(root / str(int(self.old.folder.name) + 1))
+
+    def install(self, sources: Sequence[str]) -> None:
+        """Add or replace these packages, with the newest libraries that fit. Raises Failure."""
+        requested = self.old.requested()
+        with TemporaryDirectory() as fetched:
+            given = dict(self._fetch(source, Path(fetched)) for source in sources)
+            for name in given.keys() & self._pip.own.keys():
+                raise Failure(f"serfd already has {name} {self._pip.own[name]}, which must stay")
+            self._build(requested | given, Path(fetched), is_offline=False)
+
+    def remove(self, names: Sequence[str]) -> None:
+        """Remove these packages, and the libraries that only they need. Raises Failure."""
+        requested = self.old.requested()
+        for name in names:
+            if normalized(name) not in requested:
+                known = ", ".join(requested) or "none"
+                raise Failure(f"{name} was not installed by this command; these were: {known}")
+        gone = set(map(normalized, names))
+        self.rebuild({name: each for name, each in requested.items() if name not in gone})
+
+    def rebuild(self, requested: Requested) -> None:
+        """Install these packages from the kept wheels, or else with an index. Raises Failure."""
+        with TemporaryDirectory() as fetched:
+            try:
+                self._build(requested, Path(fetched), is_offline=True)
+            except Failure:
+                self._build(requested, Path(fetched), is_offline=False)
+
+    def activate(self, generation: Generation) -> None:
+        """Let all programs that start from now on see this generation."""
+        os.sync()  # or after a power failure the link could lead to empty files
+        link = self._link.with_name("next")
+        link.unlink(missing_ok=True)
+        if generation.folder.exists():
+            link.symlink_to(generation.folder.name)
+            link.replace(self._link)
+        else:
+            self._link.unlink(missing_ok=True)
+
+    def _fetch(self, source: str, folder: Path) -> tuple[str, dict[str, Any]]:
+        """Put the wheel of one package into `folder`; return its name and its entry."""
+        extras = found[0] if (found := _EXTRAS.search(source)) else ""
+        # As for pip, a bare word is a package's name even if a file has that name too.
+        path = source.removesuffix(extras)
+        if ("/" in path or "." in path) and os.path.exists(path):
+            source = os.path.abspath(path) + extras
+        with TemporaryDirectory() as alone:
+            self._pip.fetch([source], Path(alone))
+            [wheel] = Path(alone).glob("*.whl")
+            shutil.move(wheel, folder / wheel.name)
+        entry = {"source": source, "extras": extras, "wheel": wheel.name}
+        return normalized(wheel.name.partition("-")[0]), entry
+
+    def _build(self, requested: Mapping[str, Any], fetched: Path, *, is_offline: bool) -> None:
+        """Fill the new generation. `fetched` has the requested wheels that replace kept ones."""
+        new, kept = self.new, self.old.wheels
+        shutil.rmtree(new.folder, ignore_errors=True)
+        new.site.mkdir(parents=True)
+        new.wheels.mkdir()
+        entries: Requested = {}
+        for name, wanted in requested.items():
+            if name in self._pip.own:
+                continue  # this release of serfd brings it along
+            entry, wheel = wanted, wanted["wheel"]
+            if not (fetched / wheel).exists() and not _fits_this_python(wheel):
+                if is_offline:
+                    raise Failure(f"{wheel} is for another Python")
+                entry = wanted | self._fetch(wanted["source"], fetched)[1]
+            wheel = entry["wheel"]
+            shutil.copy(fetched / wheel if (fetched / wheel).exists() else kept / wheel, new.wheels)
+            entries[name] = entry
+        if entries:
+            named = [f"{new.wheels / each['wheel']}{each['extras']}" for each in entries.values()]
+            where = ["--find-links", str(kept)] if kept.exists() else []
+            where += ["--no-index"] if is_offline else []
+            if libraries := self._pip.missing_libraries(named, where):
+                self._pip.fetch(libraries, new.wheels, where)
+            self._pip.unpack(sorted(new.wheels.glob("*.whl")), new.site)
+        record = new.folder / _REQUESTED
+        record.touch(0o600)  # a URL may contain a password
+        record.write_text(json.dumps({"version": FORMAT, "packages": entries}, indent=2))
+        (new.folder / installation.BUILT_FOR).write_text(installation.environment())
+
+
+@contextmanager
+def changing(root: Path, pip: Pip) -> Iterator[Change]:
+    """Wait for other changes to end; afterwards delete all generations but the current one."""
+    umask = os.umask(0o022)  # the service's user must be able to read everything
+    try:
+        root.mkdir(exist_ok=True)
+        with open(root / "lock", "wb", opener=lambda path, how: os.open(path, how, 0o600)) as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            try:
+                yield Change(root, pip)
+            finally:
+                current = (root / "current").resolve().name
+                for each in root.iterdir():
+                    if each.name.isdecimal() and each.name != current:
+                        shutil.rmtree(each)
+    finally:
+        os.umask(umask)
+
+
+def _fits_this_python(wheel: str) -> bool:
+    abi = wheel.split("-")[-2]
+    return abi in ("none", "abi3", f"cp{sys.version_info.major}{sys.version_info.minor}")

@@ -1,0 +1,128 @@
+"""`plugin install`, `plugin remove` and `plugin rebuild`, for the Debian package."""
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from serfd import installation
+from serfd.ctl.added_packages import Change, Generation, changing
+from serfd.ctl.commands.init import CONFIG_DIR, STATE_DIR
+from serfd.ctl.invocation import Failure, Misuse
+from serfd.ctl.pip import Pip
+from serfd.errors import EXIT_DROP_INS, DropInsRefused
+
+_BOOTED_BY_SYSTEMD = "/run/systemd/system"
+
+
+class _Checked(NamedTuple):
+    """The result of `serfd --check`."""
+
+    starts: bool
+    refused: set[str]
+    """The drop-ins that cannot be loaded."""
+    output: str
+
+
+def change_packages(action: str, packages: Sequence[str]) -> str:
+    """Carry out `install`, `remove` or `rebuild`; return what has changed, and the next step."""
+    if bool(packages) == (action == "rebuild"):
+        raise Misuse("install and remove need a package, and rebuild takes none.")
+    if not installation.is_debian_package():
+        how = installation.install_command(*packages) if action == "install" else "its pip"
+        raise Failure(f"This command is for the Debian package. In this installation, use {how}")
+    root = Path(installation.ADDED_PACKAGES)
+    try:
+        with changing(root, Pip(root)) as change:
+            if action == "install":
+                change.install(packages)
+            elif action == "remove":
+                change.remove(packages)
+            else:
+                change.rebuild(change.old.requested())
+            report = _differences(change.old, change.new)
+            if action == "rebuild":  # the package's scripts restart serfd themselves
+                change.activate(change.new)
+                return f"{report}The added packages fit this serfd from its next start on.\n"
+            fault = _activate_unless_worse(change)
+            is_code_replaced = not change.new.has_all_of(change.old)
+            tables = [f"[plugins.{it}]" for it in change.new.plugins() - change.old.plugins()]
+    except Failure as error:
+        raise Failure(f"{error}\nNothing was changed") from None
+    except OSError as error:
+        hint = " (run it as root)" if isinstance(error, PermissionError) else ""
+        raise Failure(f"Cannot change {error.filename or root}: {error.strerror}{hint}") from None
+    if "PYTHONPATH=" in _service("Environment"):
+        report += "The service sets PYTHONPATH, whose packages come first: systemctl edit serfd\n"
+    if fault:
+        raise Failure(f"{report}Correct the configuration, then restart serfd:\n{fault}")
+    if is_code_replaced:
+        report += _restart(report)
+    if tables:
+        report += f"Add {' and '.join(sorted(tables))} to a .toml file in {CONFIG_DIR}.\n"
+    return report + ("To use it: serfctl reload\n" if tables or not is_code_replaced else "")
+
+
+def _differences(old: Generation, new: Generation) -> str:
+    before, after = old.versions(), new.versions()
+    lines = []
+    for name in sorted(before.keys() | after.keys()):
+        if name not in after:
+            lines.append(f"Removed {name} {before[name]}\n")
+        elif name not in before:
+            lines.append(f"Installed {name} {after[name]}\n")
+        elif before[name] != after[name]:
+            lines.append(f"Installed {name} {after[name]} in place of {before[name]}\n")
+    return "".join(lines) or "No version has changed.\n"
+
+
+def _activate_unless_worse(change: Change) -> str:
+    """Switch to the new packages, unless the configuration passes `--check` better without them.
+
+    Return the check's output if serfd cannot start with either generation. Raises Failure.
+    """
+    before = _check()
+    change.activate(change.new)
+    try:
+        after = _check()
+        if before.starts and not (after.starts and after.refused <= before.refused):
+            raise Failure(f"With this change, serfd --check would fail:\n{after.output}")
+    except BaseException:
+        change.activate(change.old)
+        raise
+    return "" if after.starts else after.output
+
+
+def _check() -> _Checked:
+    done = subprocess.run(
+        [sys.executable, "-IB", "-m", "serfd.daemon", "--config-dir", CONFIG_DIR, "--check"],
+        cwd=STATE_DIR if os.path.isdir(STATE_DIR) else "/",
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace", check=False,
+    )  # fmt: skip
+    output = done.stdout.rstrip()
+    if done.returncode != EXIT_DROP_INS:
+        return _Checked(not done.returncode, set(), output)
+    # Python exits with the same status after a traceback.
+    _, is_listed, names = output.rpartition(DropInsRefused.HEADING)
+    return _Checked(bool(is_listed), set(names.partition("\n")[0].split(", ")), output)
+
+
+def _service(key: str) -> str:
+    """Return a property of the unit `serfd`; nothing on a machine without systemd."""
+    if not os.path.isdir(_BOOTED_BY_SYSTEMD):
+        return ""
+    command = ["systemctl", "show", "--value", "--property", key, "serfd"]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+
+def _restart(report: str) -> str:
+    """Restart a running service, because Python never forgets a module that it has imported."""
+    command = ["systemctl", "restart", "serfd"]
+    if _service("ActiveState") not in ("active", "activating", "reloading"):
+        return "A serfd that is running keeps the old code until you restart it.\n"
+    if subprocess.call(command):
+        raise Failure(f"{report}`{shlex.join(command)}` has failed: see journalctl -u serfd")
+    return "Restarted serfd, which had the old code.\n"

@@ -1,0 +1,99 @@
+"""Runs pip for the Python of the Debian package, without letting it touch serfd's own libraries."""
+
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Sequence
+from importlib.metadata import distributions
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Any
+
+from serfd.ctl.invocation import Failure
+
+_DEBIAN_WHEELS = Path("/usr/share/python-wheels")
+_START = (
+    "import json, runpy, sys; sys.path[:] = json.loads(sys.argv.pop(1)); "
+    "runpy.run_module('pip', run_name='__main__')"
+)
+_PLAIN_VERSION = re.compile(r"\d+(\.\d+)*((a|b|rc)\d+)?(\.post\d+)?(\.dev\d+)?")
+
+
+def normalized(name: str) -> str:
+    """Return a package's name in the spelling in which package indexes compare names."""
+    return re.sub(r"[-_.]+", "-", name).lower()
+
+
+class Pip:
+    """pip, which sees serfd and its libraries as installed, but none of the added packages."""
+
+    def __init__(self, added: Path) -> None:
+        """`added` is the directory of the added packages. Raises Failure if there is no pip."""
+        self._path = [
+            each for each in sys.path if each.startswith("/") and added not in Path(each).parents
+        ]
+        found = [each for each in distributions(path=self._path) if "Name" in each.metadata]
+        self.own = {normalized(each.name): each.version for each in reversed(found)}
+        """The versions of the packages that are there without being added, by their names."""
+        if "pip" not in self.own:
+            wheel = max(_DEBIAN_WHEELS.glob("pip-*.whl"), default=None)
+            if wheel is None:
+                raise Failure("This needs pip: apt install python3-pip-whl")
+            self._path.insert(0, str(wheel))
+
+    def fetch(self, sources: Sequence[str], into: Path, where: Sequence[str] = ()) -> None:
+        """Copy, download or build the wheels of these packages, without their libraries.
+
+        `where` has pip's options for where to look. Raises Failure.
+        """
+        self._run("wheel", "--no-deps", "--wheel-dir", str(into), *where, "--", *sources)
+
+    def missing_libraries(self, wheels: Sequence[str], where: Sequence[str]) -> list[str]:
+        """Return the exact requirement for each library that the wheels need and serfd lacks.
+
+        Raises Failure if they need another version of a library that serfd has.
+        """
+        with NamedTemporaryFile("w") as pins, NamedTemporaryFile() as report:
+            for name, version in self.own.items():
+                if _PLAIN_VERSION.fullmatch(version):
+                    print(f"{name}=={version}", file=pins, flush=True)
+            options = ["--dry-run", "--constraint", pins.name, "--report", report.name, *where]
+            self._run("install", *options, "--", *wheels)
+            planned = json.loads(Path(report.name).read_bytes())["install"]
+        named = {normalized(Path(wheel).name.partition("-")[0]) for wheel in wheels}
+        missing = []
+        for each in planned:
+            name, version = normalized(each["metadata"]["name"]), each["metadata"]["version"]
+            if name in self.own:
+                raise Failure(f"{name} {version} is needed, but serfd has {self.own[name]}")
+            if name not in named:
+                missing.append(
+                    _url(each["download_info"]) if each["is_direct"] else f"{name}=={version}"
+                )
+        return missing
+
+    def unpack(self, wheels: Sequence[Path], into: Path) -> None:
+        """Install exactly these wheels into an empty directory. Raises Failure."""
+        self._run("install", "--no-deps", "--no-index", "--target", str(into), *map(str, wheels))
+
+    def _run(self, command: str, *arguments: str) -> None:
+        start = [sys.executable, "-I", "-B", "-c", _START, json.dumps(self._path)]
+        done = subprocess.run(
+            [*start, command, "--disable-pip-version-check", *arguments],
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL,
+            text=True, errors="replace", check=False,
+        )  # fmt: skip
+        if done.returncode:
+            said = "\n".join(f"  {line}" for line in done.stdout.splitlines()[-40:])
+            if "(constraint)" in said:
+                said += "\nThe constraints are the versions of serfd's own libraries."
+            raise Failure(f"pip has failed:\n{said}")
+
+
+def _url(origin: dict[str, Any]) -> str:
+    """Return the argument for pip that names a library by the URL in pip's report."""
+    url: str = origin["url"]
+    if repository := origin.get("vcs_info"):
+        url = f"{repository['vcs']}+{url}@{repository['commit_id']}"
+    return f"{url}#subdirectory={origin['subdirectory']}" if "subdirectory" in origin else url

@@ -1,0 +1,19 @@
+"""The problem of added packages that an upgrade of serfd or Python has left behind."""
+
+import logging
+
+from serfd.installation import are_added_packages_outdated
+from serfd.problems import NodeProblem, Report
+
+_log = logging.getLogger("serfd.agent")
+
+
+def report_outdated_packages(report: Report) -> None:
+    """List the problem if it exists at the start. It lasts, as the imported code does."""
+    if are_added_packages_outdated():
+        cause = (
+            "the packages of `serfctl plugin install` were installed for another serfd or Python"
+        )
+        remedy = "as root, type serfctl plugin rebuild, and restart serfd"
+        _log.warning("%s; %s", cause, remedy)
+        report(NodeProblem("packages", cause, remedy, subject="added packages", may_pass=False))

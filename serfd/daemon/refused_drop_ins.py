@@ -1,0 +1,59 @@
+"""`RefusedDropIns`: the problems of the files in `drop_in_dir` that do not run as they are."""
+
+import logging
+from collections.abc import Sequence
+
+from serfd.host.drop_ins import Refusal
+from serfd.host.loader import LoadedPlugin
+from serfd.problems import NodeProblem, ProblemSet, Report
+
+_log = logging.getLogger("serfd.agent")
+
+
+class RefusedDropIns:
+    """Lists a problem for each such file, until a reload finds it corrected or removed."""
+
+    def __init__(self, report: Report) -> None:
+        self._problems = ProblemSet(report)
+        self._of_loading: Sequence[Refusal] = ()
+        self._of_tags: list[tuple[LoadedPlugin, Refusal]] = []
+
+    @property
+    def current(self) -> list[Refusal]:
+        """The refusals that are listed now."""
+        return [*self._of_loading, *(refusal for _, refusal in self._of_tags)]
+
+    def loaded(self, plugins: Sequence[LoadedPlugin], refusals: Sequence[Refusal]) -> None:
+        """Take the outcome of the start or of a reload in place of the previous one."""
+        instances = {id(each.plugin) for each in plugins}
+        self._of_tags = [each for each in self._of_tags if id(each[0].plugin) in instances]
+        self._of_loading = refusals
+        for refusal in refusals:
+            _log.error("%s", _cause(refusal))
+        self._problems.replace(map(_problem, self.current))
+
+    def first_tags_answered(self, plugin: LoadedPlugin, why: str) -> None:
+        """List a plugin whose hook `first_tags` has failed; an empty `why` ends that problem."""
+        self._of_tags = [each for each in self._of_tags if each[0].name != plugin.name]
+        if why:
+            refusal = Refusal(plugin.name, f"{why}; it runs without these tags", is_running=True)
+            self._of_tags.append((plugin, refusal))
+            _log.error("%s", _cause(refusal))
+        self._problems.replace(map(_problem, self.current))
+
+
+def _cause(refusal: Refusal) -> str:
+    state = "is faulty" if refusal.is_running else "is not loaded"
+    return f"drop-in {refusal.name} {state}: {refusal.why}"
+
+
+def _problem(refusal: Refusal) -> NodeProblem:
+    return NodeProblem(
+        "plugin",
+        _cause(refusal),
+        "correct it or remove it from drop_in_dir, and type serfctl reload",
+        "warning" if refusal.is_running else "error",
+        subject=refusal.name,
+        is_outage=not refusal.is_running,
+        may_pass=False,
+    )

@@ -1,0 +1,102 @@
+"""`serfctl plugin install`, with the real pip and local wheels. scripts/test-deb has the rest."""
+
+import json
+import sys
+
+import pytest
+
+from serfd import installation
+from serfd.ctl.added_packages import Generation
+from serfd.ctl.commands import packages
+from serfd.ctl.invocation import Failure
+from tests.ctl.wheels import greeting, wheel
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def added(tmp_path, monkeypatch):
+    """This environment as if it were the Debian package's; returns the current generation."""
+    (tmp_path / "etc").mkdir()
+    (tmp_path / "etc/serfd.toml").write_text('bind = "127.0.0.1"')
+    monkeypatch.setattr(installation, "_DEBIAN_PREFIX", sys.prefix)
+    monkeypatch.setattr(installation, "ADDED_PACKAGES", str(tmp_path / "added"))
+    monkeypatch.setattr(packages, "CONFIG_DIR", str(tmp_path / "etc"))
+    monkeypatch.setattr(packages, "STATE_DIR", str(tmp_path))
+    monkeypatch.setattr(packages, "_BOOTED_BY_SYSTEMD", str(tmp_path / "none"))
+    monkeypatch.setenv("PIP_CONFIG_FILE", "/dev/null")
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path / "index"))
+    return Generation(tmp_path / "added/current")
+
+
+def install(*sources):
+    return packages.change_packages("install", [str(each) for each in sources])
+
+
+def test_an_upgrade_leaves_no_old_code_and_serfds_libraries_alone(added, tmp_path):
+    said = install(greeting(tmp_path / "index", "1", "hello"))
+    assert "Add [plugins.greeting]" in said
+    assert "old code" not in said
+    assert added.versions() == {"serfd-greeting": "1", "greeting-words": "1"}
+    greeting(tmp_path / "index", "2", "welcome")
+    said = install("serfd-greeting")
+    assert "Installed greeting-words 2 in place of 1" in said
+    assert "keeps the old code until you restart it" in said
+    assert not list((tmp_path / "added").rglob("*-1*"))
+    packages.change_packages("remove", ["Serfd_Greeting"])
+    assert not list(added.site.iterdir())
+
+
+def test_other_code_with_the_same_version_replaces_the_old(added, tmp_path):
+    install(wheel(tmp_path, "mine", "1", {"mine": "", "gone": ""}))
+    assert "old code" in install(wheel(tmp_path, "mine", "1", {"mine": "NEW = 1"}))
+    assert {it.name: it.read_text() for it in added.site.glob("*.py")} == {"mine.py": "NEW = 1"}
+
+
+def test_a_change_that_fails_changes_nothing(added, tmp_path, monkeypatch):
+    install(wheel(tmp_path, "mine", "1", {"mine": ""}))
+    with pytest.raises(Failure, match=r"(?s)h11<0\.9.*serfd's own libraries.*Nothing was changed"):
+        install(wheel(tmp_path, "mine", "2", {"mine": ""}, needs=["h11<0.9"]))
+    with pytest.raises(Failure, match="serfd already has h11"):
+        install(wheel(tmp_path, "h11", "99", {"h11": ""}))
+    with pytest.raises(Failure, match="these were: mine"):
+        packages.change_packages("remove", ["h11"])
+    results = iter([packages._Checked(True, {"a"}, ""), packages._Checked(True, {"a", "b"}, "b!")])
+    monkeypatch.setattr(packages, "_check", lambda: next(results))
+    with pytest.raises(Failure, match="--check would fail:\nb!"):
+        install(wheel(tmp_path, "mine", "3", {"mine": ""}))
+    assert added.versions() == {"mine": "1"}
+    assert sorted(it.name for it in (tmp_path / "added").iterdir()) == ["1", "current", "lock"]
+
+
+def test_a_rebuild_keeps_versions_and_extras_without_the_original_files(added, tmp_path):
+    library = wheel(tmp_path / "index", "library", "1", {"library": ""})
+    mine = wheel(tmp_path, "mine", "1", {"mine": ""}, needs=['library; extra == "more"'])
+    install(f"{mine}[more]")
+    mine.unlink()
+    library.unlink()
+    assert not installation.are_added_packages_outdated()
+    (added.folder / installation.BUILT_FOR).write_text("cpython-310\n")
+    assert installation.are_added_packages_outdated()
+    packages.change_packages("rebuild", [])
+    assert added.versions() == {"mine": "1", "library": "1"}
+    assert not installation.are_added_packages_outdated()
+
+
+def test_a_rebuild_fetches_a_wheel_again_that_was_compiled_for_another_python(added, tmp_path):
+    wheel(tmp_path / "index", "fast", "1", {"fast": ""})
+    install("fast")
+    record, old = added.folder / "requested.json", "fast-1-cp39-cp39-linux_x86_64.whl"
+    stored = json.loads(record.read_text())
+    (added.wheels / stored["packages"]["fast"]["wheel"]).rename(added.wheels / old)
+    stored["packages"]["fast"] |= {"wheel": old, "later": 1}
+    record.write_text(json.dumps(stored))
+    packages.change_packages("rebuild", [])
+    assert [it.name for it in added.wheels.iterdir()] == ["fast-1-py3-none-any.whl"]
+    assert added.requested()["fast"]["later"] == 1
+
+
+def test_another_installation_is_told_its_own_command():
+    with pytest.raises(Failure, match=r"for the Debian package.* install httpx"):
+        install("httpx")
