@@ -101,6 +101,7 @@ class OneCaller:
         """Return when a call of the holder has succeeded with the change of a drain."""
         if not self._progress.concerns(change.member):
             return
+        change.share(self._name)
         last = _Answer("")
         while True:
             question = _Question(

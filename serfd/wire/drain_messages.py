@@ -77,6 +77,8 @@ class Progress(Struct, frozen=True, array_like=True, tag=2):
     incarnation: int
     outcome: Outcome
     why: str = ""
+    shared: tuple[str, ...] = ()
+    """The names of the work that the reader shares with other members, if no other work is left."""
 
 
 class Count(Struct, frozen=True, array_like=True, tag=3):

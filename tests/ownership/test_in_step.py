@@ -411,6 +411,25 @@ def test_a_drain_waits_across_a_move_during_an_outage(held, outside):
     assert (drain.has_succeeded, drain.names) == (True, others(held, drained))
 
 
+@HELD_IN_BOTH
+@pytest.mark.parametrize("has_own_reader", [False, True])
+def test_a_drain_outlasts_the_crash_of_a_holder_that_has_no_other_work(
+    held, outside, has_own_reader
+):
+    drained, staying = others(held, holder := outside.caller)
+    if has_own_reader:
+        agent_of(held, holder).add_reader(lambda _: Deferred())
+    outside.takes = 6
+    drain = Drain(held, outside, drained)
+    held.run(2)
+    outside.running.clear()
+    held.fail(holder)
+    held.run(60)
+    assert drain.has_succeeded is not has_own_reader
+    assert holder not in outside.names
+    assert {staying, drained}.intersection(drain.names) == {staying}
+
+
 def test_members_that_are_no_voters_find_the_holder_for_a_drain(serf_cluster, outside):
     cluster = serf_cluster(8)
     cluster.load(outside.plugin(quorum=2), on=cluster.names)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from itertools import count
 from typing import NamedTuple, TypeAlias
+from zlib import crc32
 
 from msgspec import Struct
 
@@ -26,6 +27,8 @@ REQUESTS_MAX = 1024
 SILENCE_MAX = 2 * asking.TIMEOUT + RENEWAL
 """Seconds after which a reader stops working for a drain that has not asked again. That leaves
 time for the pause between two questions, and for two questions to be lost."""
+SHARED_MAX = 8
+"""Shared jobs that fit into one answer. With more, a drain waits for this node even if it fails."""
 REVIEW_INTERVAL = 0.1
 """Seconds between two reviews of the progress of all requests, while there are any."""
 
@@ -47,6 +50,8 @@ class _Job(Struct):
     request: "_Request"
     outcome: Outcome = Outcome.PENDING
     why: str = "applying the change"
+    shared_as: str = ""
+    """The name of the work if readers on other members wait for it too."""
 
 
 class _Request(Struct, eq=False):
@@ -68,6 +73,15 @@ class _Index:
         self.by_id = {each.id: each for each in services}
         self.not_withdrawn = {each.name.lower() for each in services if each.health != MAINTENANCE}
         """The services that have an instance outside maintenance."""
+
+
+def _shared_work(jobs: Mapping[_Reader, _Job]) -> tuple[str, ...]:
+    """Return short names of the shared jobs; none while any other job is unfinished."""
+    if any(not job.shared_as and job.outcome is not Outcome.APPLIED for job in jobs.values()):
+        return ()
+    names = {ascii((reader.plugin, job.shared_as)) for reader, job in jobs.items() if job.shared_as}
+    hashes = sorted(f"{crc32(name.encode()):x}" for name in names)
+    return tuple(hashes) if len(hashes) <= SHARED_MAX else ()
 
 
 class Readers:
@@ -118,6 +132,11 @@ class Readers:
             found.outcome, found.why = outcome, one_line(why)
             self._report_timer.set_within(0)
             self._reported[found.request] = None
+
+    def share(self, job: int, name: str) -> None:
+        """Note that the same plugin's readers on other members wait for the same work as a job."""
+        if (found := self._jobs.get(job)) is not None:
+            found.shared_as = name
 
     def read_for_clients(self, service: str) -> None:
         """Make drains of a service wait for this node from now on, because a client follows it."""
@@ -209,6 +228,7 @@ class Readers:
         for plugin, reads in self._declared.items():
             if plugin not in running and not services.isdisjoint(map(str.lower, reads)):
                 return progress(Outcome.PENDING, f"plugin {plugin} is not running")
+        progress = partial(progress, shared=_shared_work(request.jobs))
         for outcome in (Outcome.PENDING, Outcome.STUCK):
             for reader, job in request.jobs.items():
                 if job.outcome is outcome:

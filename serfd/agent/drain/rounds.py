@@ -112,6 +112,9 @@ class ReaderRound:
         self._stuck: dict[str, str] = {}
         self._awaited: set[str] = set()
         """The readers that have been in `waiting` at any time."""
+        self._shared: dict[str, tuple[str, ...]] = {}
+        """For each reader, the work that it shares with others, if it has had no other left."""
+        self._shared_done: set[str] = set()
         self._gone: set[str] = set()
         """The readers in `waiting` that are not alive."""
         self._due: dict[str, float] = {}
@@ -143,6 +146,7 @@ class ReaderRound:
                 self._gone.add(name)
             else:
                 self.unconfirmed[name] = f"it is {status.text}"
+        self._excuse_replaced()
 
     def answered(self, member: str, answer: Message | NoAnswer | None) -> None:
         """Take the outcome of a question."""
@@ -159,9 +163,12 @@ class ReaderRound:
         if member not in self.waiting:
             return
         self.silent.discard(member)
+        self._shared[member] = progress.shared
         if progress.outcome is Outcome.APPLIED:
+            self._shared_done.update(progress.shared)
             del self.waiting[member]
             self.confirmed.add(member)
+            self._excuse_replaced()
         elif progress.outcome is Outcome.STUCK and self._is_forced:
             del self.waiting[member]
             self.unconfirmed[member] = self._stuck[member] = progress.why
@@ -176,3 +183,10 @@ class ReaderRound:
             self._due[name] = now + (RENEWAL if name in self._due else ROUND_INTERVAL)
         self._pending.update(due)
         return due
+
+    def _excuse_replaced(self) -> None:
+        """Stop waiting for failed readers whose only work was shared, and has been done."""
+        for name in self._gone.intersection(self.waiting):
+            if (shared := self._shared.get(name)) and self._shared_done.issuperset(shared):
+                del self.waiting[name]
+                self.unconfirmed[name] = "it has failed, and another member has done its work"

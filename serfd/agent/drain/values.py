@@ -40,8 +40,9 @@ class MaintenanceChange:
     """An instance or a member has been withdrawn or has returned, and somebody waits for that."""
 
     def __init__(
-        self, member: str, instance: str, report: Callable[[str, bool], None], *, is_withdrawn: bool
-    ) -> None:
+        self, member: str, instance: str, report: Callable[[str, bool], None],
+        *, is_withdrawn: bool, share: Callable[[str], None] = lambda _: None,
+    ) -> None:  # fmt: skip
         self.member = member
         """The member's name."""
         self.instance = instance
@@ -49,6 +50,7 @@ class MaintenanceChange:
         self.is_withdrawn = is_withdrawn
         """False if it has returned."""
         self._report = report
+        self._share = share
 
     def explain(self, why: str, *, is_stuck: bool = False) -> None:
         """Show those who wait why the change is not applied yet.
@@ -56,3 +58,10 @@ class MaintenanceChange:
         `is_stuck`: the reader keeps its old list on purpose, so a forced drain does not wait.
         """
         self._report(why, is_stuck)
+
+    def share(self, name: str) -> None:
+        """Declare that this plugin's readers on other members wait for the same work, `name`.
+
+        If this member fails during the drain, the confirmation of one of them then counts for it.
+        """
+        self._share(name)
