@@ -1,5 +1,6 @@
 """The commands in the README, run as written."""
 
+import json
 import os
 import re
 import shlex
@@ -7,7 +8,9 @@ import signal
 import socket
 import subprocess
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from threading import Thread
 
 import pytest
 
@@ -147,14 +150,36 @@ def test_a_configuration_can_be_checked_used_and_reloaded(terminals):
     until("the new tag is shown", lambda: "role=web" in output("serfctl members"))
 
 
-def test_the_example_plugin_greets_every_node_that_joins(terminals):
+@pytest.fixture
+def provider() -> Iterator[HTTPServer]:
+    """Stands for PowerDNS. It answers with its `status`, and keeps what it accepts in `changes`."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_PATCH(self):
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            if (status := server.status) == 204:
+                server.changes.append((self.path, self.headers["X-API-Key"], body["rrsets"][0]))
+            self.send_response(status)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.status, server.changes = 503, []
+        Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+def test_the_example_plugin_sets_the_records_when_the_provider_is_back(provider, terminals):
     [plugin], [settings] = blocks("A plugin", "python"), blocks("A plugin", "toml")
     (terminals.folder / "plugins.d").mkdir()
-    (terminals.folder / "plugins.d" / "greeter.py").write_text(plugin)
-    (terminals.folder / "my.toml").write_text(settings)
-    first, second = DAEMONS
-    one = terminals.run(f"{first} --config my.toml")
-    one.shows("web1 greets web1 at 127.0.0.1:7946")
-    terminals.run(second)
+    (terminals.folder / "plugins.d" / "records.py").write_text(plugin)
+    (terminals.folder / "my.toml").write_text(settings.replace("8081", str(provider.server_port)))
+    both = [terminals.run(f"{line} --config my.toml") for line in DAEMONS]
     output("serfctl join 127.0.0.1:7947")
-    one.shows("web1 greets web2 at 127.0.0.1:7947")
+    until("a call has failed", lambda: any("503" in each.screen.read_text() for each in both))
+    provider.status = 204
+    until("the provider has the records", lambda: provider.changes)
+    path, key, records = provider.changes[0]
+    assert (path, key) == ("/api/v1/servers/localhost/zones/example.com.", "secret")
+    assert (records["name"], records["records"]) == ("www.example.com.", [{"content": "127.0.0.1"}])
+    assert re.search(r"web +records +web[12] +held", output("serfctl owner"))
