@@ -494,3 +494,21 @@ def test_two_functions_need_two_names(serf_cluster):
     keep_in_step(agent, seen.append, name="again")
     cluster.settle()
     assert len(seen) == 2
+
+
+# Reloads.
+
+
+@HELD_IN_BOTH
+def test_replacing_the_plugin_on_the_holder_cancels_its_call_and_leaves_one_caller(held, outside):
+    holder, mirror = outside.caller, held.plugin("mirror", on=outside.caller)
+    own_process = held.stats("mirror", on=holder).own_process
+    outside.takes = 20
+    drain = Drain(held, outside, drained := others(held, holder)[0])
+    held.run(2)
+    outside.takes = 0
+    held.reload("mirror", on=holder, own_process=own_process, hook_timeout="7s")
+    held.run(5)
+    assert held.plugin("mirror", on=holder) is not mirror
+    assert (outside.cancelled, outside.overlaps) == (1, 0)
+    assert (drain.has_succeeded, drain.names) == (True, others(held, drained))
