@@ -54,6 +54,8 @@ class Diagnosis(Struct, frozen=True):
     """The members and seeds that the doctor has tested."""
     untested: list[str]
     """What could not be tested, and why."""
+    advice: list[NodeProblem] = []
+    """Warnings about settings that work, but are unsafe."""
 
 
 class Reloaded(Struct, frozen=True):

@@ -28,6 +28,7 @@ QUERIES_MAX = 64
 
 _OF_THE_DAEMON = frozenset(
     {"start_join", "rpc_addr", "rpc_auth", "rpc_socket_mode", "rpc_socket_group", "rpc_tls",
+     "rpc_anonymous", "rpc_users",
      "log_level", "log_format", "log_stream", "enable_syslog", "syslog_facility", "statsd_addr",
      "statsite_addr", "leave_on_terminate", "skip_leave_on_interrupt", "event_handlers",
      "plugins", "plugin_dirs", "drop_in_dir", "state_dir", "hook_timeout", "load_timeout"}

@@ -24,6 +24,7 @@ from serfd.config.value_checks import (
 )
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
+RPC_RIGHTS = ("none", "read", "register", "write", "admin")
 LOG_FORMATS = ("text", "json")
 LOG_STREAMS = ("stdout", "stderr")
 SYSLOG_FACILITIES: Mapping[str, int] = {
@@ -214,6 +215,13 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     rpc_auth: str = ""
     """RPC clients must present this token. Empty: they need none."""
+
+    rpc_anonymous: str = "admin"
+    """The right of this host's users over RPC: "none", "read", "register", "write" or "admin".
+    Root and serfd's own user always have "admin". `serfctl init` writes "none"."""
+
+    rpc_users: dict[str, str] = field(default_factory=dict)
+    """Higher rights for users of this host, by name or number, and for groups, as "@NAME"."""
 
     rpc_socket_mode: str = RPC_SOCKET_MODE
     """With a unix rpc_addr: the mode of the socket, in octal digits, which decides who may
@@ -450,6 +458,13 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                     "rpc_tls and a unix rpc_addr exclude each other: TLS is for RPC over TCP"
                 )
         check_socket_mode(self.rpc_socket_mode)
+        check_choice("rpc_anonymous", self.rpc_anonymous, RPC_RIGHTS)
+        for user, right in self.rpc_users.items():
+            check_choice(f"rpc_users.{user}", right, RPC_RIGHTS[1:])
+        if self.rpc_users and self.rpc_anonymous == "admin":
+            raise ValueError(
+                'rpc_users has no effect while rpc_anonymous is "admin": set rpc_anonymous = "none"'
+            )
         check_label(self.cluster_label)
         parse_networks(self.cidrs_allowed, key="cidrs_allowed")
         if self.discover:

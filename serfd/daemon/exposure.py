@@ -44,7 +44,9 @@ def exposed(config: Config, files: Sequence[str], *, rpc_host: str | None) -> It
             "remote_maint is on without a key: everybody who reaches the gossip port can withdraw "
             "this node's services; set encrypt_key"
         )
-    is_guarded = config.rpc_auth or config.rpc_tls.client_authority
+    is_guarded = (
+        config.rpc_auth or config.rpc_tls.client_authority or config.rpc_anonymous != "admin"
+    )
     if rpc_host is not None and not is_guarded and not ipaddress.ip_address(rpc_host).is_loopback:
         yield (
             f"RPC listens on {rpc_host} without rpc_auth: everybody who can connect controls this "

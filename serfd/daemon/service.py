@@ -22,6 +22,7 @@ from serfd.config.settings import Config
 from serfd.daemon import systemd
 from serfd.daemon.assembly import Daemon
 from serfd.daemon.exposure import exposed
+from serfd.daemon.open_access import open_access, unknown_rpc_users
 from serfd.daemon.outdated_packages import report_outdated_packages
 from serfd.daemon.pending_restart import PendingRestart
 from serfd.daemon.refused_reload import RefusedReload
@@ -47,6 +48,7 @@ from serfd.metrics import Metrics, report
 from serfd.net.reactor import install
 from serfd.net.sockets import find_group, rpc_address
 from serfd.problems import Reloaded
+from serfd.rpc.rights import Rules
 from serfd.rpc.server import RpcFactory
 from serfd.storage import queued_output
 from serfd.subprocesses.orphans import Orphans
@@ -164,6 +166,10 @@ class Service:
             find_group(config.rpc_socket_group)
         else:
             self._rpc_host, _ = rpc_address(config.rpc_addr)
+        # Without a key, the gossip port is open to the same users, so closing RPC gains little.
+        has_key = config.encrypt_key or config.keyring_file
+        for each in (*(open_access(config) if has_key else ()), *unknown_rpc_users(config)):
+            _log.warning("%s: %s", each.cause, each.remedy)
         self._warn()
         for warning in (*foreign_directories(config), *files_without_table(config, self._files)):
             _log.warning("%s", warning)
@@ -220,6 +226,7 @@ class Service:
         self._status_report = systemd.StatusReport(agent, reactor, is_ending=self._is_ending)
         doctor = Doctor(agent, config.gossip, joining, Random())
         agent.examine = doctor.examine
+        doctor.advise = lambda: list(open_access(self._config))
         doctor.start()
         self._state_directories = StateDirectories(agent, config)
         self._state_directories.start()
@@ -228,6 +235,7 @@ class Service:
 
         self._rpc = RpcFactory(agent, ring, auth=config.rpc_auth, clock=reactor)
         self._rpc.clients.reload = self._reload_with_outcome
+        self._rpc.clients.apply(Rules.of(config))
         self._rpc_port = serve_rpc(rpc, self._rpc, self._tls, reactor)
         if rpc.family != socket.AF_UNIX:
             self._rpc_host = rpc.getsockname()[0]
@@ -418,6 +426,7 @@ class Service:
         self._config = config
         logs.set_level(config.log_level)
         self._daemon.agent.allows_remote_maint = config.remote_maint
+        self._rpc.clients.apply(Rules.of(config))
         await use_keys()
         self._warn()
         switches_tls = (self._tls is None) != (tls is None)

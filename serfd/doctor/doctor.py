@@ -57,6 +57,8 @@ class Doctor:
         self._gossip = gossip
         self._join = join
         self._rng = rng
+        self.advise: Callable[[], list[NodeProblem]] = list
+        """Returns the warnings about this node's settings. Set by the daemon."""
         self._running = 0
         self._examined_at = -math.inf
         self._situation = (0, 0)
@@ -96,7 +98,8 @@ class Doctor:
         if failed := failed - {each.name for each in visits}:
             gaps.append(f"{len(failed)} failed member(s): try serfctl doctor {min(failed)}")
         tested = [each.name for each in visits] + seeds.tested
-        return Diagnosis(list(dict.fromkeys(found)), tested, gaps)
+        advice = [structs.replace(each, nodes=(agent.name,)) for each in self.advise()]
+        return Diagnosis(list(dict.fromkeys(found)), tested, gaps, advice)
 
     def _tick_later(self, _: object = None) -> None:
         is_calm = self._examined_at > -math.inf and not self._agent.problem_list.examined

@@ -1,4 +1,4 @@
-"""What all RPC clients share: their slots, the wrong keys, the log, the list of members."""
+"""What all RPC clients share: slots, rights, wrong keys, the log and the list of members."""
 
 import logging
 from collections.abc import Callable
@@ -11,10 +11,12 @@ from serfd.agent.agent import Agent
 from serfd.limits import LimitedLog
 from serfd.logs.ring import LogRing
 from serfd.problems import Reloaded
+from serfd.rpc.accounts import Accounts
 from serfd.rpc.auth_throttle import AuthThrottle
 from serfd.rpc.connection_slots import Occupant, choose_evicted, is_full
 from serfd.rpc.messages import PackedMembers
 from serfd.rpc.records import Subscriptions
+from serfd.rpc.rights import Rules
 
 log = logging.getLogger("serfd.agent.ipc")
 
@@ -31,6 +33,9 @@ class Connection(Occupant, Protocol):
     def cut_off(self, reason: str) -> None:
         """Close immediately."""
 
+    def review_right(self) -> None:
+        """Apply the current rules, and disconnect a client whose right they lower."""
+
 
 class Clients:
     """All clients of the RPC server."""
@@ -39,6 +44,8 @@ class Clients:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
         self.agent = agent
         self.auth = auth
+        self.rules = Rules()
+        self.accounts = Accounts(clock)
         self.reload: Callable[[], Deferred[Reloaded]] = lambda: succeed(Reloaded())
         """Reads the configuration again, and never fails. Set by the daemon."""
         self.clock = clock
@@ -50,6 +57,12 @@ class Clients:
         self._members: PackedMembers | None = None
         self._members_version = 0
         self._all_gone: Deferred[None] | None = None
+
+    def apply(self, rules: Rules) -> None:
+        """Use these rules from now on, also for the clients that are connected."""
+        self.rules = rules
+        for connection in tuple(self.connections):
+            connection.review_right()
 
     def make_room(self, peer: str, source: str) -> bool:
         """Disconnect a client if a new one needs its slot; False if the new one is refused."""

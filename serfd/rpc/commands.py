@@ -3,7 +3,7 @@
 A new command is a function and a row. The function gets the session and then the fields of the
 request's body, as the row declares them. It returns the reply's body, or None for a command without
 one (`protocol.REPLIES_WITH_BODY` names the others). It raises CommandError for an error reply, and
-BadRequest to close the connection.
+BadRequest to close the connection. It needs the right `admin`, unless `rights.py` names another.
 """
 
 import logging
@@ -19,13 +19,14 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.drain.order_messages import MaintenanceOrder
 from serfd.agent.history import READ_DEFAULT
+from serfd.agent.services.withdrawals import requested
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.selection import Selection
 from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, Status
 from serfd.logs.formats import LEVELS
-from serfd.problems import Reloaded
+from serfd.problems import Reloaded, printable
 from serfd.rpc.messages import (
     I32,
     I64,
@@ -56,6 +57,8 @@ log = logging.getLogger("serfd.agent.ipc")
 
 TAG_FILTERS_MAX: Final = 32
 """Tags in one `members-filtered`."""
+AUTHOR_LENGTH_MAX: Final = 64
+"""Characters that are kept of the name of a user who withdraws something."""
 VALUES_KEPT: Final = 256
 """Values of a tag whose match is cached during one request."""
 MEMBERS_PER_ITERATION: Final = 1024
@@ -71,8 +74,9 @@ class LoginStage(Enum):
     NEW = 1
     """The client must send the handshake next."""
     HANDSHAKEN = 2
-    """The client must authenticate next."""
+    """The client has no right, unless it authenticates."""
     TRUSTED = 3
+    """The client has some right."""
 
 
 class Session(Protocol):
@@ -92,8 +96,14 @@ class Session(Protocol):
     def seq(self) -> int:
         """The Seq of this request."""
 
-    def enter(self, stage: LoginStage) -> None:
-        """Move the client to a later stage of the login."""
+    async def admit(self) -> None:
+        """Complete the handshake, and give the client the right that it has without a token."""
+
+    def right_key(self) -> None:
+        """Give all rights to a client that has shown the key, unless no key is set."""
+
+    async def author(self, claimed: str) -> str:
+        """Return the client's user as the kernel reports it, or else the name that it claims."""
 
     async def wait_to_authenticate(self) -> None:
         """Wait until a key that the client shows may be checked."""
@@ -119,13 +129,13 @@ class ErrorWithBody(CommandError):
         self.body = body
 
 
-def handshake(session: Session, version: int) -> None:
+async def handshake(session: Session, version: int) -> None:
     """Agree on the protocol version; every client has to start with it (spec/rpc 2)."""
     if version != IPC_VERSION:
         raise CommandError("Unsupported IPC version")
     if session.stage is not LoginStage.NEW:
         raise CommandError("Handshake already performed")
-    session.enter(LoginStage.HANDSHAKEN if session.auth else LoginStage.TRUSTED)
+    await session.admit()
 
 
 async def auth(session: Session, key: str) -> None:
@@ -137,7 +147,7 @@ async def auth(session: Session, key: str) -> None:
     if not hmac.compare_digest(shown, right):
         session.wrong_key()
         raise CommandError(INVALID_TOKEN)
-    session.enter(LoginStage.TRUSTED)
+    session.right_key()
 
 
 async def join(session: Session, addresses: list[str], replay: bool) -> Body:  # noqa: FBT001 -- a row's field
@@ -366,43 +376,65 @@ def report(session: Session, check: str, status: str, note: str) -> None:
         session.agent.registry.report(check, status, note)
 
 
-async def maintenance(session: Session, instance: str, enable: bool, reason: str) -> None:  # noqa: FBT001 -- a row's field
+async def maintenance(session: Session, instance: str, enable: bool, reason: str, by: str) -> None:  # noqa: FBT001 -- a row's field
     """Withdraw an instance, a service or the whole node, or bring it back."""
+    if enable:
+        await _withdraw(session, instance, reason, by, until_restart=False)
+        return
     with _argument_errors():
-        await session.agent.registry.set_maintenance(instance, enable=enable, reason=reason)
+        await session.agent.registry.set_maintenance(instance, enable=False)
 
 
-async def maintenance_until_restart(session: Session, instance: str, reason: str) -> None:
+async def maintenance_until_restart(session: Session, instance: str, reason: str, by: str) -> None:
     """Withdraw an instance or the node until serfd has next started and the checks pass."""
-    with _argument_errors():
-        await session.agent.registry.set_maintenance(
-            instance, enable=True, reason=reason, until_restart=True
-        )
+    await _withdraw(session, instance, reason, by, until_restart=True)
 
 
 async def maintenance_until_gone(
-    session: Session, instance: str, reason: str, until_restart: bool  # noqa: FBT001 -- a row's field
+    session: Session, instance: str, reason: str, until_restart: bool, by: str  # noqa: FBT001 -- a row's field
 ) -> None:  # fmt: skip
     """Withdraw an instance until it goes or is replaced."""
+    await _withdraw(session, instance, reason, by, until_restart=until_restart, until_gone=True)
+
+
+async def _withdraw(
+    session: Session, instance: str, reason: str, claimed: str, *, until_restart: bool,
+    until_gone: bool = False,
+) -> None:  # fmt: skip
+    by = await _local_author(session, claimed, until_restart=until_restart)
+    registry = session.agent.registry
     with _argument_errors():
-        await session.agent.registry.set_maintenance(
-            instance, enable=True, reason=reason, until_restart=until_restart, until_gone=True
+        scope = registry.scope_of(instance)
+        await registry.withdraw(
+            requested(scope, reason, by=by, until_restart=until_restart, until_gone=until_gone)
         )
 
 
-def drain(
-    session: Session, instance: str, reason: str, keep: int, force: bool, until_restart: bool,  # noqa: FBT001 -- a row's fields
-    timeout_ns: int, delay_ns: int, *, until_gone: bool = False,
+async def _local_author(session: Session, claimed: str, *, until_restart: bool) -> str:
+    """Return who withdraws something on this node, such as `ada on n1`; empty if that is unknown.
+
+    It is also empty for root's withdrawal until the restart, which is shown as a shutdown's.
+    """
+    user = await session.author(claimed)
+    if not user or (until_restart and user == "root"):
+        return ""
+    return printable(f"{user[:AUTHOR_LENGTH_MAX]} on {session.agent.name}")
+
+
+async def drain(
+    until_gone: bool, session: Session, instance: str, reason: str, keep: int, force: bool,  # noqa: FBT001 -- a row's fields
+    until_restart: bool, timeout_ns: int, delay_ns: int, claimed: str,  # noqa: FBT001
 ) -> None:  # fmt: skip
     """Begin maintenance and wait for the readers; records carry the progress and the result."""
     from serfd.rpc.drain_commands import stream_wait
 
+    by = await _local_author(session, claimed, until_restart=until_restart)
     stream_wait(
         session.records.open_wait(session.seq),
         lambda progress: session.agent.drains.drain(
             instance, reason=reason, keep=keep, force=force, until_restart=until_restart,
             until_gone=until_gone, timeout=timeout_ns / 1e9, delay=delay_ns / 1e9,
-            progress=progress,
+            by=by, progress=progress,
         ),
     )  # fmt: skip
 
@@ -420,14 +452,15 @@ def undrain(session: Session, instance: str, timeout_ns: int, delay_ns: int) -> 
     )  # fmt: skip
 
 
-def member_maintenance(
-    session: Session, member: str, instance: str, enable: bool, wait: bool, reason: str, by: str,  # noqa: FBT001 -- a row's fields
-    keep: int, force: bool, until_restart: bool, timeout_ns: int, delay_ns: int,  # noqa: FBT001
-    *, until_gone: bool = False,
+async def member_maintenance(
+    until_gone: bool, session: Session, member: str, instance: str, enable: bool, wait: bool,  # noqa: FBT001 -- a row's fields
+    reason: str, by: str, keep: int, force: bool, until_restart: bool, timeout_ns: int,  # noqa: FBT001
+    delay_ns: int,
 ) -> None:  # fmt: skip
     """Let any member begin or end maintenance; records as for `drain`."""
     from serfd.rpc.drain_commands import stream_wait
 
+    by = await session.author(by)
     order = MaintenanceOrder(
         enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep, force=force,
         until_restart=until_restart, until_gone=until_gone, timeout=timeout_ns / 1e9,
@@ -502,9 +535,11 @@ class RpcCommand(NamedTuple):
     """The fields of the request's body; None if it has no body."""
 
 
+_LASTING, _UNTIL_GONE = False, True
+"""The argument `until_gone`, which the name of a command decides."""
 _DRAIN: Final[Fields] = (
     ("ID", string), ("Reason", string), ("Keep", I32), ("Force", boolean),
-    ("UntilRestart", boolean), ("Timeout", I64), ("Delay", I64),
+    ("UntilRestart", boolean), ("Timeout", I64), ("Delay", I64), ("By", string),
 )  # fmt: skip
 _MEMBER_MAINTENANCE: Final[Fields] = (
     ("Node", string), ("ID", string), ("Enable", boolean), ("Wait", boolean), ("Reason", string),
@@ -553,20 +588,21 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "deregister": RpcCommand(deregister, (("ID", string),)),
     "report": RpcCommand(report, (("ID", string), ("Status", string), ("Note", string))),
     "maintenance": RpcCommand(
-        maintenance, (("ID", string), ("Enable", boolean), ("Reason", string))
+        maintenance, (("ID", string), ("Enable", boolean), ("Reason", string), ("By", string))
     ),
     "maintenance-until-restart": RpcCommand(
-        maintenance_until_restart, (("ID", string), ("Reason", string))
+        maintenance_until_restart, (("ID", string), ("Reason", string), ("By", string))
     ),
     "maintenance-until-gone": RpcCommand(
-        maintenance_until_gone, (("ID", string), ("Reason", string), ("UntilRestart", boolean))
+        maintenance_until_gone,
+        (("ID", string), ("Reason", string), ("UntilRestart", boolean), ("By", string)),
     ),
-    "drain": RpcCommand(drain, _DRAIN),
-    "drain-until-gone": RpcCommand(partial(drain, until_gone=True), _DRAIN),
+    "drain": RpcCommand(partial(drain, _LASTING), _DRAIN),
+    "drain-until-gone": RpcCommand(partial(drain, _UNTIL_GONE), _DRAIN),
     "undrain": RpcCommand(undrain, (("ID", string), ("Timeout", I64), ("Delay", I64))),
-    "member-maintenance": RpcCommand(member_maintenance, _MEMBER_MAINTENANCE),
+    "member-maintenance": RpcCommand(partial(member_maintenance, _LASTING), _MEMBER_MAINTENANCE),
     "member-maintenance-until-gone": RpcCommand(
-        partial(member_maintenance, until_gone=True), _MEMBER_MAINTENANCE
+        partial(member_maintenance, _UNTIL_GONE), _MEMBER_MAINTENANCE
     ),
     "resources": RpcCommand(resources),
     "move-resource": RpcCommand(

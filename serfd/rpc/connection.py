@@ -2,12 +2,11 @@
 
 import logging
 import socket
-import struct
 from collections.abc import Callable, Coroutine, Sequence
 from enum import Enum
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectionClosed
 from twisted.internet.interfaces import (
     IHalfCloseableProtocol,
@@ -27,14 +26,17 @@ from serfd.client.protocol import (
     UNSUPPORTED_COMMAND,
 )
 from serfd.errors import CommandError
+from serfd.net.peer_user import peer_process, peer_user
 from serfd.net.timer import Timer
 from serfd.rpc import messages
+from serfd.rpc.accounts import Account
 from serfd.rpc.clients import Clients
 from serfd.rpc.commands import COMMANDS, Body, ErrorWithBody, LoginStage, RpcCommand
-from serfd.rpc.connection_slots import Use
+from serfd.rpc.connection_slots import LOCAL, Use
 from serfd.rpc.messages import BadRequest, Header, PackedMembers
 from serfd.rpc.records import RecordSender
 from serfd.rpc.request_buffer import UNREAD_MAX, RequestBuffer, Undecodable, Unfinished
+from serfd.rpc.rights import Caller, Right, needed_for, refusal
 
 log = logging.getLogger("serfd.agent.ipc")
 
@@ -89,6 +91,9 @@ class RpcConnection(Protocol):
         self.records: RecordSender
         """Set as soon as there is a transport."""
         self._clients = clients
+        self._caller = Caller(is_local=source == LOCAL)
+        self._right = Right.NONE
+        self._lookup: Deferred[Account] | None = None
         self._phase = _SERVING
         self._buffer = RequestBuffer()
         self._errors = 0
@@ -108,8 +113,10 @@ class RpcConnection(Protocol):
     def connectionMade(self) -> None:
         """Start to serve."""
         clients = self._clients
-        if IUNIXTransport.providedBy(self.transport):
-            self.peer = _process(self.transport)
+        if (connection := _socket_of(self.transport)) is not None:
+            self._caller.uid = peer_user(connection)
+            if IUNIXTransport.providedBy(self.transport):
+                self.peer = "process {} of user {}".format(*peer_process(connection))
         now = clients.clock.seconds()
         clients.log_accepted(logging.INFO, "accepted", now, "Accepted client: %s", self.peer)
         self.agent.metrics.count("agent.ipc.accept")
@@ -192,6 +199,19 @@ class RpcConnection(Protocol):
         self._clients.forget(self)
         self.transport.abortConnection()
 
+    def review_right(self) -> None:
+        """Apply the current rules, and disconnect a client whose right they lower."""
+        if self.stage is LoginStage.NEW:
+            return
+        before = self._right
+        self._decide_right()
+        if self._right >= before:
+            return
+        if self._phase is _SERVING and self._header.command == "reload":
+            self.after_reply(self.hang_up)
+        else:
+            self.hang_up()  # this ends its streams
+
     @property
     def use(self) -> Use:
         """What the client does with its slot."""
@@ -209,16 +229,34 @@ class RpcConnection(Protocol):
         """The Seq of the request that is being served."""
         return self._header.seq
 
-    def enter(self, stage: LoginStage) -> None:
-        """Move the client to a later stage of the login."""
-        self.stage = stage
-        if stage is LoginStage.TRUSTED:
-            self._buffer.unread_max = UNREAD_MAX
-            self._deadline.cancel()
+    async def admit(self) -> None:
+        """Complete the handshake, and give the client the right that it has without a token."""
+        caller = self._caller
+        if self._clients.rules.tell_users_apart and not caller.is_owner:
+            await self._look_up_account()
+        certificate = getattr(self.transport, "getPeerCertificate", lambda: None)()
+        caller.has_certificate = certificate is not None
+        self.stage = LoginStage.HANDSHAKEN
+        self._decide_right()
+
+    def right_key(self) -> None:
+        """Give all rights to a client that has shown the key, unless no key is set."""
+        self._caller.has_token = bool(self.auth)
+        self._decide_right()
+
+    async def author(self, claimed: str) -> str:
+        """Return the client's user as the kernel reports it, or else the name that it claims.
+
+        Root can become any user, so its claim counts: it names who has typed `sudo`.
+        """
+        if self._caller.uid == 0:
+            return claimed or "root"
+        account = await self._look_up_account()
+        return claimed if account is None else account.name
 
     async def wait_to_authenticate(self) -> None:
         """Wait until a key that the client shows may be checked."""
-        if self.stage is LoginStage.TRUSTED:
+        if self._right is Right.ADMIN:
             return
         clock = self._clients.clock
         until = clock.seconds() + self._clients.throttle.delay(self.source, clock.seconds())
@@ -232,7 +270,7 @@ class RpcConnection(Protocol):
 
     def wrong_key(self) -> None:
         """Log that the client showed a wrong key, and slow down its source."""
-        if self.stage is not LoginStage.TRUSTED:
+        if self._right is not Right.ADMIN:
             self._clients.throttle.wrong_key(self.source, self._clients.clock.seconds())
         self._clients.complain("wrong key", "%s sent a wrong key", self.peer)
 
@@ -247,6 +285,38 @@ class RpcConnection(Protocol):
     def next_iteration(self) -> "Deferred[None]":
         """Return a Deferred that fires in the reactor's next iteration."""
         return deferLater(self._clients.clock, 0)
+
+    # Rights.
+
+    async def _look_up_account(self) -> Account | None:
+        """Return the account of the client's user, if it has one. Raises _Gone."""
+        caller = self._caller
+        if caller.account is None and caller.uid is not None:
+            self._lookup = self._clients.accounts.look_up(caller.uid)
+            try:
+                caller.account = await self._lookup
+            except CancelledError:
+                raise _Gone from None
+        return caller.account
+
+    def _decide_right(self) -> None:
+        self._right = self._clients.rules.right_of(self._caller, has_auth=bool(self.auth))
+        if self._right > Right.NONE and self._phase is not _CLOSED:
+            self.stage = LoginStage.TRUSTED
+            self._buffer.unread_max = UNREAD_MAX
+            self._deadline.cancel()
+
+    def _deny(self, name: str) -> None:
+        """Answer a command for which the client lacks the right."""
+        if self.auth and self.stage is LoginStage.HANDSHAKEN:
+            text = "Client sending commands before auth: %s"
+            self._clients.complain("before auth", text, self.peer)
+            self._reply(AUTHENTICATION_REQUIRED)
+            return
+        account = self._caller.account
+        who = self.peer if account is None else f"the user {account.name}"
+        self._clients.complain("denied", "Refusing %s to %s: see rpc_users", name, who)
+        self._reply(refusal(self._caller, name), _body_of_error(name))
 
     # Serving.
 
@@ -284,15 +354,15 @@ class RpcConnection(Protocol):
             self._reply(HANDSHAKE_REQUIRED)
             raise BadRequest(HANDSHAKE_REQUIRED)
         command = COMMANDS.get(name)
-        if self.stage is LoginStage.HANDSHAKEN and name not in ("handshake", "auth"):
-            text = "Client sending commands before auth: %s"
-            self._clients.complain("before auth", text, self.peer)
-            self._reply(AUTHENTICATION_REQUIRED)
-            if command is not None and command.fields is not None:
+        if command is None:
+            if not (self.auth and self.stage is LoginStage.HANDSHAKEN):
+                self._reply(UNSUPPORTED_COMMAND)
+                raise BadRequest(f"command {name!r} not recognized")
+            self._deny(name)
+        elif self._right < needed_for(name):
+            self._deny(name)
+            if command.fields is not None:
                 await self._next()
-        elif command is None:
-            self._reply(UNSUPPORTED_COMMAND)
-            raise BadRequest(f"command {name!r} not recognized")
         else:
             given = None if command.fields is None else await self._next()
             body = messages.read_body(command.fields or (), given)
@@ -321,8 +391,7 @@ class RpcConnection(Protocol):
         except Exception:  # a bug in a command must not cost the client its connection
             log.exception("Command %s of %s failed", self._header.command, self.peer)
             error = INTERNAL_ERROR
-        # A client reads a body where the command has one; an empty map means zero values.
-        return error, messages.pack({}) if self._header.command in REPLIES_WITH_BODY else b""
+        return error, _body_of_error(self._header.command)
 
     def _reply(self, error: str, body: bytes = b"") -> None:
         if error and self.stage is not LoginStage.TRUSTED:
@@ -381,7 +450,8 @@ class RpcConnection(Protocol):
         if self._phase is _CLOSED:
             self.transport.abortConnection()
             return
-        what = "no handshake" if self.stage is LoginStage.NEW else "no valid rpc_auth"
+        lacking = "no valid rpc_auth" if self.auth else "no right by rpc_users"
+        what = "no handshake" if self.stage is LoginStage.NEW else lacking
         text = "Closing client: %s: %s in %g s"
         self._clients.complain("overdue", text, self.peer, what, LOGIN_TIME_MAX)
         self.hang_up()
@@ -389,6 +459,8 @@ class RpcConnection(Protocol):
     def _end(self) -> None:
         self._enter_phase(_CLOSED)
         self.records.close()
+        if self._lookup is not None:
+            self._lookup.cancel()
         self._wake()
 
     def _enter_phase(self, phase: Phase) -> None:
@@ -401,16 +473,19 @@ class _Gone(Exception):
     """The connection ended while a request was awaited."""
 
 
+def _body_of_error(command: str) -> bytes:
+    """Return an empty map, which means zero values, if clients read a body after this command."""
+    return messages.pack({}) if command in REPLIES_WITH_BODY else b""
+
+
 def _packed(body: Body | None) -> bytes:
     if body is None:
         return b""
     return body if isinstance(body, bytes) else messages.pack(body)
 
 
-def _process(transport: Any) -> str:
-    """Name the process at the other end of a unix socket."""
-    connection: socket.socket = transport.getHandle()
-    size = struct.calcsize("3i")
-    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
-    pid, user, _ = struct.unpack("3i", credentials)
-    return f"process {pid} of user {user}"
+def _socket_of(transport: Any) -> socket.socket | None:
+    """Return the socket of a transport, also below TLS; None if the transport is simulated."""
+    plain = getattr(transport, "transport", transport)
+    handle = plain.getHandle() if hasattr(plain, "getHandle") else None
+    return handle if isinstance(handle, socket.socket) else None

@@ -118,6 +118,18 @@ def test_balancing_a_service_deploying_it_and_running_other_jobs(hosts: Hosts) -
     assert "finished the job: 2" in hosts["host1"].run(deploy)
 
 
+def test_only_root_and_named_users_control_a_member(hosts: Hosts) -> None:
+    host, nobody = hosts["host1"], "setpriv --reuid 65534 --regid 65534 --clear-groups"
+    assert "Use sudo" in host.run(f"! {nobody} serfctl keys -list 2>&1")
+    host.write(
+        "/etc/serfd/rights.toml",
+        'rpc_users.nobody = "read"\nevent_handlers = ["user:mark=serfctl tags -set marked=yes"]\n',
+    )
+    host.run("serfctl reload && serfctl event mark")
+    host.until(f"{nobody} serfctl members | grep marked=yes")
+    assert "lacks the right 'admin'" in host.run(f"! {nobody} serfctl leave 2>&1")
+
+
 def test_balancing_with_nginx(hosts: Hosts) -> None:
     web = documented("guides/load-balancer.md", "toml", "[services.web]")
     for name in ("host2", "host3"):

@@ -77,7 +77,7 @@ def _errors(diagnosis: Mapping[str, Any]) -> int:
 
 
 def _diagnosis_text(diagnosis: Mapping[str, Any]) -> str:
-    found, errors = diagnosis["findings"], _errors(diagnosis)
+    found, errors = [*diagnosis["findings"], *diagnosis.get("advice", ())], _errors(diagnosis)
     counts = f"{errors} error(s), {len(found) - errors} warning(s)" if found else "no fault found"
     tested = escape_line(", ".join(diagnosis["tested"])) or "nobody"
     return columns(

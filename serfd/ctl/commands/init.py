@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from serfd.address import GOSSIP_PORT, split_address
+from serfd.address import GOSSIP_PORT, RPC_ADDR, split_address, unix_path
 from serfd.config import files
 from serfd.config.toml import value_text
 from serfd.config.value_checks import chosen_network, decode_key
@@ -19,6 +19,7 @@ from serfd.ctl.invocation import Failure, Misuse, read_secret, wants_json
 from serfd.ctl.output import json_text
 from serfd.errors import ConfigError
 from serfd.net import interfaces
+from serfd.net.peer_user import reports_tcp_users
 from serfd.options import Parsed
 
 CONFIG_DIR = "/etc/serfd"
@@ -62,6 +63,7 @@ def init(given: Parsed) -> str:
     return (
         f"Wrote {' and '.join(texts)}.\n"
         f"Other members will reach this node at {address}; if that is wrong, edit `bind`.\n\n"
+        f"{_access_text(settings, effective)}"
         f"Start serfd:\n    {start}\n\n"
         f"To drain this machine's services before each shutdown or reboot:\n    {drain}\n\n"
         f"On each further machine, with a copy of {key_file if key_file in texts else 'the key'} "
@@ -110,7 +112,38 @@ def _settings(given: Parsed, folder: str, existing: Mapping[str, Any]) -> dict[s
         os.path.isdir(drop_in_dir) and not os.listdir(drop_in_dir)
     ):
         defaults["drop_in_dir"] = drop_in_dir
+    if not _has_chosen_rpc_clients(existing) and reports_tcp_users():
+        defaults["rpc_anonymous"] = "none"
     return settings | {key: each for key, each in defaults.items() if existing.get(key, "") == ""}
+
+
+def _has_chosen_rpc_clients(existing: Mapping[str, Any]) -> bool:
+    """Whether the operator has opened RPC to clients that `rpc_anonymous` would lock out.
+
+    These are the users of a unix socket, and other hosts that need no token or certificate.
+    """
+    address = str(existing.get("rpc_addr", RPC_ADDR))
+    if unix_path(address) is not None:
+        return True
+    tls = existing.get("rpc_tls")
+    is_guarded = existing.get("rpc_auth") or (isinstance(tls, dict) and tls.get("client_authority"))
+    return not is_guarded and not address.startswith(("127.", "[::1]", "localhost"))
+
+
+def _access_text(written: Mapping[str, Any], effective: Mapping[str, Any]) -> str:
+    """Return the paragraph that says who may use RPC from now on."""
+    if "rpc_anonymous" not in written:
+        if not _has_chosen_rpc_clients(effective) and "rpc_anonymous" not in effective:
+            return (
+                "Warning: RPC stays open to every user of this host, because its kernel does not\n"
+                'report the users of TCP connections. Set rpc_addr = "unix:PATH".\n\n'
+            )
+        return "RPC stays as you have configured it; `serfctl doctor` warns if it is open.\n\n"
+    others = ", and clients with rpc_auth," if effective.get("rpc_auth") else ""
+    return (
+        f"Only root and serfd's own user{others} may use serfctl and RPC here. Give other\n"
+        'users and applications a right, such as rpc_users.NAME = "register" or "admin".\n\n'
+    )
 
 
 def _own_network(seeds: Sequence[str], interface: str) -> str:

@@ -31,10 +31,11 @@ def maint(given: Parsed) -> str:
         state, error = _follow(given)
     else:
         with connect(given) as client:
-            client.maintenance(
+            request = commands.maintenance(
                 instance, enable=enable, reason=given.text("reason"),
                 until_restart=given.flag("until-restart"), until_gone=given.flag("until-gone"),
             )  # fmt: skip
+            client.ask(_with_sudo_user(request))
             if enable and not instance:
                 state = {"kept": client.call("problems").get("Kept")}
     result: dict[str, Any] = {"service": instance, "enabled": enable}
@@ -91,6 +92,13 @@ def _request(given: Parsed) -> Request[Any, Any]:
         fields = {"By": user, "Enable": enable, "Node": node, "Wait": given.flag("wait")}
         command = "member-maintenance" + ("-until-gone" if given.flag("until-gone") else "")
         request.command, request.body = command, {**(request.body or {}), **fields}
+    return _with_sudo_user(request)
+
+
+def _with_sudo_user(request: Request[Any, Any]) -> Request[Any, Any]:
+    """Add who has typed `sudo` to a request, because the kernel tells the agent only of root."""
+    if user := os.environ.get("SUDO_USER"):
+        request.body = {**(request.body or {}), "By": user}
     return request
 
 

@@ -23,6 +23,7 @@ def test_the_printed_command_sets_up_a_further_machine(run, tmp_path, monkeypatc
     assert first.remote_maint
     assert first.drop_in_dir == str(tmp_path / "plugins.d")
     assert (tmp_path / "plugins.d").stat().st_mode & 0o777 == 0o755
+    assert first.rpc_anonymous == "none"
     assert first.rejoin_after_leave
     assert first.snapshot_path == f"{first.state_dir}/snapshot" == f"{tmp_path}/state/snapshot"
     assert first.encrypt_key not in out
@@ -47,11 +48,35 @@ def test_a_temporary_address_that_leads_to_the_seed_is_not_written(run, tmp_path
     assert "fd00::7" in load([tmp_path]).bind
 
 
+def test_a_kernel_that_reports_no_users_does_not_lock_root_out(run, tmp_path, monkeypatch):
+    monkeypatch.setattr("serfd.net.peer_user._SOCK_DIAG_BY_FAMILY", 99)  # the kernel refuses that
+    assert "Warning: RPC stays open" in run("init", f"-dir={tmp_path}")[1]
+    assert load([tmp_path]).rpc_anonymous == "admin"
+
+
 def test_the_operators_settings_stay(run, tmp_path):
     (tmp_path / "a.toml").write_text("bind = ':8000'\nstate_dir = '/srv'")
     assert f"-join {HOST}:8000 " in run("init", f"-dir={tmp_path}")[1]
     config = load([tmp_path])
     assert (config.bind, config.snapshot_path) == (":8000", "/srv/snapshot")
+
+
+@pytest.mark.parametrize(
+    ("existing", "right"),
+    [
+        ("", "none"),
+        ("rpc_addr = '127.0.0.1:7374'", "none"),
+        ("rpc_addr = '0.0.0.0:7373'\nrpc_auth = 'secret'", "none"),
+        ("rpc_addr = '0.0.0.0:7373'", "admin"),
+        ("rpc_addr = 'unix:/run/serfd/rpc.sock'", "admin"),
+        ("rpc_anonymous = 'read'", "read"),
+    ],
+)
+def test_rpc_is_closed_unless_the_operator_has_chosen_its_clients(run, tmp_path, existing, right):
+    (tmp_path / "a.toml").write_text(existing)
+    _, out, _ = run("init", f"-dir={tmp_path}")
+    assert load([tmp_path]).rpc_anonymous == right
+    assert ("Only root and serfd's own user" if right == "none" else "RPC stays") in out
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,76 @@
+"""Finds the settings that let every user of this host control the member."""
+
+import grp
+import pwd
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from serfd.config.settings import Config
+from serfd.problems import NodeProblem
+
+_EVERYBODY = "every user of this host can"
+
+
+def open_access(config: Config) -> Iterator[NodeProblem]:
+    """Yield a warning for each way in which any local user can change the member."""
+    if _reaches_rpc(config):
+        if config.rpc_anonymous != "admin":
+            if config.rpc_anonymous in ("register", "write"):
+                yield _warning(
+                    f"{_EVERYBODY} register services over RPC, and so receive their traffic",
+                    'set rpc_anonymous to "read" or "none", and name the users in rpc_users',
+                )
+        elif not config.rpc_auth:
+            yield _warning(
+                f"{_EVERYBODY} read the cluster's keys, register services, drain members and stop "
+                "serfd over RPC",
+                'set rpc_anonymous = "none", and name in rpc_users those who need RPC besides root',
+            )
+    for name, table in config.plugins.items():
+        if table.get("plugin", name) == "http" and _is_open_for_writing(table):
+            yield _warning(
+                f"{_EVERYBODY} register services and drain this member over HTTP",
+                f'remove anonymous = "write" from [plugins.{name}], and give its clients tokens',
+            )
+
+
+def unknown_rpc_users(config: Config) -> Iterator[NodeProblem]:
+    """Yield a warning for each name in `rpc_users` that this host does not know. It may block."""
+    for name in config.rpc_users:
+        try:
+            if name.startswith("@"):
+                grp.getgrnam(name[1:])
+            elif not name.isdecimal():
+                pwd.getpwnam(name)
+        except (KeyError, ValueError):
+            yield _warning(
+                f"rpc_users names {name!r}, which does not exist on this host now",
+                "correct the name, unless its service creates it later",
+            )
+
+
+def _reaches_rpc(config: Config) -> bool:
+    """Whether every user of this host can connect to RPC."""
+    if config.rpc_socket is not None:
+        return _admits_others(config.rpc_socket_mode)
+    return not config.rpc_tls.client_authority
+
+
+def _is_open_for_writing(table: Mapping[str, Any]) -> bool:
+    """Whether a table of the plugin `http` gives the right `write` to every user of this host."""
+    if table.get("anonymous") != "write":
+        return False
+    listen = table.get("listen")
+    has_only_sockets = isinstance(listen, list) and all(
+        str(it).startswith("unix:") for it in listen
+    )
+    return not has_only_sockets or _admits_others(str(table.get("socket_mode", "0660")))
+
+
+def _admits_others(mode: str) -> bool:
+    """Whether a socket's mode, in octal digits, lets users outside its group connect."""
+    return mode.endswith(("2", "3", "6", "7"))
+
+
+def _warning(cause: str, remedy: str) -> NodeProblem:
+    return NodeProblem("access", cause, remedy, severity="warning", may_pass=False)
