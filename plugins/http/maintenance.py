@@ -69,7 +69,8 @@ class Maintenance:
     async def _maintain(self, call: Call) -> HttpAnswer:
         instance = id_of(call) if call.values else ""
         enable, reason = call.request.method == "PUT", call.body(MaintenanceBody).reason
-        ends = {name: _flag(call, name) for name in ("until_restart", "until_gone")}
+        asked: dict[str, Any] = {it: _flag(call, it) for it in ("until_restart", "until_gone")}
+        asked["by"] = call.caller.user and f"{call.caller.user} on {self._agent.name}"
         times = {
             name: seconds_of(call.option(name), inf)
             for name in ("timeout", "delay")
@@ -80,12 +81,12 @@ class Maintenance:
                 raise Refused(400, f"{min(times)} needs wait=1")
             with refusals():
                 await self._agent.registry.set_maintenance(
-                    instance, enable=enable, reason=reason, **ends
+                    instance, enable=enable, reason=reason, **asked
                 )
             return answer_json(Waited())
         try:
             with refusals():
-                state = await self._wait(call, instance, reason, times, ends)
+                state = await self._wait(call, instance, reason, times, asked)
         except LastInstance as error:
             raise Refused(409, str(error), hint="force=1 drains it anyway") from None
         except DrainIncomplete as error:
@@ -95,12 +96,12 @@ class Maintenance:
         )
 
     async def _wait(
-        self, call: Call, instance: str, reason: str, times: Any, ends: Any
+        self, call: Call, instance: str, reason: str, times: Any, asked: Any
     ) -> DrainState:
         if call.request.method != "PUT":
             return await self._agent.undrain(instance, **times)
         force = _flag(call, "force")
-        return await self._agent.drain(instance, reason=reason, force=force, **times, **ends)
+        return await self._agent.drain(instance, reason=reason, force=force, **times, **asked)
 
 
 def _flag(call: Call, name: str) -> bool:

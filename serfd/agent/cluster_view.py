@@ -190,6 +190,7 @@ class ClusterAgent(ClusterView):
         self, instance: "str | Withdrawal" = "", *, reason: str = "", keep: int = 1,
         force: bool = False, until_restart: bool = False, timeout: float = 60.0, delay: float = 2.0,
         progress: "Callable[[DrainState], object] | None" = None, until_gone: bool = False,
+        by: str = "",
     ) -> "Deferred[DrainState]":  # fmt: skip
         """Begin maintenance; fires when all readers have applied that, and `delay` has passed.
 
@@ -210,10 +211,11 @@ class ClusterAgent(ClusterView):
             progress: is called with the state when that has changed, at most every 0.25 s.
             until_gone: end maintenance when the instance goes or is replaced, so that a new
                 container of the same name does not inherit it. `instance` must be an id.
+            by: who has asked, such as `ada on n1`; `serfctl status` shows it.
         """
         return self._agent.drains.drain(
             instance, reason=reason, keep=keep, force=force, until_restart=until_restart,
-            until_gone=until_gone, timeout=timeout, delay=delay, progress=progress,
+            until_gone=until_gone, by=by, timeout=timeout, delay=delay, progress=progress,
         )  # fmt: skip
 
     def undrain(

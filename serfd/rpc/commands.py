@@ -19,7 +19,6 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.drain.order_messages import MaintenanceOrder
 from serfd.agent.history import READ_DEFAULT
-from serfd.agent.services.withdrawals import requested
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.selection import Selection
 from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
@@ -402,12 +401,11 @@ async def _withdraw(
     until_gone: bool = False,
 ) -> None:  # fmt: skip
     by = await _local_author(session, claimed, until_restart=until_restart)
-    registry = session.agent.registry
     with _argument_errors():
-        scope = registry.scope_of(instance)
-        await registry.withdraw(
-            requested(scope, reason, by=by, until_restart=until_restart, until_gone=until_gone)
-        )
+        await session.agent.registry.set_maintenance(
+            instance, enable=True, reason=reason, until_restart=until_restart,
+            until_gone=until_gone, by=by,
+        )  # fmt: skip
 
 
 async def _local_author(session: Session, claimed: str, *, until_restart: bool) -> str:

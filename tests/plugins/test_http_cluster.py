@@ -138,3 +138,10 @@ def test_immediate_refusals_use_up_no_streams(web):
 def test_a_request_needs_an_admin_this_page_and_a_member(web, verb, member, options, status):
     reply = ask(web.cluster, "POST", f"/v1/cluster/{verb}", {"member": member}, **options)
     assert reply.status == status
+
+
+@pytest.mark.parametrize("path", ["/v1/maintenance/web", "/v1/maintenance/web?wait=1"])
+def test_the_status_names_the_client_that_has_drained_this_member(web, path):
+    Client(web.cluster).send("PUT", path, {}, token="admin")
+    web.cluster.run(5)
+    assert [each.by for each in web.agent("n1").registry.withdrawals()] == ["admin on n1"]

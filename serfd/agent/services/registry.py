@@ -123,17 +123,20 @@ class Registry:
 
     def set_maintenance(
         self, instance: str, *, enable: bool, reason: str = "", until_restart: bool = False,
-        until_gone: bool = False,
+        until_gone: bool = False, by: str = "",
     ) -> Deferred[None]:  # fmt: skip
         """Withdraw an instance or a service, or bring it back; without `instance`, the whole node.
 
         Bringing it back ends the withdrawals of all authors. With `until_restart`, maintenance ends
         when serfd has next started and the checks pass. With `until_gone`, which needs the id of
         an instance, it ends when that goes or is replaced, as by a container of the same name.
+        `by` says who has asked, such as `ada on n1`; `serfctl status` shows it.
         """
         scope = self.scope_of(instance)
         if enable:
-            asked = requested(scope, reason, until_restart=until_restart, until_gone=until_gone)
+            asked = requested(
+                scope, reason, until_restart=until_restart, until_gone=until_gone, by=by
+            )
             return self.withdraw(asked)
         self._maintenance.end_all(scope)
         return self._publish_and_store()

@@ -66,7 +66,7 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_from_node: bool = False
     """Whether it is what is left of the node's withdrawal for a shutdown."""
     by: str = ""
-    """Who has asked for it through `change_maintenance`, for people: `ada on n1`."""
+    """Who has asked for it, if that is known, for people: `ada on n1`."""
     until_gone: bool = False
     """Whether it ends when `instance` goes or is replaced, even with `keeps_maintenance`."""
     identity: str = ""
