@@ -7,66 +7,118 @@ import ast
 import inspect
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cache
 from itertools import zip_longest
 from textwrap import indent
 
 import serfd.hooks
+import serfd.testing
+from scripts import main_api
 from scripts.reference_pages import prose
-from serfd.agent.resources.reports import Resource, ResourceList
-from serfd.agent.resources.resources import Resources
-from serfd.agent.services.registry import Registry
 from serfd.host import specs
-from serfd.host.plugin_agent import PluginMetrics
-from serfd.net.ports import OpenPort
-from serfd.ownership.lease import Lease
-from serfd.testing import SerfCluster
 
+_Entries = dict[str, tuple[str, str]]
+"""The signature and the description of each name."""
 _INTERNAL = re.compile(r"    # For (the |`)")
 """A class's members below such a comment are for serfd itself."""
 _ATTRIBUTE = re.compile(r"`\w+(:| =|`)")
-_NOT_CONSTRUCTED = ("Agent", "Answers", "Lease", "Watch", "Registry", "Resources", "PluginMetrics")
+_NOT_CONSTRUCTED = (
+    "Agent", "Answers", "InStep", "Lease", "Watch", "Registry", "Resources", "PluginMetrics",
+)  # fmt: skip
 
 
 def plugin_api() -> str:
-    """Return the page."""
-    parts = ["# Plugin API", "## Hooks", prose((specs.__doc__ or "").partition("\n\n")[2])]
-    for name, signature, text in _members(_tree(specs.__name__).body):
-        if name in specs.HOOKS:
-            parts += [f"### {name}", signature, text]
-    public = {name: getattr(serfd.hooks, name) for name in serfd.hooks.__all__}
-    public |= {each.__name__: each for each in (Registry, PluginMetrics, OpenPort, SerfCluster)}
-    public |= {each.__name__: each for each in (Lease, Resource, ResourceList, Resources)}
-    for name in sorted(public, key=lambda name: (name != "Agent", name)):
-        parts += [f"## {name}", *_describe(name, public[name])]
+    """Return the main page."""
+    hooks = {name: _hooks()[name] for name in main_api.HOOKS.split()}
+    parts = [main_api.INTRODUCTION, "## Hooks", prose((specs.__doc__ or "").partition("\n\n")[2])]
+    parts += _entries("", hooks)
+    for name, shown in main_api.NAMES.items():
+        summary, members = _describe(name, _public()[name])
+        parts += [f"## {name}", *summary]
+        parts += _attributes(name, {each: members[each] for each in shown.split()})
+    return _page(parts)
+
+
+def advanced_plugin_api() -> str:
+    """Return the page with all that the main page leaves out."""
+    parts = [main_api.ADVANCED_INTRODUCTION, "## Hooks"]
+    parts += _entries("", _without(_hooks(), main_api.HOOKS))
+    for name in sorted(_public(), key=lambda name: (name != "Agent", name)):
+        summary, members = _describe(name, _public()[name])
+        if name in main_api.NAMES:
+            members = _without(members, main_api.NAMES[name])
+            if not members:
+                continue
+            summary = [f"The main reference has [the rest of `{name}`]({_link(name)})."]
+        parts += [f"## {name}", *summary, *_attributes(name, members)]
+    return _page(parts)
+
+
+def _page(parts: list[str]) -> str:
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def _describe(name: str, value: object) -> Iterator[str]:
+def _link(name: str) -> str:
+    page = "plugin-api.md" if name in main_api.NAMES else "plugin-api-advanced.md"
+    return f"{page}#{name.lower()}"
+
+
+def _without(entries: _Entries, names: str) -> _Entries:
+    return {name: entry for name, entry in entries.items() if name not in names.split()}
+
+
+def _hooks() -> _Entries:
+    found = _members(_tree(specs.__name__).body, vars(specs))
+    return {name: (code, text) for name, code, text in found if name in specs.HOOKS}
+
+
+@cache
+def _public() -> dict[str, object]:
+    modules = (serfd.hooks, serfd.testing)
+    return {name: getattr(module, name) for module in modules for name in module.__all__}
+
+
+def _describe(name: str, value: object) -> tuple[list[str], _Entries]:
+    """Return the paragraphs about a public name, and its attributes if it is a class."""
+    if name in main_api.FOREIGN:
+        return [main_api.FOREIGN[name]], {}
     if not isinstance(value, type):
-        yield from next(
+        return next(
             entry
             for home, module in list(sys.modules.items())
             if home.startswith("serfd.") and vars(module).get(name) is value
-            for found, *entry in _members(_tree(home).body)
+            for found, *entry in _members(_tree(home).body, vars(module))
             if found == name
-        )
-        return
+        ), {}
     own = [base for base in value.__mro__ if base.__module__.startswith("serfd.")]
-    yield prose(inspect.getdoc(value) or "") if own else f"From {value.__module__}."
-    if parent := next((base for base in own[1:] if base.__name__ in serfd.hooks.__all__), None):
-        yield f"It inherits from [`{parent.__name__}`](#{parent.__name__.lower()})."
+    summary = [prose(inspect.getdoc(value) or "")]
+    if parent := next((base for base in own[1:] if base.__name__ in _public()), None):
+        summary.append(f"It inherits from [`{parent.__name__}`]({_link(parent.__name__)}).")
         own = [base for base in own if base not in parent.__mro__]
-    members = {found: entry for base in own[::-1] for found, *entry in _members(_body(base))}
+    members = {
+        found: (code, text)
+        for base in own[::-1]
+        for found, code, text in _members(_body(base), vars(sys.modules[base.__module__]))
+    }
     if (constructor := members.pop("__init__", None)) and name not in _NOT_CONSTRUCTED:
         signature, text = constructor
-        yield from (signature.replace("__init__", name), text)
-    if name != "Agent":  # Its attributes are looked up as its methods are, so they keep headings.
-        fields = [member for member, (code, _) in members.items() if _ATTRIBUTE.match(code)]
-        yield "\n".join(_list_item(*members.pop(member)) for member in fields)
-    for member, entry in members.items():
-        yield from (f"### {name}.{member}", *entry)
+        summary += [signature.replace("__init__", name), text]
+    return summary, members
+
+
+def _attributes(name: str, members: _Entries) -> Iterator[str]:
+    """Yield a list of a class's fields, and then a section for each method."""
+    fields = [member for member, (code, _) in members.items() if _ATTRIBUTE.match(code)]
+    if name == "Agent":  # Its attributes are looked up as its methods are, so they keep headings.
+        fields = []
+    yield "\n".join(_list_item(*members[member]) for member in fields)
+    yield from _entries(f"{name}.", _without(members, " ".join(fields)))
+
+
+def _entries(prefix: str, entries: _Entries) -> Iterator[str]:
+    for name, entry in entries.items():
+        yield from (f"### {prefix}{name}", *entry)
 
 
 def _list_item(code: str, text: str) -> str:
@@ -86,12 +138,27 @@ def _body(kind: type) -> list[ast.stmt]:
     return definition.body
 
 
-def _members(body: list[ast.stmt], *, in_init: bool = False) -> Iterator[tuple[str, str, str]]:
-    """Yield the name, signature and description of all that is public."""
+def _signature(arguments: ast.arguments, scope: Mapping[str, object]) -> str:
+    """Return a function's arguments, with the values of the constants that are their defaults."""
+
+    def resolved(match: re.Match[str]) -> str:
+        value = scope.get(match[1])
+        if isinstance(value, str):
+            return f"={str(value)!r}"
+        return f"={value:g}" if isinstance(value, int | float) else match[0]
+
+    text = re.sub(r"^(self|cls)(, )?", "", ast.unparse(arguments))
+    return re.sub(r"=(_?[A-Z][A-Z_]+)(?=,|$)", resolved, text).replace("PluginAgent", "Agent")
+
+
+def _members(
+    body: list[ast.stmt], scope: Mapping[str, object], *, in_init: bool = False
+) -> Iterator[tuple[str, str, str]]:
+    """Yield the name, signature and description of all that is public; `scope` is its module's."""
     for node, following in zip_longest(body, body[1:]):
         match node:
             case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) if not in_init:
-                arguments = f"({re.sub(r'^(self|cls)(, )?', '', ast.unparse(node.args))}) ->"
+                arguments = f"({_signature(node.args, scope)}) ->"
                 is_property = any("property" in ast.unparse(it) for it in node.decorator_list)
                 result = ast.unparse(node.returns).strip("'") if node.returns else ""
                 code = f"{name}{':' if is_property else arguments} {result}"
@@ -99,7 +166,7 @@ def _members(body: list[ast.stmt], *, in_init: bool = False) -> Iterator[tuple[s
                     code = f"async {code}"
                 text = ast.get_docstring(node)
                 if name == "__init__":
-                    yield from _members(node.body, in_init=True)
+                    yield from _members(node.body, scope, in_init=True)
             case ast.AnnAssign(target) | ast.Assign([target]):
                 name = ast.unparse(target).removeprefix("self.")
                 code = ast.unparse(node).removeprefix("self.")

@@ -14,6 +14,7 @@ def pages() -> dict[Path, str]:
         "reference/serfd.md": reference_pages.serfd(),
         "reference/serfctl.md": reference_pages.serfctl(),
         "reference/plugin-api.md": api_reference.plugin_api(),
+        "reference/plugin-api-advanced.md": api_reference.advanced_plugin_api(),
     }
     generated = {_DOCS / name: _NOTICE + content for name, content in whole.items()}
     return generated | settings_tables.pages_with_tables()

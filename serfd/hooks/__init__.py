@@ -19,9 +19,12 @@ from serfd.agent.overview.values import (
     ClusterStatus,
 )
 from serfd.agent.problem_feed.values import PASSING_TIME, MemberProblem, MemberProblems
+from serfd.agent.resources.reports import Resource, ResourceList
+from serfd.agent.resources.resources import Resources
 from serfd.agent.services.checks import CheckStatus
 from serfd.agent.services.node_checks import CheckResult, NodeChecks
 from serfd.agent.services.provisions import ProvidedInstance
+from serfd.agent.services.registry import Registry
 from serfd.agent.services.withdrawals import Withdrawal
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.differences import differences
@@ -37,9 +40,11 @@ from serfd.effects import Address
 from serfd.errors import AnswerTooLong, CommandError, ConfigError, DrainIncomplete, LastInstance
 from serfd.events import (
     SERVICES_TAG,
+    HealthText,
     Instance,
     Member,
     MemberEvent,
+    MemberEventKind,
     Query,
     QueryAnswer,
     QueryDone,
@@ -52,6 +57,7 @@ from serfd.events import (
 )
 from serfd.host.hook_calls import RetryLater
 from serfd.host.plugin_agent import PluginAgent as Agent
+from serfd.host.plugin_agent import PluginMetrics
 from serfd.host.specs import hookimpl
 from serfd.installation import install_command
 from serfd.limits import Backoff, Bucket
@@ -89,9 +95,11 @@ if TYPE_CHECKING:
     from serfd.http.messages import HttpAnswer, HttpPeer, HttpRequest, HttpStream, problem
     from serfd.http.server import HttpLimits, HttpServer, pages
     from serfd.http.unix_client import StreamedResponse, UnixHttp
+    from serfd.net.ports import OpenPort
     from serfd.ownership.backlog import Backlog
     from serfd.ownership.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
     from serfd.ownership.in_step import InStep, keep_in_step
+    from serfd.ownership.lease import Lease
     from serfd.ownership.owned_resource import OwnedResource, ResourceSettings
     from serfd.ownership.owners import Owners, quorum_size
     from serfd.ownership.rendezvous import Rendezvous
@@ -234,6 +242,15 @@ __all__ = [
     "Seconds",
     "TlsFiles",
     "parse_duration",
+    "HealthText",
+    "MemberEventKind",
+    "Registry",
+    "Resources",
+    "Resource",
+    "ResourceList",
+    "PluginMetrics",
+    "OpenPort",
+    "Lease",
     "hookimpl",
 ]
 
@@ -252,6 +269,8 @@ _HOMES = {
     "toolkit.long_topic": "LongTopic",
     "toolkit.readiness": "why_not_ready",
     "toolkit.backends": "Backends Backend",
+    "net.ports": "OpenPort",
+    "ownership.lease": "Lease",
     "ownership.backlog": "Backlog",
     "ownership.in_step": "keep_in_step InStep",
     "ownership.rendezvous": "Rendezvous",

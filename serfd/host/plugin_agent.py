@@ -482,6 +482,19 @@ class PluginAgent(ClusterAgent):
     as_task: "Callable[[Any], Deferred[Any]]" = staticmethod(Deferred.fromCoroutine)
     """Starts a coroutine as `Deferred.fromCoroutine` does, but so that it may use asyncio."""
 
+    def follow_services(
+        self, listener: Callable[[ServiceEvent], None], *, updates: bool = False
+    ) -> Callable[[], None]:
+        """Call `listener` at once with each change of instances, until the result is called.
+
+        Unlike the hook `service_changed`, the listener bypasses the mailbox, so it must not wait.
+        With `updates`, the listener instead gets the instances that have another address, port,
+        tag, weight or metadata.
+        """
+        return self._while_running(
+            lambda: self._agent.service_changes.follow(listener, updates=updates)
+        )
+
     # For the plugin's host, and for other parts of `serfd.hooks`.
 
     def follow(self, listener: Callable[[Event], None]) -> Callable[[], None]:
@@ -490,18 +503,6 @@ class PluginAgent(ClusterAgent):
         Return a function that ends the calls.
         """
         return self._while_running(lambda: self._agent.subscribe(listener))
-
-    def follow_services(
-        self, listener: Callable[[ServiceEvent], None], *, updates: bool = False
-    ) -> Callable[[], None]:
-        """Like `follow`, for the changes of instances. The plugin needs no hook for them.
-
-        With `updates`, the listener instead gets the instances that have another address, port,
-        tag, weight or metadata.
-        """
-        return self._while_running(
-            lambda: self._agent.service_changes.follow(listener, updates=updates)
-        )
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
         """Send a ballot about a lease to members."""

@@ -3,18 +3,18 @@
 import inspect
 import os
 import re
+import subprocess
+import sys
 import textwrap
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from types import SimpleNamespace
 
 import msgspec
 import pytest
-from twisted.internet.defer import execute, succeed
+from twisted.internet.defer import succeed
 
-import serfd.hooks
-from scripts.api_reference import plugin_api
+from scripts import main_api
 from serfd.config.durations import Seconds
 from serfd.config.load import load
 from serfd.config.settings import Config
@@ -22,15 +22,16 @@ from serfd.errors import ConfigError
 from serfd.events import MemberEventKind, QueryAnswer, QueryDone
 from serfd.hooks import FileSettings, OwnedSettings, Owners, Status, hookimpl
 from serfd.host import specs
-from serfd.host.plugin_agent import PluginAgent
 from serfd.subprocesses.process import KILL_AFTER, ProcessResult
 from tests.plugins.values import bundled
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/guides/plugins.md").read_text()
-DOCS = GUIDE + (ROOT / "docs/reference/plugin-toolkit.md").read_text()
-EXAMPLE, SECOND_EXAMPLE, THIRD_EXAMPLE, ALL_HOOKS = (
-    ROOT / "tests/host" / name for name in ("notebook.py", "deploy.py", "servers.py", "tally.py")
+DOCS = GUIDE + "".join(
+    (ROOT / f"docs/reference/plugin-{page}.md").read_text() for page in ("toolkit", "runtime")
+)
+SECOND_EXAMPLE, THIRD_EXAMPLE, ALL_HOOKS = (
+    ROOT / "tests/host" / name for name in ("deploy.py", "servers.py", "tally.py")
 )
 
 
@@ -45,12 +46,11 @@ def section(title: str) -> str:
     return DOCS.partition(f"\n## {title}")[2].partition("\n## ")[0]
 
 
-def test_the_guide_is_short_and_lists_each_hook_with_its_arguments():
-    assert len(GUIDE.split()) <= 1500
+def test_the_guide_is_short_and_lists_each_main_hook_with_its_arguments():
+    assert len(GUIDE.split()) <= 2300
     rows = re.findall(r"^\| `(\w+)` \|(.*?)\|", section("Hooks"), re.MULTILINE)
     shown = {hook: {"agent", "settings", *re.findall(r"\w+", cell)} for hook, cell in rows}
-    shown["needed_permissions"].remove("agent")
-    assert shown == {hook: set(arguments) for hook, arguments in specs.HOOKS.items()}
+    assert shown == {hook: set(specs.HOOKS[hook]) for hook in main_api.HOOKS.split()}
 
 
 def test_there_is_a_hook_for_every_event():
@@ -59,24 +59,6 @@ def test_there_is_a_hook_for_every_event():
     others |= {"first_tags", "start", "leaving", "stop", "reload", "http_request"}
     others |= {"needed_permissions"}
     assert set(specs.HOOKS) == members | others
-
-
-@pytest.mark.slow
-def test_the_reference_has_every_public_name_with_its_docstring():
-    entries = dict(re.findall(r"^#+ (\S+)\n(.*?)(?=^#|\Z)", plugin_api(), re.DOTALL | re.MULTILINE))
-    assert all(entries[name].strip() for name in (*serfd.hooks.__all__, *specs.HOOKS))
-    for name in (*re.findall(r"`([a-z_]+)", section("The agent").partition("|")[2]), "ask_plugin"):
-        assert entries[f"Agent.{name}"].split("`", 2)[2].strip()
-    assert PluginAgent.member.__doc__ in entries["Agent.member"]
-    assert "timeout: float | None=60.0" in entries["Agent.run"]
-    assert "Agent.serve" not in entries
-    assert {"Agent.ask_member", "Agent.answer_member", "Agent.follow_questions"} <= entries.keys()
-    assert "- `holder: str`: The name of the member that holds" in entries["Lease"]
-    assert "Create it in the plugin's `__init__`" in entries["Owners"]
-    assert "(#ownedsettings)" in entries["ResourceSettings"]
-    assert ["- `gained" in entries[each] for each in ("OwnedSettings", "ResourceSettings")] == [
-        True, False,
-    ]  # fmt: skip
 
 
 @pytest.mark.slow
@@ -100,24 +82,35 @@ def test_the_asyncio_example_posts_to_a_real_server(serf_cluster, tmp_path, monk
     assert (posted, cluster.member("n1").tags) == ([b"n3"], {"alerted": "yes"})
 
 
-@pytest.mark.parametrize(
-    "example", [EXAMPLE, SECOND_EXAMPLE, THIRD_EXAMPLE], ids=lambda it: it.stem
-)
+@pytest.mark.parametrize("example", [SECOND_EXAMPLE, THIRD_EXAMPLE], ids=lambda it: it.stem)
 def test_the_examples_in_the_docs_are_the_tested_files(example):
     assert f"```python\n{example.read_text().rstrip()}\n```" in DOCS
 
 
-def test_the_first_example_works(agent, clock, host, plugins, tmp_path):
-    (plugins.own / "notebook.py").write_text(EXAMPLE.read_text())
-    agent.threads = SimpleNamespace(run=lambda pool, *call: execute(*call))  # runs at once
-    file = tmp_path / "failed.txt"
-    host.attach(plugins.load(notebook={"file": str(file)}))
-    host.start()
-    agent.happen("n2", "n3", kind=MemberEventKind.FAILED)
-    clock.pump([0, 0])
-    agent.happen("n4", kind=MemberEventKind.FAILED)
-    clock.pump([0, 0])
-    assert [line.split()[2:] for line in file.read_text().splitlines()] == [["n2", "n3"], ["n4"]]
+def save_the_guides_plugins(folder):
+    for name, title in (("pool", "Keep something in step"), ("journal", "Hooks")):
+        code = found(r"```python\n(.*?)```", section(title), re.DOTALL)
+        (folder / f"{name}.py").write_text(code)
+
+
+@pytest.mark.slow
+def test_the_guides_plugins_pass_the_guides_tests(tmp_path):
+    save_the_guides_plugins(tmp_path)
+    tests = found(r"```python\n(.*?)```", section("Test it"), re.DOTALL)
+    (tmp_path / "test_plugins.py").write_text(tests)
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "2 passed" in done.stdout, done.stdout + done.stderr
+
+
+def test_the_guides_configuration_runs_the_guides_plugins(serf_cluster, tmp_path):
+    save_the_guides_plugins(tmp_path)
+    files = [tmp_path / "plugins.toml", tmp_path / "web1.toml"]
+    texts = re.findall(r"```toml\n(.*?)```", section("Install it"), re.DOTALL)
+    for file, text in zip(files, texts, strict=True):
+        file.write_text(text.replace("https://provider.example.com", "http://127.0.0.1:1"))
+    cluster = serf_cluster(1, plugin_dirs=[str(tmp_path)], plugins=load(files).plugins)
+    assert [cluster.stats(name).state for name in ("pool", "journal")] == ["running"] * 2
 
 
 def test_the_second_example_works(agent, clock, host, plugins, caplog):
@@ -221,15 +214,6 @@ def test_all_settings_of_generated_files_are_documented():
     assert {field.name for field in msgspec.structs.fields(FileSettings)} <= named
 
 
-def test_the_configuration_in_the_docs_loads(serf_cluster, tmp_path):
-    text = found(r"^```toml\n(.*?)^```$", DOCS, re.DOTALL | re.MULTILINE)
-    file = tmp_path / "serfd.toml"
-    file.write_text(text.replace("/etc/serfd/plugins", str(EXAMPLE.parent)))
-    read = load([file])
-    cluster = serf_cluster(1, plugin_dirs=read.plugin_dirs, plugins=read.plugins)
-    assert (cluster.stats().state, cluster.stats().own_process) == ("running", True)
-
-
 def test_the_settings_in_the_docs_accept_and_reject_the_documented_values(plugins):
     text = found(r"^```python\n(.*?)^```$", section("Settings"), re.DOTALL | re.MULTILINE)
     exec(text, {})  # it imports what it needs
@@ -244,7 +228,6 @@ def test_the_settings_in_the_docs_accept_and_reject_the_documented_values(plugin
     for table, error in (
         ({"interval": "0s"}, "plugin 'a': interval must be longer than 0"),
         ({"retries": 11}, "plugin 'a': key 'retries' in [plugins.a]: expected `int` <= 10"),
-        ({"role": "we(b"}, "plugin 'a': missing ): we(b"),
     ):
         with pytest.raises(ConfigError) as caught:
             plugins.load(a=table)

@@ -61,10 +61,10 @@ def names():
     yield from described("serfd.sim.cluster.Cluster", wherever("Cluster", "sim.cluster"))
     # Plugins reach these through the agent. Only the methods in the reference are public.
     # They are recorded from 0.5.0 on, which is the first release with `permissions`.
-    reference = ROOT / "docs/reference/plugin-api.md"
+    reference = "".join(page.read_text() for page in ROOT.glob("docs/reference/plugin-api*.md"))
     homes = {"Registry": "agent.services.registry", "Resources": "agent.resources.resources"}
     for kind, home in homes.items() if find_spec("serfd.permissions") else ():
-        for name in re.findall(rf"^### {kind}\.(\w+)", reference.read_text(), re.M):
+        for name in re.findall(rf"^### {kind}\.(\w+)", reference, re.M):
             yield from described(f"{kind}.{name}", getattr(wherever(kind, home), name))
     for hook, passed in wherever("HOOKS", "host.specs", "hooks.specs").items():
         yield f"hook {hook}", *passed
