@@ -164,7 +164,9 @@ def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
         return _plain_function if parts and parts[1] in (None, NoneType) else _function
     if origin is Mapping:
         return partial(_mapping, *map(_conversion, parts))
-    if origin in (Sequence, Collection, Iterable) or (origin is tuple and ... in parts):
+    if origin in (Sequence, Collection, Iterable):
+        return partial(_sequence, _conversion(parts[0]))
+    if origin is tuple and ... in parts:
         return partial(_items, _conversion(parts[0]))
     if hint is float and is_duration:
         return _duration
@@ -298,6 +300,11 @@ def _problem(value: Any) -> object:
     }
     problem = structs.replace(value, **fields)
     return value if problem == value else problem
+
+
+def _sequence(convert: _Convert, value: object) -> object:
+    items = _items(convert, value)
+    return list(items) if isinstance(value, list) else items
 
 
 def _items(convert: _Convert, value: object) -> tuple[object, ...]:
