@@ -9,6 +9,7 @@ from twisted.python.failure import Failure
 
 from serfd.hooks import (
     Agent,
+    ClusterDeploys,
     ClusterStatus,
     CommandError,
     HttpAnswer,
@@ -56,6 +57,11 @@ class Cluster:
                 returns=ClusterStatus,
             ),
             Route(
+                "GET", "/v1/cluster/deploys", Right.READ, self._deploys,
+                "Ask all members for their version of each service, and for the last deploys",
+                returns=ClusterDeploys,
+            ),
+            Route(
                 "POST", "/v1/cluster/drain", Right.ADMIN, self._drain,
                 "Drain any member or one of its instances, and return a stream of the progress",
                 body=DrainBody, media=(SSE, NDJSON),
@@ -69,6 +75,9 @@ class Cluster:
 
     async def _status(self, call: Call) -> HttpAnswer:
         return answer_json(await self._agent.cluster_status())
+
+    async def _deploys(self, call: Call) -> HttpAnswer:
+        return answer_json(await self._agent.cluster_deploys())
 
     def _drain(self, call: Call) -> HttpAnswer:
         wanted = call.body(DrainBody)

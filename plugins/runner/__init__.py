@@ -53,10 +53,13 @@ from serfd.hooks import (
 
 from .history import OUTPUT_MAX, KeptRuns, Record
 from .jobs import Job
+from .ledger import Ledger
+from .lost_runs import LOST, LostRun
 from .messages import DONE, PROGRESS, RUN, Answer, Done, Gate, NotHere, Progress, Refused, Start
 from .once import CLOCK_CHECK, COUNTED_MAX, OnceJob
 from .outcomes import Outcomes
 from .rolling import Deploys
+from .showing import shown
 from .slots import Slots
 from .successes import Successes
 from .view_wait import ViewWait
@@ -118,6 +121,7 @@ class Plugin:
         self._files: list[StateFile] = []
         self._deploys: Deploys | None = None
         """Only if a job has `drain`."""
+        self._ledger: Ledger | None = None
         self._view_wait: ViewWait
         self._gate: Gate
         self._runs: KeptRuns
@@ -151,10 +155,21 @@ class Plugin:
         self._outcomes = Outcomes(self._agent, jobs, directory)
         self._keep(self._outcomes.file)
         if any(job.drain for job in jobs.values()):
-            self._deploys = Deploys(self._agent, jobs, self._slots, self._gate, self._outcomes)
+            self._ledger = Ledger(self._agent, jobs, directory, self._now)
+            self._keep(self._ledger.file)
+            self._deploys = Deploys(
+                self._agent, jobs, slots=self._slots, gate=self._gate, outcomes=self._outcomes,
+                ledger=self._ledger, carry_out=self._carry_out, is_running=self._has_program,
+            )  # fmt: skip
         for name, job in jobs.items():
             # serfd reads a pid file only once, and without a thread: now, not when the job is due.
             self._agent.running_for(str(self._file(name, "pid")))
+            if self._outcomes[name].running:
+                LostRun(
+                    self._agent, name, self._outcomes, self._runs,
+                    is_running=partial(self._has_program, name),
+                    ended=partial(self._note_late_end, name),
+                )  # fmt: skip
             if job.once:
                 self._once[name] = OnceJob(
                     self._agent, name, job, file=self._file(name, "json"), now=self._now,
@@ -176,7 +191,7 @@ class Plugin:
     def user_event(self, event: UserEvent) -> None:
         """Run a job that an event asks for, or take note of a report."""
         if event.name == RUN:
-            self._asked(event.payload, f"event {event.ltime}", lambda outcome: None)
+            self._asked(event.payload, f"event {event.ltime}", "", lambda outcome: None)
         elif event.name == DONE:
             try:
                 done = self._gate.open_report(event.payload, Done)
@@ -184,9 +199,12 @@ class Plugin:
                 self._log_refusal("report", error)
             else:
                 self._slots.reported(done.id, done.node, ok=done.ok)
+                if self._deploys is not None:
+                    self._deploys.heard(done)
         elif event.name == PROGRESS and self._deploys is not None:
             with suppress(Refused):  # the `DONE` of the same member is logged
                 progress = self._gate.open_report(event.payload, Progress)
+                self._deploys.heard(progress)
                 if progress.state == "working":
                     self._slots.began(progress.id, progress.node)
 
@@ -207,11 +225,18 @@ class Plugin:
                 sent = self._agent.respond(query, _short(outcome))
                 self._watch(sent, "Failed to answer a request to run a job")
 
-        identity = self._asked(query.payload, f"query {query.ltime} {query.id}", answer)
+        occasion = f"query {query.ltime} {query.id}"
+        identity = self._asked(query.payload, occasion, query.source, answer)
         left = query.deadline - self._agent.reactor.seconds() - BEFORE_DEADLINE
         if identity and not is_answered:
             running = {"id": identity, "running": True}
             timers.append(self._agent.later(max(0.0, left), answer, running))
+
+    @hookimpl
+    def member_join(self, members: Sequence[Member]) -> None:
+        """Ask the members that have joined or returned for their records of deploys."""
+        if self._deploys is not None:
+            self._deploys.joined(members)
 
     @hookimpl
     def member_failed(self, members: Sequence[Member]) -> None:
@@ -224,17 +249,9 @@ class Plugin:
     async def http_request(self, request: HttpRequest) -> HttpAnswer | None:
         """Send a request to all members, or return the result of a run on this node."""
         if request.method == "POST" and _REQUESTS.fullmatch(request.path):
-            return await self._pass_on(request.body)
+            return await self._pass_on(request.body, request.user)
         if request.method in ("GET", "HEAD") and (found := _RESULT.fullmatch(request.path)):
-            try:
-                record = await self._runs.read(found[1])
-            except OSError as error:
-                return problem(503, f"cannot read the run's record: {error.strerror or error}")
-            if record is None and found[1] in self._running.values():
-                return _json(200, {"id": found[1], "running": True})
-            if record is None:
-                return problem(404, "this node has no such run, or no longer")
-            return HttpAnswer(200, "application/json", record)
+            return await self._result(found[1])
         return None
 
     @hookimpl
@@ -249,10 +266,11 @@ class Plugin:
 
     # Requests.
 
-    def _asked(self, payload: bytes, occasion: str, answer: Answer) -> str:
+    def _asked(self, payload: bytes, occasion: str, author: str, answer: Answer) -> str:
         """Start what a request asks for; return the run's id, or an empty string if refused.
 
-        `occasion` is the same on all members, and different for each event and query.
+        `occasion` is the same on all members, and different for each event and query. `author` is
+        the member that has sent the request, if that is known.
         """
         try:
             start, job, is_signed = self._checked(payload)
@@ -270,7 +288,12 @@ class Plugin:
 
         def begin(error: str) -> None:
             deadline = self._agent.reactor.seconds() + HANDOVER_WAIT
-            go_on = partial(self._begin_if_here, identity, start.job, argv, answer, deadline)
+
+            def go_on() -> None:
+                if self._deploys is not None and job.drain:
+                    self._deploys.open(identity, start.job, start.args, payload, author)
+                self._begin_if_here(identity, start.job, argv, answer, deadline)
+
             if error:
                 self._refuse(Refused(error), answer)
             elif job.drain or job.at_once:
@@ -324,8 +347,28 @@ class Plugin:
             self._gate.check(start)
         return start, job, is_signed
 
-    async def _pass_on(self, payload: bytes) -> HttpAnswer:
-        """Send a request that came over HTTP to all members."""
+    async def _result(self, run: str) -> HttpAnswer:
+        """Answer with a run's result on this node, and for a deploy with that on all members."""
+        try:
+            stored = await self._runs.read(run)
+        except OSError as error:
+            return problem(503, f"cannot read the run's record: {error.strerror or error}")
+        deploy = self._ledger.get(run) if self._ledger else None
+        unended = {self._outcomes[name].running for name in self._settings.jobs}
+        own: dict[str, Any] = {"id": run}
+        if stored is not None and deploy is None:
+            return HttpAnswer(200, "application/json", stored)
+        if stored is not None:
+            with suppress(msgspec.MsgspecError):
+                own = msgspec.json.decode(stored, type=dict[str, Any])
+        elif run in {*self._running.values(), *unended} or (deploy and deploy.unfinished):
+            own["running"] = True
+        elif deploy is None:
+            return problem(404, "this node has no such run, or no longer")
+        return _json(200, own | ({"deploy": shown(deploy)} if deploy else {}))
+
+    async def _pass_on(self, payload: bytes, user: str) -> HttpAnswer:
+        """Send a request that came over HTTP to all members; `user` names the client, or is ""."""
         try:
             start, job, is_signed = self._checked(payload)
             job.argv(start.args)
@@ -339,7 +382,10 @@ class Plugin:
             await self._agent.user_event(RUN, payload, coalesce=False)
         except CommandError as error:
             return problem(409, str(error))
-        return _json(202, {"id": start.id if is_signed else _digest(payload, start, "")})
+        identity = start.id if is_signed and start.id else _digest(payload, start, "")
+        if self._deploys is not None and job.drain:
+            self._deploys.name_author(identity, f"{user or 'HTTP'} on {self._agent.name}")
+        return _json(202, {"id": identity})
 
     def _log_refusal(self, what: str, why: Exception) -> None:
         """Log a refused message, at most one every `LOG_PAUSE` seconds."""
@@ -433,6 +479,9 @@ class Plugin:
         file.problem.connect(self._agent.report_problem)
         self._files.append(file)
 
+    def _has_program(self, name: str) -> bool:
+        return self._agent.running_for(str(self._file(name, "pid"))) is not None
+
     def _file(self, name: str, suffix: str) -> Path:
         return self._agent.state_dir / f"job-{sha256(name.encode()).hexdigest()[:16]}.{suffix}"
 
@@ -449,20 +498,30 @@ class Plugin:
                 self._note_end(name, date, outcome["exit"], outcome["seconds"])
             answer(outcome)
 
-        if name in self._running:
+        if name in self._running and self._deploys is not None and job.drain:
+            self._deploys.refuse_if_busy(identity, name, answer, running=self._running[name])
+        elif name in self._running:
             self._agent.logger.warning("Job %r is still running; it is not started again", name)
-            why = f"it is still running, as {self._running[name]}"
-            answer({"id": identity, "error": why})
-            if self._deploys is not None and job.drain:
-                self._deploys.refused(identity, name, why)
-            else:
-                self._report(identity, job, ok=False)
+            answer({"id": identity, "error": f"it is still running, as {self._running[name]}"})
+            self._report(identity, job, ok=False)
         else:
             self._running[name] = identity
             if name in self._once:
                 self._once[name].set_running(is_running=True)
-            part = self._take_part(identity, name, job, argv, note_and_answer)
+            part = self._take_part(identity, name, job, argv, note_and_answer, date)
             self._watch(Deferred.fromCoroutine(part), f"Job {name!r}")
+
+    def _note_late_end(self, name: str, date: float, record: Record | None) -> None:
+        """Take the result of a run from before this start; `record` is None if that is lost."""
+        job, outcome = self._settings.jobs[name], self._outcomes[name]
+        is_latest = outcome.succeeded_at <= date
+        if not (job.runs_by_itself and not job.drain and is_latest):
+            if record is None and not job.drain:  # an interrupted deploy has its own entry
+                self._agent.record("job", f"job {name!r} may have failed: {LOST}")
+        elif record is None:
+            self._outcomes.failed(name, date, LOST, is_sure=False)
+        else:
+            self._note_end(name, date, record.exit, record.seconds)
 
     def _note_end(self, name: str, date: float, status: int | None, seconds: float) -> None:
         timeout = self._settings.jobs[name].timeout
@@ -474,16 +533,16 @@ class Plugin:
             self._outcomes.failed(name, date, _ending(status))
 
     async def _take_part(
-        self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer
+        self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer, date: float
     ) -> None:
-        """Run a job, with `at_once` when this node's slot has come."""
+        """Run a job, with `at_once` when this node's slot has come; `date` is the run's date."""
         try:
             if self._deploys is not None and job.drain:
                 program = partial(self._carry_out, identity, name, job, argv)
                 await self._deploys.take_part(identity, name, program, answer)
                 return
             if not job.at_once:
-                await self._carry_out(identity, name, job, argv, answer)
+                await self._carry_out(identity, name, job, argv, answer, date)
                 return
             members = self._agent.members(status=Status.ALIVE, tags=job.tags)
             slot = self._slots.take(identity, job, [each.name for each in members])
@@ -495,7 +554,7 @@ class Plugin:
                     answer({"id": identity, "skipped": why})
                     is_good = False
                 else:
-                    is_good = await self._carry_out(identity, name, job, argv, answer)
+                    is_good = await self._carry_out(identity, name, job, argv, answer, date)
                 if not slot.is_overdue:  # otherwise the others give up too, without a report
                     self._report(identity, job, ok=is_good)
                 slot.advanced()
@@ -508,15 +567,19 @@ class Plugin:
                 self._once[name].set_running(is_running=False)
 
     async def _carry_out(
-        self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer
-    ) -> bool:
+        self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer,
+        date: float = 0.0,
+    ) -> bool:  # fmt: skip
         """Run a job now; return whether it succeeded."""
         log = self._agent.logger
         log.info("Running job %r (%s)", name, identity)
+        if not self._has_program(name):  # or this run is refused, and the other is still awaited
+            self._outcomes.began(name, identity, date)
         try:
             record = await self._execute(identity, name, job, argv)
         except BlockingIOError as error:
             log.warning("Job %r (%s) is not started: %s", name, identity, error.strerror)
+            self._outcomes.ended(name, identity)
             answer({"id": identity, "error": error.strerror})
             return False
         is_good = record.exit == 0
@@ -527,6 +590,7 @@ class Plugin:
         if not is_good:
             self._agent.failed(f"job {name!r}: {_ending(record.exit)}")
         await self._runs.keep(record)
+        self._outcomes.ended(name, identity)
         tail = record.stdout + record.stderr
         answer({"id": identity, "exit": record.exit, "seconds": record.seconds, "tail": tail})
         return is_good

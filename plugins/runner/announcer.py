@@ -1,7 +1,11 @@
-"""`Announcer`: the events by which members tell each other, and `serfctl run`, of a deploy."""
+"""`Announcer`: turns the entries of a deploy's record into user events, and events into entries.
+
+`serfctl run` and members with an older serfd know a deploy only by these events, and by the roll
+call. So the events keep their released form, with fewer states than `Step` has.
+"""
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -9,10 +13,26 @@ from msgspec.structs import replace
 from serfd.hooks import Agent
 
 from .messages import DONE, PROGRESS, Done, Gate, Progress
+from .records import Entry
+from .steps import Step
 
 PROGRESS_MAX: Final = 400
 """Bytes of JSON in an event about a deploy, so that it fits into the default limit with its
 signature."""
+
+_STATES: Final[dict[Step, Literal["done", "skipped", "failed"]]] = {
+    Step.DONE: "done",
+    Step.SKIPPED: "skipped",
+    Step.FAILED: "failed",
+}
+
+
+def entry_of(progress: Progress) -> Entry:
+    """Return the entry that an event about one member stands for."""
+    step = Step.RUNNING if progress.state == "working" else Step(progress.state)
+    step = next((each for each in Step if each == progress.at), step)
+    is_older = bool(progress.step and not progress.at)
+    return Entry(step=step, count=progress.step, text=progress.text, is_older=is_older)
 
 
 class Announcer:
@@ -32,6 +52,16 @@ class Announcer:
                 more = replace(empty, members=(name,))
             part = more
         self._send(PROGRESS, part)
+
+    def entry(self, run: str, member: str, entry: Entry, *, is_drained: bool) -> None:
+        """Announce a member's own entry; a final one also lets the deploy go on, or stops it."""
+        progress = Progress(
+            id=run, node=member, step=entry.count, state=_STATES.get(entry.step, "working"),
+            at=entry.step, text=entry.text, is_drained=is_drained,
+        )  # fmt: skip
+        self.progress(progress)
+        if entry.step.is_final:
+            self.done(run, member, ok=entry.step is Step.DONE)
 
     def progress(self, progress: Progress) -> None:
         """Announce what a member is doing or how its part has ended, shortened to fit an event."""

@@ -17,7 +17,7 @@ OUTPUT_MAX: Final = 262_144
 """Bytes that are kept of the end of a program's stdout, and of its stderr."""
 
 
-class Record(Struct, frozen=True, kw_only=True):
+class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A run that has ended, as `GET /v1/runner/runs/ID` shows it."""
 
     id: str
@@ -27,6 +27,8 @@ class Record(Struct, frozen=True, kw_only=True):
     seconds: float
     stdout: str
     stderr: str
+    is_lost: bool = False
+    """Whether serfd has stopped during the run, so that `exit` is None whatever has happened."""
 
 
 class KeptRuns:

@@ -103,6 +103,12 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     drain_timeout: Seconds = Seconds(60.0)
     """With `drain`: the job is not run if the readers take longer."""
 
+    version: str = ""
+    """With `drain`: what may be shown of the arguments as a deploy's version: `"{version}"`."""
+
+    converge: bool = False
+    """With `drain`: a member that differs from the last successful deploy runs it by itself."""
+
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
         if bool(self.command) == bool(self.unit):
@@ -111,7 +117,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             raise ValueError("the program itself, the first word of `command`, must be fixed")
         # Without arguments, braces in a command belong to its program: `awk '{print}'`.
         words = self.command if self.arguments else ()
-        for name in _PLACE.findall(" ".join((*words, self.unit))):
+        for name in _PLACE.findall(" ".join((*words, self.unit, self.version))):
             if name not in self.arguments:
                 raise ValueError(f"{{{name}}} is used, but `arguments` has no pattern for {name!r}")
         for what, patterns in (("arguments", self.arguments), ("tags", self.tags)):
@@ -153,10 +159,15 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         for key in keys:
             if not 0 <= getattr(self, key) <= DRAIN_TIME_MAX:
                 raise ValueError(f"{key} must be between 0 s and a day")
+        others = ("healthy_min", "everywhere", "version", "converge")
         for field in structs.fields(self):
             is_set = getattr(self, field.name) != field.default
-            if field.name in (*keys, "healthy_min", "everywhere") and is_set and not self.drain:
+            if field.name in (*keys, *others) and is_set and not self.drain:
                 raise ValueError(f"{field.name} needs drain")
+        if self.converge and (self.unsigned or self.runs_by_itself):
+            raise ValueError(
+                "converge repeats signed requests: it excludes unsigned, every and cron"
+            )
 
     @property
     def runs_by_itself(self) -> bool:
@@ -214,6 +225,12 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             allowed = matcher(pattern, whole=True)(values[name]) and "\0" not in values[name]
             if not allowed or (self.unit and not _IN_UNIT.fullmatch(values[name])):
                 raise Refused(f"the value of the argument {name!r} is not allowed")
-        return [
-            _PLACE.sub(lambda place: values.get(place[1], place[0]), word) for word in self.words
-        ]
+        return [_filled(word, values) for word in self.words]
+
+    def version_of(self, values: Mapping[str, str]) -> str:
+        """Return the version that a request with these arguments deploys; it may be shown."""
+        return _filled(self.version, values)
+
+
+def _filled(word: str, values: Mapping[str, str]) -> str:
+    return _PLACE.sub(lambda place: values.get(place[1], place[0]), word)

@@ -68,7 +68,8 @@ class Done(Struct, frozen=True, kw_only=True):
 class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Says what one member is doing in a rolling deploy.
 
-    If `total` is set, it instead names some of the `total` members that take part.
+    If `total` is set, it instead names some of the `total` members that take part. If `author` is
+    set, it only says who has asked for the deploy: older members refuse a request with that key.
     """
 
     id: Id
@@ -80,9 +81,12 @@ class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_drained: bool = False
     members: tuple[str, ...] = ()
     total: int | None = None
+    at: str = ""
+    """The member's `Step`. Releases before 0.6.0 send only `state`."""
+    author: str = ""
 
 
-T = TypeVar("T", Start, Done, Progress)
+T = TypeVar("T", bound=Struct)
 
 
 class Gate:
@@ -117,9 +121,9 @@ class Gate:
         self._arrivals = dict.fromkeys(self._ids, self._clock.seconds())
         """When each of them arrived or was read, on the reactor's clock."""
 
-    def seal(self, message: Start | Done | Progress) -> bytes:
+    def seal(self, message: Struct) -> bytes:
         """Return the message as it is sent, signed if there is a secret."""
-        body = msgspec.json.encode(message)
+        body = msgspec.json.encode(message, order="deterministic")
         return self._sign(body, self._key) + b" " + body if self._key else body
 
     def open(self, payload: bytes, kind: type[T]) -> tuple[T, bool]:

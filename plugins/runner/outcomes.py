@@ -7,16 +7,14 @@ output, because both can be secret.
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
 from msgspec.structs import replace
 
-from serfd.hooks import Agent, Meta, NodeProblem, ProblemSet, StateFile, Struct
+from serfd.hooks import Agent, NodeProblem, ProblemSet, StateFile, Struct
 
 from .jobs import Job
-
-Date = Annotated[float, Meta(ge=0, lt=2**36)]
-"""Seconds since 1970."""
+from .records import Date
 
 
 class Outcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -36,8 +34,10 @@ class Outcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The date of the last run that has succeeded on this member."""
     due: Date = 0.0
     """For a scheduled job without `once`: the next occurrence that this member must run."""
-    deploying: str = ""
-    """The id of the deploy in which this member is taking part."""
+    running: str = ""
+    """The id of the run whose program has started here, until its result is known."""
+    running_at: Date = 0.0
+    """The date of that run."""
 
 
 class Outcomes:
@@ -61,7 +61,9 @@ class Outcomes:
             if name in stored and (job.runs_by_itself or job.drain):
                 self._outcomes[name] = stored[name]
                 self._problems.set(name, self._problem(name))
-        if len(self._outcomes) < len(stored):
+            elif it := stored.get(name):
+                self._outcomes[name] = Outcome(running=it.running, running_at=it.running_at)
+        if self._outcomes != stored:
             self.file.save_soon()
 
     def __getitem__(self, name: str) -> Outcome:
@@ -73,9 +75,9 @@ class Outcomes:
         self.resolve(name, "has succeeded")
         self._update(name, succeeded_at=at)
 
-    def failed(self, name: str, at: float, how: str) -> None:
-        """Note that the run of a scheduled job with the date `at` has failed on this member."""
-        cause = f"job {name!r} has failed: {how}"
+    def failed(self, name: str, at: float, how: str, *, is_sure: bool = True) -> None:
+        """Note that the run of a scheduled job with the date `at` has failed, or may have."""
+        cause = f"job {name!r} {'has' if is_sure else 'may have'} failed: {how}"
         if cause != self[name].failure:
             self._agent.record("job", cause)
         # An earlier success may be dated later, if the clock was set back since.
@@ -107,13 +109,17 @@ class Outcomes:
             if each.succeeded_at > now:
                 self._update(name, succeeded_at=0.0)
 
-    def deploy_began(self, name: str, run: str) -> None:
-        """Store that this member takes part in a deploy, so that a crash counts as its failure."""
-        self._update(name, deploying=run)
+    def began(self, name: str, run: str, at: float) -> None:
+        """Store that the program of a run with the date `at` starts, in case serfd stops first."""
+        self._update(name, running=run, running_at=at)
+
+    def ended(self, name: str, run: str) -> None:
+        """Store that the result of a run is known, or is known to be lost."""
+        if self[name].running == run:
+            self._update(name, running="", running_at=0.0)
 
     def deploy_succeeded(self, name: str) -> None:
         """End the problems of all jobs that deploy this service: a rollback ends a deploy's too."""
-        self._update(name, deploying="")
         for other, job in self._jobs.items():
             if job.drain.lower() == self._jobs[name].drain.lower():
                 self.resolve(
@@ -128,8 +134,6 @@ class Outcomes:
         cause = f"deploy {run} has failed (job {name}): {why}"
         self._agent.record("deploy", cause)
         self._update(name, failure=cause if is_problem else "")
-        if self[name].deploying == run:
-            self._update(name, deploying="")
 
     def close(self) -> None:
         """Ignore all further news: after a reload, the file belongs to the plugin's successor."""

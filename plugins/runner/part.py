@@ -7,19 +7,19 @@ withdrawn, unless it has already returned and still passes its checks.
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from math import inf
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Timer, Withdrawal
 
-from .announcer import Announcer
 from .jobs import DRAIN_TIME_MAX, Job
-from .messages import Answer, Progress
+from .messages import Answer
 from .outcomes import Outcomes
+from .reporter import Reporter
 from .roll_call import ASK_INTERVAL, DeployState
 from .steps import TRANSITIONS, Step, time_limits
-from .turn import Stopped, Turn
+from .turn import OwnTurn, Stopped, Turn
 from .withdrawals import Withdrawals, at_step, named
 
 RETURN_TIME: Final = 5.0
@@ -31,30 +31,24 @@ ERROR_MAX: Final = 400
 
 RunProgram = Callable[[Answer], Awaitable[bool]]
 """Runs the job's program, passes its outcome on, and returns whether it has succeeded."""
-_News = Literal["working", "done", "skipped", "failed"]
-_NEWS: Final[dict[Step, _News]] = {
-    Step.DONE: "done",
-    Step.SKIPPED: "skipped",
-    Step.FAILED: "failed",
-}
 
 
 class Part:
     """Waits for this member's turn, drains the service, runs the job, and returns the service."""
 
     def __init__(
-        self, agent: Agent, run: str, name: str, job: Job, answer: Answer,
-        *, turn: Turn, withdrawals: Withdrawals, announcer: Announcer, outcomes: Outcomes,
+        self, agent: Agent, job: Job, answer: Answer,
+        *, turn: Turn | OwnTurn, withdrawals: Withdrawals, reporter: Reporter, outcomes: Outcomes,
     ) -> None:  # fmt: skip
-        self.run = run
+        self.run = run = reporter.record.id
         self._agent = agent
-        self._name = name
+        self._name = name = reporter.record.job
         self._job = job
         self._service = job.drain.lower()
         self._answer = answer
         self._turn = turn
         self._withdrawals = withdrawals
-        self._announcer = announcer
+        self._reporter = reporter
         self._outcomes = outcomes
         self._limits = time_limits(job, len(turn.roster))
         self._began_at = agent.reactor.seconds()
@@ -72,11 +66,19 @@ class Part:
         """The waiting before or after the job's program, which `abort` cancels."""
         self._awaited = ""
         """What the step waits for, in words."""
-        self._news_count = 0
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._notice = Timer.in_plugin(agent, lambda: self._say(self._awaited))
-        self._unlist: Callable[[], None] = lambda: None
+
+    @property
+    def is_catch_up(self) -> bool:
+        """Whether this member runs the job by itself, for `converge`."""
+        return self._reporter.is_catch_up
+
+    @property
+    def has_run(self) -> bool:
+        """Whether the job's program has started, or the part has ended."""
+        return self._step not in (Step.WAITING, Step.DRAINING)
 
     @property
     def state(self) -> DeployState:
@@ -89,14 +91,16 @@ class Part:
 
     async def carry_out(self, program: RunProgram) -> None:
         """Go through the steps, and report the end whatever happens."""
-        self._outcomes.deploy_began(self._name, self.run)
         self._set_deadline()
-        self._list_step()
+        self._reporter.write(self._step)
         try:
             await self._unless_aborted(self._wait_and_drain())
             self._enter(Step.RUNNING)
             self._take_over()
+            self._reporter.install(is_complete=False)
             self._say("running the job")
+            if self._job.converge:  # after a crash, the member must know that the job has run
+                await self._unless_aborted(self._reporter.stored())
             if not await program(self._result.update):
                 self._end(Step.FAILED)
             elif not self._step.is_final:
@@ -132,12 +136,10 @@ class Part:
         self._step, self._awaited = step, ""
         self._notice.cancel()
         self._set_deadline()
-        self._list_step()
-
-    def _list_step(self) -> None:
-        self._unlist()
-        if not self._step.is_final:
-            self._unlist = self._agent.report_deploy(self.run, self._name, str(self._step))
+        if step is Step.RETURNING:
+            self._reporter.install(is_complete=True)
+        if not step.is_final:  # `_end` writes the last entry, with its reason
+            self._reporter.write(step)
 
     def _set_deadline(self) -> None:
         seconds = self._limits.get(self._step, inf)
@@ -165,6 +167,8 @@ class Part:
                 raise CommandError(f"not run: {job.drain} would have {fewer}")
             await agent.sleep(ASK_INTERVAL)
         turn.check()
+        if job.converge and (newer := self._reporter.newer):
+            raise Stopped(f"{newer.title} is newer")
 
     async def _drain(self) -> bool:
         """Drain the service and return True; return False if too few instances would stay."""
@@ -224,15 +228,17 @@ class Part:
             outcome["withdrawn"] = withdrawn[:100]
             text += f"; {withdrawn} stays in maintenance"
         if step is Step.DONE:
+            self._reporter.install(is_complete=True)
             self._outcomes.deploy_succeeded(self._name)
-        else:
+        elif not self.is_catch_up or last not in (Step.WAITING, Step.DRAINING):
             # A service that stays withdrawn is a problem already. After a failure in RETURNING,
             # this member serves the new version, and the fault lies with a reader.
             is_problem = not (self._withdrawals.of(self._service) or last is Step.RETURNING)
+            if self.is_catch_up or (self._job.converge and self._reporter.newer):
+                is_problem = False  # `CatchUp` says so if this member differs
             self._outcomes.deploy_failed(self._name, self.run, text, is_problem=is_problem)
         self._answer(outcome)
         self._say(text, is_drained=bool(withdrawn))
-        self._announcer.done(self.run, agent.name, ok=step is Step.DONE)
 
     def _leave_after_failure(self, last: Step) -> None:
         """Keep the service withdrawn if the job may have broken it; `last` is the failed step.
@@ -278,10 +284,5 @@ class Part:
 
     def _say(self, text: str, *, is_drained: bool = True) -> None:
         self._notice.cancel()
-        self._news_count += 1
         self._said_at = self._agent.reactor.seconds()
-        progress = Progress(
-            id=self.run, node=self._agent.name, step=self._news_count,
-            state=_NEWS.get(self._step, "working"), text=text, is_drained=is_drained,
-        )  # fmt: skip
-        self._announcer.progress(progress)
+        self._reporter.say(self._step, text, is_drained=is_drained)

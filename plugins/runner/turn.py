@@ -26,6 +26,25 @@ class Stopped(Exception):
     """The deploy ends before this member has run the job; the message says why."""
 
 
+class OwnTurn:
+    """Stands for `Turn` on a member that catches up with a deploy, and waits for no other."""
+
+    roster: Sequence[str] = ()
+
+    async def wait(self, *, is_repair: bool) -> None:
+        """Return at once."""
+
+    def close(self) -> None:
+        """Do nothing, because no other member is watched."""
+
+    def check(self) -> None:
+        """Do nothing, because no other member can stop this one."""
+
+    async def is_another_working(self) -> bool:
+        """Return False: if too few instances would stay, the member begins anew later."""
+        return False
+
+
 class Turn:
     """Waits for this member's turn in one deploy, and notices members that will never report."""
 

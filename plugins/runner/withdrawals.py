@@ -18,6 +18,8 @@ NODE: Final = ""
 """Stands for the whole member where the id of an instance is expected."""
 INTERRUPTED: Final = "interrupted"
 """The step of a withdrawal whose run has ended with serfd."""
+HELD: Final = "held"
+"""The step of a withdrawal that keeps a service back while its version may be an old one."""
 
 _TAG_PREFIX: Final = "deploy~"
 _ENDINGS: Final[Mapping[str, str]] = {Step.FAILED: "has failed", INTERRUPTED: "was interrupted"}
@@ -94,6 +96,22 @@ class Withdrawals:
         """End a deploy's withdrawal. An operator's maintenance of the same instances stays."""
         _ = self._agent.registry.release(withdrawal).addErrback(lambda _: None)
 
+    def hold(self, job: str) -> None:
+        """Keep a job's service back until `end_hold`, unless a deploy has withdrawn it already."""
+        if not self.of(self._services[job]):
+            reason = "it may have missed a deploy, and returns when it has the right version"
+            self.put(replace(self.new("", job), step=HELD, reason=reason))
+
+    def is_held(self, service: str) -> bool:
+        """Whether `hold` keeps a service back."""
+        return any(each.step == HELD for each in self.of(service))
+
+    def end_hold(self, service: str) -> None:
+        """End the withdrawal that `hold` has made, if a deploy has not replaced it."""
+        for each in self.of(service):
+            if each.step == HELD:
+                self.release(each)
+
     def mark_interrupted(self) -> dict[str, list[str]]:
         """At the plugin's start, mark the withdrawals of unfinished runs as interrupted.
 
@@ -101,7 +119,10 @@ class Withdrawals:
         """
         found: dict[str, list[str]] = {}
         for each in self._all():
-            if each.step not in _ENDINGS:
+            if each.step == HELD:
+                if each.job not in self._services:
+                    self.release(each)
+            elif each.step not in _ENDINGS:
                 found.setdefault(each.run, []).append(each.scope.name)
                 self.put(at_step(each, INTERRUPTED))
         return found
@@ -110,7 +131,7 @@ class Withdrawals:
         return [each for each in self._agent.registry.withdrawals() if each.author == "deploy"]
 
     def _make_known(self, _: object = None) -> None:
-        withdrawals = self._all()
+        withdrawals = [each for each in self._all() if each.step != HELD]
         services = {each.service or self._services.get(each.job, "") for each in withdrawals}
         missing = {each for each in services if each and not self.instances(each)}
         self._list_problems([each for each in withdrawals if each.step in _ENDINGS], missing)

@@ -117,6 +117,14 @@ class Connection:
         """Send a request; return the body of the reply. Raises as `call`."""
         return self._ask(request.command, request.body, more_time=request.more_time).body
 
+    def tell(self, request: Request[None, None]) -> None:
+        """Send a request without waiting: its reply, even an error, is skipped among the records.
+
+        Raises ConnectionClosed.
+        """
+        self._protocol.ask(request.command, request.body)
+        self._send()
+
     def start(self, command: str, body: Mapping[str, Any]) -> int:
         """Open a stream with `stream`, `monitor` or `query`; return the Seq of its records.
 

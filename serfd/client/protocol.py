@@ -19,7 +19,7 @@ REPLIES_WITH_BODY = frozenset(
     (
         "get-coordinate", "install-key", "join", "list-keys", "members", "members-filtered",
         "history", "plugins", "problems", "reload", "remove-key", "services", "stats", "use-key",
-        "cluster-status", "move-resource", "resources",
+        "cluster-status", "deploys", "move-resource", "resources",
     )
 )  # fmt: skip
 """Commands whose reply has a body, even if it reports an error; every other command is answered by

@@ -97,6 +97,16 @@ COMMANDS = {
             example="serfctl completion bash > /etc/bash_completion.d/serfctl",
         ),
         Command(
+            "deploys",
+            "deploys.deploys",
+            "Lists each member's version of a service, and the last deploys",
+            arguments="[SERVICE]",
+            about="A deploy is a job of the plugin `runner` with `drain`. Any member can answer.",
+            example="serfctl deploys web",
+            options=(_FORMAT, *AGENT_OPTIONS),
+            error_prefix="Error querying agent: ",
+        ),
+        Command(
             "doctor",
             "diagnosis.doctor",
             "Tests the network between the agent and other members",
@@ -530,17 +540,18 @@ TASKS = {
     "See the cluster": ("members", "services", "owner", "top", "inventory", "rtt"),
     "Find a fault": ("status", "doctor", "history", "monitor", "plugins", "info", "reachability"),
     "Change this node": ("reload", "tags", "join", "leave"),
-    "Act on the cluster": ("maint", "run", "event", "query", "keys", "force-leave"),
+    "Act on the cluster": ("maint", "run", "deploys", "event", "query", "keys", "force-leave"),
 }
 """The commands by what they are for; the help lists any others last."""
 
 
 def general_usage(*, by_task: bool = False) -> str:
-    """Return the list of all commands: for people `by_task`, for programs in one sorted list."""
+    """Return the list of all commands: for people `by_task`, for programs in one list."""
     width = max(map(len, COMMANDS))
     summaries = {AGENT_ITSELF: "Runs the agent itself, as serfd does"}
     summaries.update((name, command.summary) for name, command in COMMANDS.items())
-    groups = {"Available commands are": tuple(summaries)}
+    # The list is sorted, except that `deploys` comes last to keep the released first lines.
+    groups = {"Available commands are": tuple(sorted(summaries, key=lambda it: it == "deploys"))}
     if by_task:
         listed = {name for names in TASKS.values() for name in names}
         groups = {**TASKS, "Other": tuple(name for name in summaries if name not in listed)}

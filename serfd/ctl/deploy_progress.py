@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from collections.abc import Container, Mapping
     from typing import Any
 
-EVENTS = "user:run-progress,member-failed,member-leave"
+PROGRESS = "run-progress"
+"""The name of the user events about a deploy."""
+EVENTS = f"user:{PROGRESS},member-failed,member-leave"
 """The types of the stream that `news` reads."""
 
 
@@ -37,6 +39,13 @@ class Deploy:
     def is_known(self) -> bool:
         """Whether the job is a rolling deploy, and all its members have been named."""
         return self._total is not None and len(self._members) >= self._total
+
+    def naming(self, author: str) -> bytes:
+        """Return the payload of the event that tells the members who has asked for the deploy."""
+        body = json.dumps({"id": self._id, "author": author[:64]}, ensure_ascii=False)
+        sent = body.encode(errors="replace")
+        signature = hmac.new(self._secret.encode(), sent, "sha256").hexdigest().encode()
+        return signature + b" " + sent if self._secret else sent
 
     def members(self, *, otherwise: set[str]) -> set[str]:
         """Return the members whose results are expected."""

@@ -12,6 +12,13 @@ from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.agent.built_in_queries import BUILT_IN_QUERIES
 from serfd.agent.drain.values import DrainState, MaintenanceChange
 from serfd.agent.outages.values import Outage
+from serfd.agent.overview.deploy_values import (
+    ClusterDeploys,
+    DeployRecord,
+    MemberStep,
+    MemberVersion,
+    ServiceDeploys,
+)
 from serfd.agent.overview.values import (
     ClusterDeploy,
     ClusterMaintenance,
@@ -167,6 +174,11 @@ __all__ = [
     "ClusterProblem",
     "ClusterMaintenance",
     "ClusterDeploy",
+    "ClusterDeploys",
+    "DeployRecord",
+    "MemberStep",
+    "MemberVersion",
+    "ServiceDeploys",
     "Outage",
     "LastInstance",
     "MaintenanceChange",

@@ -17,6 +17,7 @@ from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic, ask
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.outages.values import Outage
+from serfd.agent.overview.deploy_values import ClusterDeploys, ServiceDeploys
 from serfd.agent.problem_feed.values import MemberProblems
 from serfd.agent.services.check_output import CHECK_OUTPUT
 from serfd.agent.view.watches import Watch
@@ -179,6 +180,17 @@ class PluginAgent(ClusterAgent):
         Meanwhile, a `Withdrawal` with this `run` is not listed there as maintenance.
         """
         return self._while_running(lambda: self._agent.overview.report_deploy(run, job, step))
+
+    def report_deploys(self, deploys: ServiceDeploys) -> Callable[[], None]:
+        """List a service's last deploys and this node's version, until the result is called."""
+        return self._while_running(lambda: self._agent.overview.report_deploys(deploys))
+
+    def cluster_deploys(self) -> "Deferred[ClusterDeploys]":
+        """Ask all living members for their versions and the last deploys: `serfctl deploys`.
+
+        Each call costs every member a packet, so call it only while somebody is looking.
+        """
+        return self._agent.overview.read_deploys()
 
     def history(
         self, member: str = "", *, since: float | None = None, limit: int = READ_DEFAULT

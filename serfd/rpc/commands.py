@@ -300,6 +300,11 @@ async def cluster_status(session: Session) -> Body:
     return {"Status": msgspec.to_builtins(await session.agent.overview.read())}
 
 
+async def deploys(session: Session) -> Body:
+    """List the version that each member has of each service, and the last deploys."""
+    return {"Deploys": msgspec.to_builtins(await session.agent.overview.read_deploys())}
+
+
 async def reload(session: Session) -> Body:
     """Read the configuration again, as SIGHUP does; reply when that is over."""
     agent = session.agent
@@ -578,6 +583,7 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "plugins": RpcCommand(plugins),
     "problems": RpcCommand(problems),
     "cluster-status": RpcCommand(cluster_status),
+    "deploys": RpcCommand(deploys),
     "reload": RpcCommand(reload),
     "doctor": RpcCommand(doctor, (("Node", string),)),
     "history": RpcCommand(history, (("Node", string), ("Since", I64), ("Limit", I64))),

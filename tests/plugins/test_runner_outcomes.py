@@ -181,3 +181,46 @@ def test_a_failure_that_was_dated_by_a_clock_far_ahead_is_ended_too(jobs):
     leave_the_job_to_others(cluster, first._agent.name)
     run_until(cluster, 240)
     assert causes(cluster, first._agent.name) == []
+
+
+LOST = "job 'work' may have failed: its result is lost"
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_run_whose_result_is_lost_is_a_problem_until_a_run_succeeds(jobs, crashes):
+    cluster = jobs(2)
+    run_until(cluster, 100 + JOB_TIME / 2)
+    if crashes:
+        cluster.fail("n2")
+    cluster.restart("n2")
+    run_until(cluster, 190)
+    (cause,) = causes(cluster, "n2")
+    assert (cause.startswith(LOST), history(cluster, "n2"), causes(cluster)) == (True, [cause], [])
+    run_until(cluster, 250)
+    assert causes(cluster, "n2") == []
+
+
+@pytest.mark.parametrize(("status", "expected"), [(0, []), (3, [FAILED])])
+def test_the_result_of_a_run_outlasts_a_reload(serf_cluster, status, expected):
+    class Outlived(Runner):
+        def _has_program(self, name):  # a pretended program has no pid file
+            return 101 < cluster.now < 100 + JOB_TIME and not self.spans
+
+    cluster = serf_cluster(1)
+    cluster.load(Outlived, "runner", jobs={"work": JOB}).status = status
+    run_until(cluster, 100 + JOB_TIME / 2)
+    cluster.reload("runner", jobs={"work": JOB | {"timeout": "1h"}})
+    run_until(cluster, 190)
+    assert causes(cluster) == expected
+
+
+def test_the_lost_result_of_a_requested_run_is_in_the_history_and_among_the_kept_runs(jobs):
+    cluster = jobs(every="0s")
+    cluster.user_event("run", request("work", {}, ""), coalesce=False)
+    cluster.run(JOB_TIME / 2)
+    cluster.restart("n1")
+    cluster.run(10)
+    (entry,) = history(cluster)
+    (kept,) = (cluster.plugin()._agent.state_dir / "runs").iterdir()
+    assert (entry.startswith(LOST), causes(cluster)) == (True, [])
+    assert b'"is_lost":true' in kept.read_bytes()

@@ -66,6 +66,7 @@ def test_every_command_of_the_vectors_is_served():
         "problems",
         "reload",
         "cluster-status",
+        "deploys",
         "doctor",
         "history",
         "resources",

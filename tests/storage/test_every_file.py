@@ -205,6 +205,7 @@ FILES = {
     "runner/requests.json": Json((), []),
     "runner/job-*.json": Json(("witnesses",)),
     "runner/outcomes": Json(("state",)),
+    "runner/deploys": Json(("state", "records"), WRAPPED),
     "runner/job-*.boot": never_read_and_rewritten,
     "runner/runs/*.json": never_read_and_rewritten,
     "snapshot_path": snapshot,
@@ -217,6 +218,7 @@ WRITERS = {
     "plugins/containers/__init__.py": ["containers/crashes.json"],
     "plugins/runner/__init__.py": ["runner/job-*.boot"],
     "plugins/runner/history.py": ["runner/runs/*.json"],
+    "plugins/runner/ledger.py": ["runner/deploys"],
     "plugins/runner/messages.py": ["runner/requests.json"],
     "plugins/runner/once.py": ["runner/job-*.json"],
     "plugins/runner/outcomes.py": ["runner/outcomes"],
@@ -261,6 +263,7 @@ class Site:
         services = {"web": {"check": passes}, "queue": {"check": ttl}}
         thing = {"gained": "true", "lost": "true", "quorum": "majority of 3", "prefer": ["n2"]}
         jobs = {"tick": passes | {"every": "20s", "once": True}, "greet": passes}
+        jobs["ship"] = passes | {"drain": "web", "healthy_min": 0, "healthy_for": "0s"}
         url = f"http://127.0.0.1:{free_port()}"
         cluster = SerfCluster(3, state_dir=str(folder), services=services)
         with cluster, cluster.errors_allowed():  # nothing listens at the webhook's URL
@@ -319,12 +322,13 @@ class Site:
         registry.report("service:queue", "warning", letter)
         cluster.query("_health", f"app warning {letter}")
         cluster.query("run", _signed(cluster, letter))
+        cluster.user_event("run", _signed(cluster, letter, "ship"))
         cluster.run(25)
 
 
-def _signed(cluster, letter):
+def _signed(cluster, letter, job="greet"):
     now = int(cluster.plugin("runner")._signing_clock())
-    body = json.dumps({"job": "greet", "id": letter * 16, "time": now})
+    body = json.dumps({"job": job, "id": letter * 15 + str(len(job)), "time": now})
     return f"{hmac.new(SECRET.encode(), body.encode(), 'sha256').hexdigest()} {body}"
 
 

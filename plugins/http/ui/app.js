@@ -8,6 +8,7 @@ import { follow } from "./live.js";
 import { login } from "./login.js";
 import { here } from "./place.js";
 import { Store } from "./store.js";
+import "./deploys.js";
 import "./details.js";
 import "./map.js";
 import "./members.js";
@@ -21,6 +22,7 @@ import "./timeline.js";
 const VIEWS = {
   problems: ["Problems", "cluster-problems"],
   members: ["Members", "member-list"], services: ["Services", "service-list"], owners: ["Owners", "owner-list"],
+  deploys: ["Deploys", "deploy-list"],
   events: ["Events", "event-timeline"], map: ["Map", "cluster-map"], node: ["Node", "node-view"], send: ["Send", "send-view"],
 };
 

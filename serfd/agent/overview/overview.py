@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Protocol
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from serfd.agent.overview.deploys import DeploySurvey
 from serfd.agent.overview.reports import DeployStep, MemberReport, conclude, own_report
 from serfd.agent.overview.values import ClusterStatus
 from serfd.agent.problem_list import Retraction
@@ -48,6 +49,9 @@ class Overview:
         self._topic = LongTopic(agent, "/status", _Ask, MemberReport, self._reply)
         self.read = SharedSurvey(self._survey).read
         """Returns the cluster's status. Silent members delay it by about a second in all."""
+        self._past_deploys = DeploySurvey(agent)
+        self.read_deploys = self._past_deploys.read
+        self.report_deploys = self._past_deploys.report
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
         """List this node's step in a deploy until the result is called."""

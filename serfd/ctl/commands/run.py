@@ -6,10 +6,11 @@ import json
 import os
 import signal
 import time
+from contextlib import suppress
 
-from serfd.client.commands import query
+from serfd.client.commands import event, query
 from serfd.client.errors import ConnectionClosed, NoAnswer
-from serfd.ctl.deploy_progress import EVENTS, Deploy
+from serfd.ctl.deploy_progress import EVENTS, PROGRESS, Deploy
 from serfd.ctl.invocation import (
     Failure,
     Misuse,
@@ -58,7 +59,11 @@ def run(given: Parsed) -> str:
                 if "Event" not in record:
                     results.answered(str(record["From"]), render(_outcome, record))
                 else:
+                    was_known = deploy.is_known
                     results.heard(render(deploy.news, record))
+                    if deploy.is_known and not was_known:
+                        with suppress(ConnectionClosed):  # the records that have come still count
+                            client.tell(event(PROGRESS, deploy.naming(_author()), coalesce=False))
                 if deploy.is_known:  # so that it can still say what is drained
                     signal.signal(signal.SIGTERM, signal.default_int_handler)
                 if deploy.is_over(outcomes):
@@ -200,6 +205,12 @@ def _status(code: int | None) -> str:
     if code is None:
         return "not started"
     return f"exit status {int(code)}" if code >= 0 else f"ended by signal {-int(code)}"
+
+
+def _author() -> str:
+    """Return who types the command, and on which machine, for the record of a deploy."""
+    user = os.environ.get("SUDO_USER") or os.environ.get("USER") or f"uid {os.getuid()}"
+    return f"{user} on {os.uname().nodename}"
 
 
 def _alive(members: Sequence[Mapping[str, Any]]) -> set[str]:

@@ -13,7 +13,16 @@ from twisted.internet.protocol import Factory
 from twisted.protocols.wire import Echo
 
 from serfd.gossip.leases.votes import Ballot
-from serfd.hooks import HttpAnswer, HttpRequest, NodeProblem, Selection, Topic, hookimpl
+from serfd.hooks import (
+    HttpAnswer,
+    HttpRequest,
+    MemberVersion,
+    NodeProblem,
+    Selection,
+    ServiceDeploys,
+    Topic,
+    hookimpl,
+)
 
 KEY, OTHER_KEY = "A" * 22 + "==", "B" * 21 + "A=="
 BALLOT = Ballot(b"key", 7, 1, 1.0)
@@ -76,6 +85,10 @@ USES = {
     "resources": lambda a: a.resources.survey(),
     "report_deploy cluster_status": lambda a: (
         a.report_deploy("r", "j", "s") and a.cluster_status().addCallback(lambda it: it.deploys)
+    ),
+    "report_deploys cluster_deploys": lambda a: (
+        a.report_deploys(ServiceDeploys("web", {"n1": MemberVersion("r", "1.2", "current")}))
+        and a.cluster_deploys()
     ),
     "outages follow_outages missing_members": lambda a: (
         a.follow_outages(lambda: None) and (a.outages() is None, list(a.missing_members()))

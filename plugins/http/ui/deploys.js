@@ -1,0 +1,88 @@
+// The version that each member has of each service, and the last deploys, as `serfctl deploys` lists them.
+
+import { get } from "./api.js";
+import { h, setChildren, some } from "./dom.js";
+import { link } from "./place.js";
+
+const PAUSE_MIN = 3000; // milliseconds between two surveys
+const PAUSE_PER_MEMBER = 30; // each member gets a question
+const VERSIONS = {
+  current: ["passing", "The last successful deploy"],
+  behind: ["warning", "Has missed the last successful deploy"],
+  ahead: ["taking", "From a deploy that has not succeeded"],
+  incomplete: ["warning", "The job is running, or has failed"],
+  unknown: ["left", "No deploy has run there"],
+};
+const RESULTS = { succeeded: "passing", failed: "critical", running: "taking" };
+
+export class DeployList extends HTMLElement {
+  #store;
+  #timer;
+  #isReading = false;
+  #drawn = new Map(); // sections by their markup
+
+  setUp(store) {
+    this.#store = store;
+    document.addEventListener("visibilitychange", () => this.refresh());
+  }
+
+  /** Ask now and then again, but only while somebody looks: the node asks all members. */
+  async refresh() {
+    if (this.#isReading || this.hidden || document.hidden) return;
+    clearTimeout(this.#timer);
+    this.#isReading = true;
+    let sections;
+    try {
+      sections = sectionsOf(await get("v1/cluster/deploys"));
+    } catch (error) {
+      sections = [h("p", { class: "empty" }, error.message)];
+    }
+    // An equal section stays, with the user's selection.
+    this.#drawn = new Map(sections.map((each) => [each.outerHTML, this.#drawn.get(each.outerHTML) ?? each]));
+    setChildren(this, [...this.#drawn.values()]);
+    this.#isReading = false;
+    this.#timer = setTimeout(() => this.refresh(), PAUSE_MIN + PAUSE_PER_MEMBER * this.#store.members.size);
+  }
+}
+
+function sectionsOf({ services, unknown, silent }) {
+  const unheard = [...new Set([...unknown, ...silent])].sort();
+  return [
+    ...services.flatMap(({ service, versions, deploys }) => [
+      section(`Versions of ${service}`, grouped(versions, ({ deploy, state }) => `${deploy} ${state}`).map(version)),
+      section(`Deploys of ${service}`, deploys.map(deploy)),
+    ]),
+    !services.length && h("p", { class: "empty" }, "No member that has answered has a job with drain."),
+    unheard.length && section("Not known", [
+      finding("left", members(unheard), "They are down or silent, lack the job, or run an older serfd.")]),
+  ].filter(Boolean);
+}
+
+/** Return pairs of a value and the names of the members whose values have the same key. */
+const grouped = (byMember, key) =>
+  [...Map.groupBy(Object.keys(byMember), (name) => key(byMember[name])).values()].map((names) => [byMember[names[0]], names]);
+
+const section = (title, items) =>
+  h("section", { "aria-label": title }, h("h2", {}, title), items.length ? items : h("p", {}, "None"));
+
+const finding = (state, text, details) =>
+  h("div", { class: `finding ${state}` }, h("div", {}, text, h("div", { class: "remedy" }, details)));
+
+const members = (names) => some(names, (member) => link({ view: "deploys", member }, member));
+
+function version([{ deploy: id, version: shown, state }, names]) {
+  const [look, meaning] = VERSIONS[state] ?? ["left", state];
+  return finding(look, [h("strong", {}, shown || id || "nothing"), " on ", members(names)], meaning);
+}
+
+function deploy({ id, job, version: shown, author, time, result, members: steps, left_out: leftOut, catch_ups: catchUps }) {
+  const label = ({ step, text }) => (step === "failed" && text ? `failed (${text})` : step);
+  const lines = (byMember, prefix) =>
+    grouped(byMember, label).map(([each, names]) => h("div", {}, `${prefix}${label(each)} on `, members(names)));
+  return finding(RESULTS[result] ?? "left",
+    [h("strong", {}, shown || id), ` ${result}, `, new Date(time * 1000).toLocaleString(), author && `, by ${author}`],
+    [h("div", {}, `Job ${job}, run ${id}`), lines(steps, ""),
+      leftOut.length > 0 && h("div", {}, "left out: ", members(leftOut)), lines(catchUps, "catching up: ")]);
+}
+
+customElements.define("deploy-list", DeployList);

@@ -1,0 +1,206 @@
+"""`CatchUp`: compares what this member has installed of a service with what it should have.
+
+It should have the last deploy that has succeeded. A difference is a problem. With `converge`, the
+member also runs that deploy's job by itself, once.
+"""
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Topic
+
+from .exchange import Exchange
+from .jobs import Job
+from .ledger import Ledger
+from .messages import Gate, Refused, Start
+from .records import EXPECTED, Record
+from .steps import Step
+from .turn import REQUEST_TIME_MAX
+from .withdrawals import Withdrawals
+
+REVIEW_INTERVAL: Final = 1.0
+"""Seconds between two comparisons while a member waits to catch up."""
+RETRY_PAUSE: Final = 10.0
+"""Seconds until a member drains again, if its drain has failed and the job has not run."""
+
+PENDING: Final = Topic("catch-up", str, bool)
+"""The question is a service's name; the answer is whether the member has yet to catch up."""
+
+
+class Deployer(Protocol):
+    """What `CatchUp` needs of `Deploys`."""
+
+    def is_target(self, job: Job) -> bool:
+        """Whether a deploy with this job would include this member."""
+
+    def is_busy(self, service: str) -> bool:
+        """Whether a part, or a program that has outlived its part, is in the way of a deploy."""
+
+    async def run_alone(self, record: Record, argv: list[str]) -> str:
+        """Take this member through the steps of a deploy; return why that has failed, or ""."""
+
+
+class CatchUp:
+    """Watches one service on this member."""
+
+    def __init__(
+        self, agent: Agent, service: str, jobs: Mapping[str, Job], deployer: Deployer,
+        *, ledger: Ledger, exchange: Exchange, gate: Gate, withdrawals: Withdrawals,
+    ) -> None:  # fmt: skip
+        self._agent, self._service, self._deployer = agent, service, deployer
+        self._jobs = {name: job for name, job in jobs.items() if job.drain.lower() == service}
+        self._ledger, self._exchange = ledger, exchange
+        self._gate, self._withdrawals = gate, withdrawals
+        self._problem = ProblemSlot(agent.report_problem)
+        self._timer = Timer.in_plugin(agent, self._review)
+        self._patient_until = agent.reactor.seconds() + REQUEST_TIME_MAX
+        self._retry_at = 0.0
+        self._obstacle = ""
+        """Why the last attempt has ended before the job could run."""
+        self._is_attempting = False
+        self.is_pending = False
+        """Whether this member is going to run the job by itself, or is doing so."""
+
+    def review_soon(self) -> None:
+        """Compare again, because a record, this member or its trust has changed."""
+        self._timer.set_within(0)
+
+    def hold_back(self) -> None:
+        """Withdraw the service until the others have said whether this member has missed a deploy.
+
+        Call it when serfd starts. It is needless after a stop that was shorter than a deploy, and
+        on the only member that has the service.
+        """
+        agent, ledger, service = self._agent, self._ledger, self._service
+        members = {name for each in ledger.of(service) for name in (*each.parts, *each.left_out)}
+        for name, job in self._jobs.items():
+            has_service = ledger.installed(service).id or self._deployer.is_target(job)
+            may_have_missed = ledger.seconds_stopped >= job.drain_delay + job.healthy_for
+            is_concerned = job.converge and has_service and Selection(tags=job.tags)(agent.me)
+            if is_concerned and may_have_missed and members != {agent.name}:
+                self._withdrawals.hold(name)
+
+    def _review(self) -> None:
+        agent, ledger, service = self._agent, self._ledger, self._service
+        self._adopt_parts_of_an_older_serfd()
+        is_informed = self._exchange.is_settled and bool(agent.trust or agent.is_survivor)
+        wanted = ledger.wanted(service)
+        job = self._jobs.get(wanted.job) if wanted else None
+        argv, remedy = self._command(wanted, job) if wanted else (None, "")
+        cause = self._difference(wanted, converges=argv is not None) if wanted else ""
+        is_decided = is_informed or agent.reactor.seconds() >= self._patient_until
+        if is_decided and not (cause and job and argv and self._do_others_serve(job)):
+            self._withdrawals.end_hold(service)
+        if not any(map(self._deployer.is_target, [job] if job else self._jobs.values())):
+            cause = ""
+        installed = ledger.installed(service)
+        has_tried = wanted is not None and installed.id == wanted.id and installed.is_catch_up
+        self.is_pending = self._is_attempting or bool(cause and argv and not has_tried)
+        if self.is_pending:
+            remedy = "wait: it catches up by itself" + (self._obstacle and f"; {self._obstacle}")
+        elif has_tried:
+            remedy = "its one attempt to catch up has failed: correct the cause, and deploy again"
+        subject = f"version of {service}"
+        problem = NodeProblem("deploy", cause, remedy, subject=subject, may_pass=self.is_pending)
+        self._problem.set(problem if cause else None)
+        if self.is_pending or self._withdrawals.is_held(service):
+            self._timer.set_within(REVIEW_INTERVAL)
+        if not self.is_pending:
+            self._obstacle, self._retry_at = "", 0.0
+        elif wanted and job and argv and is_informed and self._may_begin(job):
+            self._is_attempting = True
+            _ = agent.as_task(self._attempt(wanted, argv))
+
+    def _difference(self, wanted: Record, *, converges: bool) -> str:
+        """Return how this member differs from the wanted deploy, for people; "" if it does not."""
+        ledger, service = self._ledger, self._service
+        installed = ledger.installed(service)
+        if ledger.has_missed(wanted):
+            has = f", and has version {installed.version}" if installed.version else ""
+            return f"{service} has missed {wanted.title} (job {wanted.job}){has}"
+        if installed.id == wanted.id:
+            if installed.is_complete:
+                return ""
+            return f"{service} has not caught up with {wanted.title} (job {wanted.job})"
+        own = ledger.get(installed.id)
+        if not converges or (own is not None and own.unfinished):
+            return ""
+        return f"{service} was changed by a deploy that has failed, and differs from {wanted.title}"
+
+    def _command(self, wanted: Record, job: Job | None) -> tuple[list[str] | None, str]:
+        """Return the command with which this member can catch up, or what an operator must do."""
+        if job is None or not job.converge:
+            return None, "repeat that deploy; with converge = true, a member does so by itself"
+        try:
+            if not wanted.request:
+                raise Refused("the job had no converge then")
+            start, is_signed = self._gate.open(wanted.request.encode(), Start)
+            if not is_signed or (start.id, start.job) != (wanted.id, wanted.job):
+                raise Refused("it is not signed")
+            return job.argv(start.args), ""
+        except Refused as error:
+            return None, f"repeat that deploy, whose request cannot be used again: {error}"
+
+    def _serves(self) -> bool:
+        agent = self._agent
+        return any(each.is_healthy for each in agent.catalog.instances([agent.me], self._service))
+
+    def _do_others_serve(self, job: Job) -> bool:
+        """Whether other members have `healthy_min` healthy instances, and at least one."""
+        agent = self._agent
+        others = [it for it in agent.members(status=Status.ALIVE) if it.name != agent.name]
+        instances = agent.catalog.instances(others, self._service)
+        return sum(each.is_healthy for each in instances) >= max(1, job.healthy_min)
+
+    def _may_begin(self, job: Job) -> bool:
+        agent = self._agent
+        if job.healthy_min and self._serves() and not self._do_others_serve(job):
+            self._obstacle = f"fewer than {job.healthy_min} other instances are healthy"
+            return False
+        is_expected = any(agent.name in it.unfinished for it in self._ledger.of(self._service))
+        is_busy = self._is_attempting or is_expected or self._deployer.is_busy(self._service)
+        return not is_busy and agent.reactor.seconds() >= self._retry_at
+
+    async def _attempt(self, wanted: Record, argv: list[str]) -> None:
+        agent, pause = self._agent, REVIEW_INTERVAL
+        try:
+            before = self._ledger.installed(self._service)
+            if await self._is_turn_of_others(wanted) or self._deployer.is_busy(self._service):
+                return
+            if self._ledger.installed(self._service) == before:  # or a deploy has come in between
+                self._obstacle = await self._deployer.run_alone(wanted, argv)
+                if self._obstacle and self._ledger.installed(self._service) == before:
+                    pause = RETRY_PAUSE
+        finally:
+            self._is_attempting = False
+            self._retry_at = agent.reactor.seconds() + pause
+            self.review_soon()
+
+    async def _is_turn_of_others(self, wanted: Record) -> bool:
+        """Whether `at_once` members before this one have yet to undo the same failed deploy.
+
+        A member that serves an old version, or nothing, does not wait for its turn.
+        """
+        agent, service = self._agent, self._service
+        failed = self._ledger.get(self._ledger.installed(service).id)
+        if failed is None or self._ledger.has_missed(wanted) or not self._serves():
+            return False
+        alive = {each.name for each in agent.members(status=Status.ALIVE)}
+        changed = [name for name, entry in failed.parts.items() if entry.step is Step.DONE]
+        places = self._jobs[wanted.job].at_once or 1
+        before = sorted(name for name in changed if name < agent.name and name in alive)[-places:]
+        asked = list(map(partial(agent.ask, topic=PENDING, question=service), before))
+        return [await each for each in asked].count(True) >= places
+
+    def _adopt_parts_of_an_older_serfd(self) -> None:
+        """Count as installed what this member has deployed before serfd was upgraded here."""
+        ledger, me = self._ledger, self._agent.name
+        for record in ledger.of(self._service)[::-1]:
+            entry = record.parts.get(me, EXPECTED)
+            if entry.is_older and entry.step is Step.DONE:
+                ledger.note(record.id, me, replace(entry, count=entry.count + 1, is_older=False))
+                if ledger.has_missed(record):
+                    ledger.install(record.id, is_complete=True)

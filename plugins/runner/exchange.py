@@ -1,0 +1,184 @@
+"""`Exchange`: fetches from other members the records of deploys that this member lacks.
+
+Events keep the records of living members up to date. This is for a member that was stopped or cut
+off, or has lost an event. docs/spec/deploys.md has the messages.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from hashlib import sha256
+from itertools import count
+from typing import Annotated, Final
+
+from serfd.hooks import (
+    Agent,
+    BoundedMap,
+    Meta,
+    NoAnswer,
+    NodeProblem,
+    ProblemSlot,
+    Status,
+    Struct,
+    Timer,
+    Topic,
+)
+
+from .ledger import RECORDS_MAX, Ledger
+from .messages import Gate, Refused
+from .records import Record
+
+EXCHANGE_INTERVAL: Final = 15.0
+"""Seconds between two rounds, in each of which one other member is asked."""
+SOURCES: Final = 3
+"""The number of members whose records are fetched after a start, or after members have joined."""
+ASKED_MAX: Final = 16
+"""The most members that one round asks about a service, because some keep no records of it."""
+PAGE_SIZE: Final = 900
+"""Bytes of a record that travel in one answer."""
+RECORD_SIZE_MAX: Final = 1 << 20
+"""The most bytes of a record that are fetched."""
+_COPIES_MAX: Final = 256
+
+_INDEX: Final = Topic("deploys", str, list[bytes])
+"""The question is a service's name; the answer has a digest of each record of that service."""
+_PAGE: Final = Topic("deploy", tuple[bytes, Annotated[int, Meta(ge=0)]], bytes)
+"""The question is a digest and an offset; the answer has the signed record's bytes from there."""
+
+
+class _Copy(Struct, frozen=True):
+    """A record as it is signed. Without a key `id`, it cannot pass for a request or a report."""
+
+    deploy: Record
+
+
+class Exchange:
+    """Asks other members for their records, and answers them."""
+
+    def __init__(
+        self, agent: Agent, ledger: Ledger, gate: Gate, round_ended: Callable[[], None]
+    ) -> None:
+        """`round_ended` is called after each round of questions."""
+        self._agent, self._ledger, self._gate = agent, ledger, gate
+        self._round_ended = round_ended
+        self._offered: BoundedMap[bytes, bytes] = BoundedMap(2 * RECORDS_MAX * len(ledger.services))
+        """The signed records by their digests. One stays readable for a while after a change."""
+        self._merged: BoundedMap[bytes, None] = BoundedMap(_COPIES_MAX)
+        """The digests of the copies that have been fetched, and need not be fetched again."""
+        self._joined: BoundedMap[str, None] = BoundedMap(ASKED_MAX)
+        """The members that have joined and have not answered since. They are asked first."""
+        self._stranger = ""
+        """The member whose records were last refused, until it is gone or they are accepted."""
+        self._problem = ProblemSlot(agent.report_problem)
+        self._rounds = count()
+        self._is_asking = False
+        self._is_urgent = True
+        self._timer = Timer.in_plugin(agent, self._begin_round)
+        agent.answer(_INDEX, self._index)
+        agent.answer(_PAGE, self._page)
+        agent.on_trust_change(lambda _: self.hurry())
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the members have been asked since the last start, join or change of trust."""
+        return not (self._is_urgent or self._is_asking)
+
+    def hurry(self, joined: Iterable[str] = ()) -> None:
+        """Ask several members at once, beginning with those that have `joined`."""
+        self._joined.update(dict.fromkeys(joined))
+        self._is_urgent = True
+        self._timer.set(0)
+
+    async def fetch(self, member: str, service: str) -> NoAnswer | None:
+        """Merge a member's records of a service into the ledger; return why not, or None."""
+        index = await self._agent.ask(member, _INDEX, service)
+        if isinstance(index, NoAnswer):
+            return index
+        own = self._digests(service)
+        for digest in index[:RECORDS_MAX]:
+            if digest in own or digest in self._merged:
+                continue
+            if (content := await self._read(member, digest)) is None:
+                return NoAnswer.SILENT
+            try:
+                record = self._gate.open_report(content, _Copy).deploy
+            except Refused as error:
+                self._refuse(member, error)
+                return NoAnswer.ABSENT
+            self._merged[digest] = None
+            if record.service == service:
+                self._ledger.merge(record)
+        if member == self._stranger:
+            self._refuse("", None)
+        return None
+
+    def _begin_round(self) -> None:
+        if not self._is_asking:  # as a task, because silent members may outlast a hook's timeout
+            _ = self._agent.as_task(self._round())
+
+    async def _round(self) -> None:
+        sources = SOURCES if self._is_urgent else 1
+        self._is_asking, self._is_urgent = True, False
+        try:
+            number = next(self._rounds)
+            joined, self._joined = self._joined, BoundedMap(ASKED_MAX)
+            for service in self._ledger.services:
+                await self._ask_some(self._candidates(service, number, joined), service, sources)
+        finally:
+            self._is_asking = False
+            self._timer.set(0 if self._is_urgent else EXCHANGE_INTERVAL)
+        self._round_ended()
+
+    async def _ask_some(self, members: Sequence[str], service: str, sources: int) -> None:
+        while sources > 0 and members:
+            asked = [self._agent.as_task(self.fetch(it, service)) for it in members[:sources]]
+            members = members[sources:]
+            sources -= [await each for each in asked].count(None)
+
+    def _candidates(self, service: str, number: int, joined: Iterable[str]) -> list[str]:
+        """Return whom to ask, in order: each round begins one member further on."""
+        agent = self._agent
+        others = [it for it in agent.members(status=Status.ALIVE) if it.name != agent.name]
+        names = [it.name for it in sorted(others, key=lambda it: (it.name < agent.name, it.name))]
+        if self._stranger not in names:
+            self._refuse("", None)
+        # The members of recorded deploys count too, since their instances may not be known yet.
+        likely = {name for record in self._ledger.of(service) for name in record.parts}
+        likely.update(it.name for it in others if agent.catalog.services_of(it, service))
+        groups = [it for it in names if it in likely], [it for it in names if it not in likely]
+        in_turn = [each[(at + number) % len(each)] for each in groups for at in range(len(each))]
+        first = {*joined, self._stranger}
+        return sorted(in_turn, key=lambda name: name not in first)[:ASKED_MAX]
+
+    async def _read(self, member: str, digest: bytes) -> bytes | None:
+        content = b""
+        while len(content) < RECORD_SIZE_MAX:
+            page = await self._agent.ask(member, _PAGE, (digest, len(content)))
+            if isinstance(page, NoAnswer):
+                break
+            content += page
+            if len(page) < PAGE_SIZE:
+                return content
+        return None
+
+    def _refuse(self, member: str, why: Refused | None) -> None:
+        self._stranger = member
+        cause = f"the record of a deploy from {member} is refused: {why}"
+        remedy = "give both members the same job secret; until then, a missed deploy goes unnoticed"
+        nodes = self._agent.name, member
+        problem = NodeProblem("deploy", cause, remedy, nodes=nodes, subject="secret")
+        self._problem.set(problem if why else None)
+
+    def _digests(self, service: str) -> list[bytes]:
+        digests = []
+        for record in self._ledger.of(service):
+            content = self._gate.seal(_Copy(record))
+            digests.append(sha256(content).digest()[:16])
+            self._offered.renew(digests[-1], content)
+        return digests
+
+    def _index(self, member: str, service: str) -> list[bytes] | NoAnswer:
+        return self._digests(service) if service in self._ledger.services else NoAnswer.ABSENT
+
+    def _page(self, member: str, question: tuple[bytes, int]) -> bytes | NoAnswer:
+        digest, offset = question
+        content = self._offered.get(digest)
+        return NoAnswer.ABSENT if content is None else content[offset : offset + PAGE_SIZE]

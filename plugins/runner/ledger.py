@@ -1,0 +1,159 @@
+"""`Ledger`: the stored records of the last deploys, and which of them this member has installed."""
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from msgspec import field
+from msgspec.structs import replace
+
+from serfd.hooks import Agent, StateFile, Struct
+
+from .jobs import Job
+from .records import TEXT_MAX, Date, Entry, Record
+
+LATEST_KEPT: Final = 10
+"""The number of latest deploys of each service whose records are kept."""
+RECORDS_MAX: Final = 30
+"""The most records of one service. Beyond the latest, these are the records of unfinished deploys,
+and of each job's last success."""
+_LATER: Final = 0.001
+"""Seconds by which a new deploy is dated after the newest known one, if the clock is behind."""
+
+
+class Installed(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The deploy whose job has last run on this member, among those of one service."""
+
+    id: str = ""
+    time: Date = 0.0
+    version: str = ""
+    is_complete: bool = False
+    """Whether the job has succeeded, and the instances have passed their checks afterwards."""
+    is_catch_up: bool = False
+    """Whether this member has run the job by itself, for `converge`."""
+
+
+class _Stored(Struct, kw_only=True):
+    records: dict[str, Record] = field(default_factory=dict)
+    """By the id of the deploy."""
+    installed: dict[str, Installed] = field(default_factory=dict)
+    """By the name of the service."""
+    stopped_at: Date = 0.0
+    """When the plugin has stopped; 0 while it runs, and so after a crash."""
+
+
+class Ledger:
+    """Keeps the records of the services that this member has a job for."""
+
+    def __init__(
+        self, agent: Agent, jobs: Mapping[str, Job], directory: Path, now: Callable[[], float]
+    ) -> None:
+        """Read the file in the plugin's `directory`. `now` returns the seconds since 1970."""
+        self._me, self._jobs, self._now = agent.name, jobs, now
+        self.services = sorted({job.drain.lower() for job in jobs.values() if job.drain})
+        """The names of the services that the jobs drain, in lower case."""
+        self.changed: Callable[[], None] = lambda: None
+        """Set it to a function that is to be called after each change."""
+        self._is_closed = False
+        self.file = StateFile(
+            directory / "deploys", lambda: self._stored, agent.in_thread, agent.reactor
+        )
+        self._stored: _Stored = self.file.read(_Stored) or _Stored()
+        self.seconds_stopped = abs(now() - self._stored.stopped_at)
+        """For how long the plugin was stopped before this start; very long after a crash."""
+        if self._stored.stopped_at:
+            self._stored.stopped_at = 0.0
+            self.file.save_soon()
+
+    def get(self, run: str) -> Record | None:
+        """Return the record of the deploy with this id, or None."""
+        return self._stored.records.get(run)
+
+    def of(self, service: str) -> list[Record]:
+        """Return the records of a service, the newest first."""
+        records = (each for each in self._stored.records.values() if each.service == service)
+        return sorted(records, key=lambda each: each.order, reverse=True)
+
+    def wanted(self, service: str) -> Record | None:
+        """Return the newest deploy that has installed a version of a service with success."""
+        succeeded = (each for each in self.of(service) if each.result == "succeeded")
+        return next(filter(self.installs, succeeded), None)
+
+    def installs(self, record: Record) -> bool:
+        """Whether a deploy installs a version, unlike a rolling restart of the same service.
+
+        If any job of the service has `version` or `converge`, only such jobs do. Otherwise all do
+        that have no schedule.
+        """
+        if (job := self._jobs.get(record.job)) is None:
+            return bool(record.version or record.request)
+        jobs = [each for each in self._jobs.values() if each.drain.lower() == record.service]
+        if any(each.version or each.converge for each in jobs):
+            return bool(job.version or job.converge)
+        return not job.runs_by_itself
+
+    def installed(self, service: str) -> Installed:
+        """Return what this member has installed of a service; its id is empty if nothing."""
+        return self._stored.installed.get(service, Installed())
+
+    def has_missed(self, wanted: Record) -> bool:
+        """Whether this member has run neither this deploy nor a newer one."""
+        installed = self.installed(wanted.service)
+        record = self.get(installed.id)  # its time may have been corrected since
+        return (record.order if record else (installed.time, installed.id)) < wanted.order
+
+    def next_time(self, service: str) -> float:
+        """Return the time for a deploy that begins now, in seconds since 1970."""
+        return max([self._now(), *(each.time + _LATER for each in self.of(service))])
+
+    def merge(self, record: Record) -> None:
+        """Add a record, or what it says beyond this member's copy."""
+        known = self.get(record.id)
+        self.put(known.merged(record) if known else record)
+
+    def note(self, run: str, member: str, entry: Entry) -> None:
+        """Add a member's entry to the record of a deploy, if that is known here."""
+        if (record := self.get(run)) is not None:
+            self.put(record.with_parts({member: replace(entry, text=entry.text[:TEXT_MAX])}))
+
+    def note_catch_up(self, run: str, entry: Entry) -> None:
+        """Set this member's entry as one that catches up with a deploy."""
+        if (record := self.get(run)) is not None:
+            own = {self._me: replace(entry, text=entry.text[:TEXT_MAX])}
+            self.put(replace(record, catch_ups={**record.catch_ups, **own}))
+
+    def install(self, run: str, *, is_complete: bool, is_catch_up: bool = False) -> None:
+        """Store that the job of a deploy is changing this member, or has done so with success."""
+        if (record := self.get(run)) is not None and self.installs(record) and not self._is_closed:
+            self._stored.installed[record.service] = Installed(
+                id=run, time=record.time, version=record.version,
+                is_complete=is_complete, is_catch_up=is_catch_up,
+            )  # fmt: skip
+            self._save()
+
+    def put(self, record: Record) -> None:
+        """Store a record in place of the one with its id, and drop those that are too old."""
+        if record != self.get(record.id) and not self._is_closed:
+            self._stored.records[record.id] = record
+            self._drop_old(record.service)
+            self._save()
+
+    def close(self) -> None:
+        """Ignore all further news: after a reload, the file belongs to the plugin's successor."""
+        self._is_closed = True
+        if self._stored.records:
+            self._stored.stopped_at = self._now()
+            self.file.save_soon()
+
+    def _drop_old(self, service: str) -> None:
+        records = self.of(service)
+        if older := records[LATEST_KEPT:]:
+            successes = {it.job: it.id for it in records[::-1] if it.result == "succeeded"}
+            needed = [it.id for it in older if it.id in successes.values()]
+            needed += [it.id for it in older if it.unfinished]
+            for run in {it.id for it in older} - {*needed[: RECORDS_MAX - LATEST_KEPT]}:
+                del self._stored.records[run]
+
+    def _save(self) -> None:
+        self.file.save_soon()
+        self.changed()

@@ -1,0 +1,83 @@
+"""`LooseEnds`: ends the entries of members that will never end them, so that each deploy ends.
+
+The members of a deploy notice such a member while they wait for their turn. But nobody waits for
+the last one, and nobody may be left to wait.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from serfd.hooks import Agent, BoundedMap, Status, Timer
+
+from .exchange import Exchange
+from .ledger import Ledger
+from .records import Entry, Record
+from .roll_call import DeployState, RollCall
+from .slots import REPORTS_MAX
+from .steps import Step
+from .turn import REQUEST_TIME_MAX
+
+INQUIRY_INTERVAL: Final = REQUEST_TIME_MAX / 2
+"""Seconds between two inquiries about a deploy that has not ended."""
+
+
+class LooseEnds:
+    """Asks one unfinished member of each deploy how far it has come."""
+
+    def __init__(
+        self, agent: Agent, ledger: Ledger, exchange: Exchange, roll_call: RollCall
+    ) -> None:
+        self._agent, self._ledger = agent, ledger
+        self._exchange, self._roll_call = exchange, roll_call
+        self._doubted_since: BoundedMap[str, float] = BoundedMap(REPORTS_MAX)
+        """By a deploy's id, since when no member has been found at work; on the reactor's clock."""
+        self._reports: BoundedMap[str, dict[str, bool]] = BoundedMap(REPORTS_MAX)
+        """By a deploy's id, the results from `run-done`, which are all that serfd 0.3.0 sends."""
+        self._timer = Timer.in_plugin(agent, self._inquire)
+
+    def plan(self) -> None:
+        """Begin to inquire, if a deploy has not ended."""
+        if self._unfinished():
+            self._timer.set_within(INQUIRY_INTERVAL)
+
+    def reported(self, run: str, member: str, *, ok: bool) -> None:
+        """Keep a member's report of its end, in case that member answers no questions."""
+        if (record := self._ledger.get(run)) is not None and member in record.parts:
+            self._reports.setdefault(run, {})[member] = ok
+
+    def _unfinished(self) -> list[Record]:
+        ledger = self._ledger
+        return [it for service in ledger.services for it in ledger.of(service) if it.unfinished]
+
+    def _inquire(self) -> None:
+        self.plan()
+        if (self._agent.trust or self._agent.is_survivor) and self._exchange.is_settled:
+            for record in self._unfinished():
+                _ = self._agent.as_task(self._settle(record))
+
+    async def _settle(self, record: Record) -> None:
+        agent, run = self._agent, record.id
+        alive = {each.name for each in agent.members(status=Status.ALIVE)}
+        begun = [name for name in record.unfinished if record.parts[name].is_under_way]
+        gone = [name for name in begun or record.unfinished if name not in alive]
+        self._end(run, gone, Step.FAILED, "it has failed or left")
+        member = next((name for name in (*begun, *record.unfinished) if name in alive), None)
+        if member is None:
+            return
+        state = (await self._roll_call.ask(run, record.job, [member])).get(member)
+        if state is DeployState.OLD and member in self._reports.get(run, {}):
+            state = DeployState.DONE if self._reports[run][member] else DeployState.FAILED
+        if state in (DeployState.DONE, DeployState.FAILED):
+            await self._exchange.fetch(member, record.service)
+            self._end(run, [member], Step.DONE if state is DeployState.DONE else Step.FAILED, "")
+        elif state in (DeployState.ABSENT, DeployState.UNAWARE):
+            # The members of the deploy give up sooner, and they know better whom it is for.
+            now = agent.reactor.seconds()
+            if now - self._doubted_since.setdefault(run, now) >= 2 * REQUEST_TIME_MAX:
+                self._end(run, [member], Step.FAILED, "it has not taken part")
+        else:
+            self._doubted_since.pop(run, None)
+
+    def _end(self, run: str, members: Iterable[str], step: Step, text: str) -> None:
+        for member in members:
+            self._ledger.note(run, member, Entry(step=step, text=text, is_older=step is Step.DONE))

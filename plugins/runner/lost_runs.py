@@ -1,0 +1,57 @@
+"""`LostRun`: finds out what has become of a run that was under way when the plugin last ended.
+
+After a reload, the earlier plugin still stores the result when the program ends. After a restart
+of serfd or of the machine, nobody learns the exit status.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from serfd.hooks import Agent, Timer
+
+from .history import KeptRuns, Record
+from .outcomes import Outcomes
+
+LOOK_INTERVAL: Final = 2.0
+"""Seconds between two looks at the program. Its result gets as long to reach the disk."""
+LOST: Final = "its result is lost, because serfd or the machine has stopped while it ran"
+
+
+class LostRun:
+    """Waits for the end of one run's program, and then reports its result or the loss of it."""
+
+    def __init__(
+        self, agent: Agent, name: str, outcomes: Outcomes, runs: KeptRuns,
+        *, is_running: Callable[[], bool], ended: Callable[[float, Record | None], None],
+    ) -> None:  # fmt: skip
+        """`ended(date, record)` gets the run's date, and its record or None if that is lost."""
+        self._agent, self._name, self._outcomes, self._runs = agent, name, outcomes, runs
+        self._is_running, self._ended = is_running, ended
+        self._run, self._date = outcomes[name].running, outcomes[name].running_at
+        self._was_running = True
+        self._timer = Timer.in_plugin(agent, self._look)
+        self._timer.set(0)
+
+    async def _look(self) -> None:
+        was_running, self._was_running = self._was_running, self._is_running()
+        self._timer.set(LOOK_INTERVAL)
+        if was_running or self._was_running:
+            return
+        try:
+            stored = await self._runs.read(self._run)
+            record = msgspec.json.decode(stored, type=Record) if stored else None
+        except (OSError, msgspec.MsgspecError):
+            record = None
+        self._timer.cancel()
+        if record is None:
+            self._agent.logger.warning("Job %r (%s): %s", self._name, self._run, LOST)
+        self._ended(self._date, record)
+        self._outcomes.ended(self._name, self._run)
+        if record is None:
+            lost = Record(
+                id=self._run, job=self._name, exit=None, seconds=0.0, stdout="",
+                stderr=f"serfd: {LOST}\n", is_lost=True,
+            )  # fmt: skip
+            await self._runs.keep(lost)

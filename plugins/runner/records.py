@@ -1,0 +1,122 @@
+"""`Record`: all that is known of one deploy. Any two copies of a record merge into one.
+
+Merging gives the same result in any order and however often it is repeated, so members that have
+exchanged their records agree. docs/spec/deploys.md has the rules.
+"""
+
+from collections.abc import Mapping
+from typing import Annotated, Final, Literal
+
+from msgspec.structs import replace
+
+from serfd.hooks import Meta, Struct
+
+from .messages import Id
+from .steps import Step
+
+TEXT_MAX: Final = 200
+"""Characters that a record keeps of a version, of an author, and of what a member has said."""
+
+Date = Annotated[float, Meta(ge=0, lt=2**36)]
+"""Seconds since 1970."""
+Result = Literal["running", "failed", "succeeded"]
+_RESULTS: Final[tuple[Result, ...]] = ("running", "failed", "succeeded")
+"""Of two results of one deploy, the later one in this list holds."""
+
+
+class Entry(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """How far one member has come in one deploy."""
+
+    step: Step = Step.WAITING
+    count: int = 0
+    """Numbers the member's own entries from 1. It is 0 if another member has made the entry."""
+    text: str = ""
+    """For people: what the member is doing, or why it has failed."""
+    is_older: bool = False
+    """Whether the member runs a serfd that keeps no records, and so will not remember its part."""
+
+    @property
+    def is_under_way(self) -> bool:
+        """Whether the member has begun its part, and has not ended it."""
+        return self.count > 0 and not self.step.is_final
+
+
+EXPECTED: Final = Entry()
+"""The entry of a member that should take part, and of which nothing has been heard yet."""
+
+
+class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One deploy: who has asked for what, and what each member has made of it."""
+
+    id: Id
+    job: str
+    service: str
+    """The service that the job drains, in lower case."""
+    time: Date
+    """When a member first got the request, but later than all deploys that this member knew."""
+    version: str = ""
+    author: str = ""
+    request: str = ""
+    """The signed request, if the job has `converge`. It has the arguments, and is never shown."""
+    result: Result = "running"
+    parts: Mapping[str, Entry] = {}
+    """The entries of the members that the deploy is for, by their names."""
+    left_out: tuple[str, ...] = ()
+    """The members that would have taken part, but counted as failed when the deploy began."""
+    catch_ups: Mapping[str, Entry] = {}
+    """The entries of the members that have later run the job by themselves, for `converge`."""
+
+    @property
+    def order(self) -> tuple[float, str]:
+        """The key that sorts deploys from the oldest to the newest."""
+        return self.time, self.id
+
+    @property
+    def unfinished(self) -> list[str]:
+        """The sorted names of the members whose parts have not ended."""
+        return sorted(name for name, entry in self.parts.items() if not entry.step.is_final)
+
+    @property
+    def title(self) -> str:
+        """The deploy's name in a sentence, such as `deploy 3f… of version 1.2 by ada on n1`."""
+        version = f" of version {self.version}" if self.version else ""
+        return f"deploy {self.id}{version}" + (f" by {self.author}" if self.author else "")
+
+    def with_parts(self, entries: Mapping[str, Entry]) -> "Record":
+        """Return the record with those of these entries that are news, and with their result."""
+        parts = dict(self.parts)
+        for name, entry in entries.items():
+            parts[name] = max(parts.get(name, entry), entry, key=_rank)
+        steps = {entry.step for entry in parts.values()}
+        found: Result = "failed" if steps & {Step.FAILED, Step.SKIPPED} else "running"
+        if steps == {Step.DONE}:
+            found = "succeeded"
+        return replace(self, parts=parts, result=max(self.result, found, key=_RESULTS.index))
+
+    def with_author(self, author: str) -> "Record":
+        """Return the record with this author, unless it has a longer name for the author."""
+        return replace(self, author=max(self.author, author[:TEXT_MAX], key=lambda a: (len(a), a)))
+
+    def merged(self, other: "Record") -> "Record":
+        """Return what this copy of a record and another member's copy say together."""
+        catch_ups = dict(self.catch_ups)
+        for name, entry in other.catch_ups.items():
+            both = catch_ups.get(name, entry), entry
+            catch_ups[name] = max(both, key=lambda each: (each.count, _rank(each)))
+        # Whom the other member merely expects depends on its view, and must not hold up this one.
+        heard = {name: entry for name, entry in other.parts.items() if entry != EXPECTED}
+        return replace(
+            self.with_author(other.author),
+            time=min(self.time, other.time),
+            version=max(self.version, other.version),
+            request=max(self.request, other.request),
+            result=max(self.result, other.result, key=_RESULTS.index),
+            left_out=tuple(sorted({*self.left_out, *other.left_out})),
+            catch_ups=catch_ups,
+        ).with_parts(heard)
+
+
+def _rank(entry: Entry) -> tuple[object, ...]:
+    """An end outranks a step, and what a member says of itself outranks what others conclude."""
+    is_failure = entry.step in (Step.FAILED, Step.SKIPPED)
+    return entry.step.is_final, entry.count, is_failure, entry.text, entry.step, entry.is_older

@@ -1,0 +1,54 @@
+"""What people see of the ledger: in `serfctl deploys`, in the dashboard and over HTTP.
+
+A record's request has the arguments, which can be secret, so it never gets past this module.
+"""
+
+from collections.abc import Callable, Mapping
+
+from serfd.hooks import Agent, DeployRecord, MemberStep, MemberVersion, ServiceDeploys
+
+from .ledger import Ledger
+from .records import Entry, Record
+
+
+def shown(record: Record) -> DeployRecord:
+    """Return a record as clients get it."""
+    return DeployRecord(
+        record.id, record.job, record.version, record.author, record.time, record.result,
+        _steps(record.parts), list(record.left_out), _steps(record.catch_ups),
+    )  # fmt: skip
+
+
+def _steps(entries: Mapping[str, Entry]) -> dict[str, MemberStep]:
+    return {name: MemberStep(str(it.step), it.text) for name, it in sorted(entries.items())}
+
+
+class Showing:
+    """Keeps serfd supplied with the records, and with this member's version of each service."""
+
+    def __init__(self, agent: Agent, ledger: Ledger, is_target: Callable[[str], bool]) -> None:
+        """`is_target(service)` returns whether deploys of a service include this member."""
+        self._agent, self._ledger, self._is_target = agent, ledger, is_target
+        self._reported: dict[str, tuple[ServiceDeploys, Callable[[], None]]] = {}
+
+    def update(self) -> None:
+        """Report each service anew whose records or version have changed."""
+        for service in self._ledger.services:
+            own = {self._agent.name: self._version(service)} if self._is_target(service) else {}
+            deploys = ServiceDeploys(service, own, list(map(shown, self._ledger.of(service))))
+            before, retract = self._reported.get(service, (None, lambda: None))
+            if deploys != before:
+                self._reported[service] = deploys, self._agent.report_deploys(deploys)
+                retract()
+
+    def _version(self, service: str) -> MemberVersion:
+        installed, wanted = self._ledger.installed(service), self._ledger.wanted(service)
+        if wanted is not None and self._ledger.has_missed(wanted):
+            state = "behind"
+        elif not installed.id:
+            state = "unknown"
+        elif not installed.is_complete:
+            state = "incomplete"
+        else:
+            state = "current" if wanted is not None and installed.id == wanted.id else "ahead"
+        return MemberVersion(installed.id, installed.version, state)

@@ -1,0 +1,90 @@
+"""`deploys`: shows which version of each service the members have, and the last deploys."""
+
+from __future__ import annotations
+
+import time
+
+from serfd.ctl.invocation import Misuse, connect, render, wants_json
+from serfd.ctl.output import columns, json_text
+from serfd.ctl.service_output import some_names
+from serfd.text import escape_line
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from typing import Any
+
+    from serfd.options import Parsed
+
+_STATES = {
+    "current": "",
+    "behind": "has missed the last successful deploy",
+    "ahead": "from a deploy that has not succeeded",
+    "incomplete": "its job is running, or has failed",
+    "unknown": "no deploy has run there",
+}
+
+
+def deploys(given: Parsed) -> str:
+    """Ask all members for their versions, and list those with the last deploys."""
+    as_json = wants_json(given)
+    if given.arguments[1:]:
+        raise Misuse("At most one service may be specified.")
+    with connect(given, "the members to answer") as client:
+        reply = client.call("deploys")
+
+    def write(body: Mapping[str, Any]) -> str:
+        found = dict(body["Deploys"])
+        for name in given.arguments:
+            found["services"] = [it for it in found["services"] if it["service"] == name.lower()]
+        return json_text(found) if as_json else deploys_text(found)
+
+    return render(write, reply)
+
+
+def deploys_text(found: Mapping[str, Any]) -> str:
+    """Format each service's versions and deploys, and name the members that have not answered."""
+    blocks = [_service_text(each) for each in found["services"]]
+    blocks = blocks or ["No member that has answered has a job with drain for such a service.\n"]
+    if names := sorted({*found["unknown"], *found["silent"]}):
+        why = "they are down or silent, lack the job, or run an older serfd"
+        blocks.append(escape_line(f"Not known: the versions on {some_names(names)}; {why}") + "\n")
+    return "\n".join(blocks)
+
+
+def _service_text(service: Mapping[str, Any]) -> str:
+    versions = [
+        (name, it["version"] or "-", it["deploy"] or "-", _STATES.get(it["state"], it["state"]))
+        for name, it in sorted(service["versions"].items())
+    ]
+    rows = [
+        (
+            time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(each["time"])), each["id"],
+            each["job"], each["version"] or "-", each["author"] or "-",
+            "; ".join((each["result"], *_remarks(each))),
+        )
+        for each in service["deploys"]
+    ]  # fmt: skip
+    name = escape_line(service["service"])
+    return f"Versions of {name}:\n{_table(versions)}Deploys of {name}:\n{_table(rows)}"
+
+
+def _remarks(deploy: Mapping[str, Any]) -> Iterator[str]:
+    """Yield what the members that are not simply done are doing, or what has become of them."""
+    groups: dict[str, list[str]] = {}
+    for name, each in deploy["members"].items():
+        if each["step"] != "done":
+            why = f" ({each['text']})" if each["step"] == "failed" and each.get("text") else ""
+            groups.setdefault(f"{each['step']}{why}", []).append(name)
+    for name in deploy["left_out"]:
+        if name not in deploy["catch_ups"] and name not in deploy["members"]:
+            groups.setdefault("left out", []).append(name)
+    for name, each in deploy["catch_ups"].items():
+        what = "caught up" if each["step"] == "done" else f"catching up: {each['step']}"
+        groups.setdefault(what, []).append(name)
+    return (f"{some_names(names)} {what}" for what, names in groups.items())
+
+
+def _table(rows: list[Any]) -> str:
+    lines = columns([tuple(map(escape_line, row)) for row in rows]).splitlines() or ["none"]
+    return "".join(f"  {line.rstrip()}\n" for line in lines)
