@@ -175,7 +175,7 @@ class MissingMembers:
     def merge(self, encoded: bytes) -> Iterator[None]:
         """Merge what a peer's `encoded` has returned, step by step. Raises WireError."""
         missing, left = decode_missing(encoded)
-        # The peer's clock has been witnessed, and no valid row is ahead of that clock.
+        # The peer's clock has been observed, and no valid row is ahead of that clock.
         latest = self._clock.time
         yield from self._take(
             [row for row in reversed(missing) if row.ltime <= latest],
