@@ -1,9 +1,11 @@
 """Measures the time for which the machine has kept the main thread from running.
 
 A call that takes long may have computed or waited, which is its own doing. But the process may also
-have been preempted on a busy host, throttled by a CPU quota, or stopped by a signal.
+have been preempted on a busy host, throttled by a CPU quota, or stopped by a signal. A full garbage
+collection counts as such time too: it examines the whole daemon, whichever call it interrupts.
 """
 
+import gc
 import os
 import resource
 import signal
@@ -24,6 +26,26 @@ class Reading(NamedTuple):
     """How often it has given up the CPU to wait for something."""
     continuations: int
     """How often the process has received SIGCONT."""
+    collecting: float = 0.0
+    """The CPU time of all full garbage collections so far."""
+
+
+class _FullCollections:
+    """Adds up the CPU time of the garbage collections of the oldest generation."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        self._began = 0.0
+
+    def note(self, phase: str, info: dict[str, int]) -> None:
+        if info["generation"] == 2:
+            if phase == "start":
+                self._began = time.thread_time()
+            else:
+                self.seconds += time.thread_time() - self._began
+
+
+_FULL_COLLECTIONS = _FullCollections()
 
 
 class OffCpu:
@@ -40,6 +62,8 @@ class OffCpu:
         if not signal.getsignal(signal.SIGCONT):
             signal.signal(signal.SIGCONT, OffCpu._continued)
             signal.siginterrupt(signal.SIGCONT, False)  # noqa: FBT003 - positional only
+        if _FULL_COLLECTIONS.note not in gc.callbacks:
+            gc.callbacks.append(_FULL_COLLECTIONS.note)
         self._latest = self._read()
 
     def reading(self, now: float) -> Reading:
@@ -51,14 +75,15 @@ class OffCpu:
     def seconds_since(self, before: Reading) -> float:
         """Return for how many seconds since a reading the thread was kept from running."""
         self._latest = self._read()
-        return seconds_between(before, self._latest)
+        return seconds_between(before, self._latest) + self._latest.collecting - before.collecting
 
     def _read(self) -> Reading:
         queued = 0.0
         with suppress(OSError, ValueError, IndexError):  # a kernel or a sandbox may lack the file
             queued = int(os.pread(_scheduler_statistics(), 128, 0).split()[1]) / 1e9
         sleeps = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
-        return Reading(time.monotonic(), time.thread_time(), queued, sleeps, OffCpu._continuations)
+        counters = queued, sleeps, OffCpu._continuations, _FULL_COLLECTIONS.seconds
+        return Reading(time.monotonic(), time.thread_time(), *counters)
 
     @staticmethod
     def _continued(number: int, frame: object) -> None:

@@ -1,13 +1,15 @@
 """Time for which the machine keeps the process off the CPU is not charged to a plugin."""
 
+import gc
 import json
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
-from serfd.host.off_cpu import Reading, seconds_between
+from serfd.host.off_cpu import OffCpu, Reading, seconds_between
 
 BEFORE = Reading(at=10.0, on_cpu=1.0, queued=2.0, sleeps=5, continuations=0)
 
@@ -59,3 +61,13 @@ CONTINUE = "until grep -q 'State:.T' /proc/$PPID/status; do :; done; sleep 0.3; 
 def test_a_long_step_is_charged_to_the_plugin_or_to_the_machine(step, is_charged):
     printed = subprocess.check_output([sys.executable, "-c", STEPS, step], timeout=60)
     assert json.loads(printed) == [[is_charged] * 3, not is_charged]
+
+
+def test_a_full_garbage_collection_is_not_the_time_of_the_call_that_it_interrupts():
+    off_cpu = OffCpu(precision=0)
+    before = off_cpu.reading(time.monotonic())
+    gc.collect(1)
+    assert off_cpu.reading(time.monotonic()).collecting == before.collecting
+    gc.collect()
+    collecting = off_cpu.reading(time.monotonic()).collecting - before.collecting
+    assert off_cpu.seconds_since(before) >= collecting * 0.999 > 0
