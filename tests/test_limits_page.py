@@ -18,7 +18,9 @@ def test_every_row_of_the_tables_is_read() -> None:
 
 @pytest.mark.parametrize(("number", "unit", "module", "name"), ROWS, ids=[r[3] for r in ROWS])
 def test_a_limit_is_the_codes(number: str, unit: str, module: str, name: str) -> None:
-    value = getattr(import_module(f"serfd.{module}"), name)
+    value = getattr(
+        import_module(module if module.startswith("plugins.") else f"serfd.{module}"), name
+    )
     assert float(number.replace(",", "")) * UNITS[unit] == value
 
 
