@@ -27,7 +27,7 @@ class Status(NumberedTextEnum):
 
     @property
     def text(self) -> str:
-        """`alive`, `leaving` …, as RPC and the command line print it."""
+        """The status as RPC and the command line print it, such as `alive`."""
         return _STATUS_TEXT[self]
 
 
@@ -49,7 +49,7 @@ class Trust(TextEnum):
 
     @property
     def reason(self) -> str:
-        """Why the list is not trusted; empty if it is."""
+        """Why the member list is not trusted; empty if it is."""
         return _DISTRUST.get(self, "")
 
 
@@ -64,7 +64,7 @@ _DISTRUST = {
 
 HealthText: TypeAlias = Literal["passing", "warning", "critical", "maint"]
 HEALTHS: tuple[HealthText, ...] = ("passing", "warning", "critical", "maint")
-"""From best to worst."""
+"""The health states of an instance, from best to worst."""
 SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
 UNATTENDED_TAG = "maint~"
@@ -77,23 +77,23 @@ class Service(InstanceFields, frozen=True, kw_only=True, gc=False):
     """One instance of a service, as its member describes it."""
 
     id: str
-    """Unique on its member."""
+    """The instance's id, which is unique on its member."""
     name: str
     weight: int = 1
-    """Its share of the traffic while it passes; `Instance.weight` is the one that counts now."""
+    """The instance's share of traffic while it passes; `Instance.weight` allows for warnings."""
     checks: tuple[str, ...] = ()
-    """The ids of its checks."""
+    """The ids of the instance's checks."""
     health: HealthText = "passing"
-    """By its own checks, without those of its member."""
+    """The instance's health by its own checks, ignoring its member's."""
     is_last_resort: bool = False
-    """Whether this node serves it although it is critical: see `serve_when_all_fail`."""
+    """Whether this node serves the instance although it is critical: see `serve_when_all_fail`."""
     has_ended: bool = False
-    """Whether it is critical because its program should run and does not, as after the crash of a
-    container. Such an instance is never a last resort."""
+    """Whether the instance is critical because its program should run and does not, as after a
+    container's crash. Such an instance is never a last resort."""
 
     @property
     def is_healthy(self) -> bool:
-        """Whether its own checks let clients use it, or there is no better one."""
+        """Whether the instance's own checks let clients use it, or it is a last resort."""
         return self.health in ("passing", "warning") or self.is_last_resort
 
 
@@ -102,58 +102,59 @@ class Member(Struct, frozen=True):
 
     name: str
     addr: bytes
-    """4 or 16 bytes, exactly as gossiped (spec/gossip 13.2)."""
+    """The member's IP address in 4 or 16 bytes, exactly as gossiped (spec/gossip 13.2)."""
     port: int
-    """Its gossip port."""
+    """The member's gossip port."""
     tags: Mapping[str, str]
     status: Status
     versions: bytes
     """Six numbers: memberlist protocol min, max, current; Serf protocol min, max, current."""
     since: float | None = None
-    """When this node learned of the status, in seconds since 1970; None if the member had it before
-    this node met the cluster."""
+    """When this node learned of the member's status, in seconds since 1970; None if the status
+    dates from before this node met the cluster."""
     services: tuple[Service, ...] = ()
-    """Those that it has declared or registered; `Catalog` adds those that its tags imply."""
+    """The member's declared and registered instances; `Catalog` adds those that its tags imply."""
 
     @property
     def ip(self) -> str:
-        """`10.0.0.7`, `fd00::7`; an IPv4 address in IPv6 form is written as IPv4."""
+        """The IP address as text, such as `fd00::7`; an IPv4-mapped address is written as IPv4."""
         return ip_text(self.addr)
 
     @property
     def address(self) -> str:
-        """`10.0.0.7:7946`, `[fd00::7]:7946`."""
+        """The gossip address, such as `10.0.0.7:7946` or `[fd00::7]:7946`."""
         ip = self.ip
         return f"[{ip}]:{self.port}" if ":" in ip else f"{ip}:{self.port}"
 
 
 class Instance(Struct, frozen=True):
-    """A service on a member."""
+    """An instance of a service, together with the member that runs it."""
 
     member: Member
     service: Service
 
     @property
     def key(self) -> tuple[str, str, str]:
-        """Identifies it in the cluster: its member, its service in lower case, and its id."""
+        """The instance's cluster-wide key: member name, lower-case service name, and id."""
         return self.member.name, self.service.name.lower(), self.service.id
 
     @property
     def host(self) -> str:
-        """The IP address or host name at which it listens."""
+        """The IP address or host name at which the instance listens."""
         return self.service.address or self.member.ip
 
     @property
     def address(self) -> str:
-        """`10.0.0.7:8080`, `[fd00::7]:8080`."""
+        """The instance's host and port, such as `10.0.0.7:8080` or `[fd00::7]:8080`."""
         host, port = self.host, self.service.port
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     @property
     def health(self) -> HealthText:
-        """The worse of its own health and its member's; an unknown tag `health` is a warning.
+        """The worse of the instance's own health and its member's.
 
         It is `"passing"`, `"warning"`, `"critical"` or `"maint"`, and compares with `Health`.
+        An unknown value of the member's tag `health` counts as a warning.
         """
         is_alive = self.member.status is Status.ALIVE
         node = self.member.tags.get("health", "passing") if is_alive else "critical"
@@ -162,17 +163,17 @@ class Instance(Struct, frozen=True):
 
     @property
     def is_healthy(self) -> bool:
-        """Whether clients should use it."""
+        """Whether clients should use the instance."""
         return self.health in ("passing", "warning") or self.service.is_last_resort
 
     @property
     def is_implied(self) -> bool:
-        """Whether only its member's tags imply it, so that it has no maintenance of its own."""
+        """Whether the instance is only derived from tags, and so has no maintenance of its own."""
         return all(each.name != self.service.name for each in self.member.services)
 
     @property
     def is_overdue(self) -> bool:
-        """Whether it counts as down although its `health` is `maint`.
+        """Whether the instance counts as down although its `health` is `maint`.
 
         That is so when its member runs, but has not returned from a reboot or a deploy within
         `return_timeout`, unless the instance is also in maintenance of its own.
@@ -184,7 +185,7 @@ class Instance(Struct, frozen=True):
 
     @property
     def weight(self) -> int:
-        """Its share of the traffic now, which may be 0 while it or its member has a warning."""
+        """The instance's share of traffic now; it may be 0 while its `health` is `warning`."""
         if self.service.warning_weight is not None and self.health == "warning":
             return self.service.warning_weight
         return self.service.weight
@@ -223,24 +224,24 @@ class MemberEvent(Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """`member-join`, `member-failed` …"""
+        """Serf's name for the event, such as `member-join`."""
         return self.kind.value
 
     @classmethod
     def merged(
         cls, kind: MemberEventKind, members: Sequence[Member], oldest: Mapping[str, Member]
     ) -> "MemberEvent":
-        """Return one event for the last changes of these members.
+        """Return one event that sums up several changes of `members`, given in their latest state.
 
-        `oldest` has, by name, how updated members were before the first of their changes; one that
-        is missing counts as unchanged.
+        `oldest` has, by name, each updated member's state before its first change. A member that
+        `oldest` lacks counts as unchanged.
         """
         is_update = kind is MemberEventKind.UPDATE
         before = tuple(oldest.get(member.name, member) for member in members) if is_update else ()
         return cls(kind, tuple(members), before)
 
     def with_more(self, other: "MemberEvent") -> "MemberEvent":
-        """Return one event for both, which are of the same kind."""
+        """Return one event with the members of this event and of `other`, of the same kind."""
         return MemberEvent(self.kind, self.members + other.members, self.before + other.before)
 
 
@@ -251,21 +252,22 @@ class ServiceChange(Struct, frozen=True, kw_only=True):
     """
 
     before: Instance | None
-    """None if it has appeared."""
+    """The instance before the change; None if it has just appeared."""
     after: Instance | None
-    """None if it has gone: it was removed, or its member has left or been forgotten."""
+    """The instance after the change; None if it was removed, or its member left or was
+    forgotten."""
     healthy: int
-    """How many instances of its service are passing or have a warning after the change."""
+    """How many instances of the service are passing or have a warning after the change."""
     total: int
-    """How many instances its service has after the change."""
+    """How many instances the service has after the change."""
     time: float
     """When this node noticed the change, in seconds since 1970."""
     is_initial: bool = False
-    """Whether it appears only because this node has started, or has met the cluster."""
+    """Whether the instance appears only because this node has started, or has met the cluster."""
 
     @property
     def instance(self) -> Instance:
-        """The instance after the change; if it has gone, before."""
+        """The instance after the change, or before it if the instance has gone."""
         instance = self.after or self.before
         assert instance is not None
         return instance
@@ -285,7 +287,7 @@ class ServiceChange(Struct, frozen=True, kw_only=True):
         }
 
     def followed_by(self, later: "ServiceChange") -> "ServiceChange | None":
-        """Return one change for both; None if the later one undoes this one."""
+        """Merge this change with a `later` one of the same instance; None if they cancel out."""
         if (self.before and self.before.health) == (later.after and later.after.health):
             return None
         return replace(later, before=self.before, is_initial=self.is_initial)
@@ -316,16 +318,16 @@ class Query(Struct, frozen=True):
     name: str
     payload: bytes
     source: str
-    """The node that asks."""
+    """The name of the member that sent the query."""
     deadline: float
-    """Monotonic seconds; a later answer is refused."""
+    """When the query ends, in seconds on the monotonic clock; a later answer is refused."""
 
 
 Event: TypeAlias = MemberEvent | UserEvent | Query
 
 
 class QueryAnswer(NamedTuple):
-    """One member's answer, or its acknowledgement."""
+    """One member's answer to a query, or its acknowledgement of the query."""
 
     sender: str
     payload: bytes
@@ -338,4 +340,4 @@ class QueryDone(NamedTuple):
     acks: int
     responses: int
     audience: int
-    """How many of the members that were alive when it was asked match its filters."""
+    """How many members were alive and matched the query's filters when it was sent."""

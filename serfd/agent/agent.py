@@ -73,7 +73,7 @@ class Agent(RunningNode):
         port: int,
         shut_down: Callable[[], None],
     ) -> None:
-        """The driver must call `publish` with each event.
+        """Wrap the core `node`. The caller must make `driver` pass each event to `publish`.
 
         Args:
             config: the configuration.
@@ -88,21 +88,23 @@ class Agent(RunningNode):
         self._port = port
         self._shut_down = shut_down
         self.started_at = reactor.seconds()
-        """When the daemon started, on the reactor's clock."""
+        """When the daemon started, in seconds on the reactor's clock."""
         self._started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         self._sessions: dict[int, Callable[[Vote], None]] = {}
         self._handed_over: dict[str, object] = {}
         self.shared_by_plugins: dict[type, Any] = {}
-        """By class. A plugin in its own process has a table of its own."""
+        """The objects that the plugins of this process share, each under its class. A plugin that
+        runs in its own process has a separate table."""
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
-        """Returns each plugin's numbers; set by the daemon, which has the plugin host."""
+        """Returns each plugin's state and counts of calls. The daemon sets this function."""
         self.before_leave: Callable[[], Deferred[None]] = lambda: succeed(None)
-        """Lets the plugins prepare for this node's leave; never fails. Set by the daemon too."""
+        """Lets the plugins prepare for this node's leave; never fails. The daemon sets it."""
         self.reload: Callable[[], None] = lambda: None
-        """Reads the configuration again, as SIGHUP does. Set by the daemon too."""
+        """Reads the configuration again, as SIGHUP does. The daemon sets this function."""
         self.watches = Watches(node, lambda: node.trust)
         self.examine: Callable[[str, Callable[[str], None]], Deferred[Diagnosis]]
-        """`Doctor.examine`. Set by the daemon too."""
+        """Diagnoses this node's network for `serfctl doctor`. The daemon sets it to
+        `Doctor.examine`."""
         self.history = History(self)
         self.registry = Registry(self, self.history.add)
         self.overview = Overview(self)
@@ -112,14 +114,15 @@ class Agent(RunningNode):
         asking.answer(self, LOOKOUT, lambda *question: self.lookout.take_on(*question))
         node.follow_missing(self._missing_changed)
         self.log = LogRing()
-        """The last lines of the log. Set by the daemon too."""
+        """The last lines of the daemon's log. The daemon replaces this empty ring with its own."""
         self._may_leave: Deferred[None] | None = None
-        """Fires when the plugins are prepared; None before the first leave."""
+        """Fires when the plugins have prepared for this node to leave the cluster; None until
+        `leave` is first called."""
         self.registry.follow_drained(lambda it: self.resources.set_drained(is_drained=it))
         asking.answer(self, DRAINS, lambda *question: self.drains.reply(*question))
         asking.answer(self, CHECK_OUTPUT, lambda _, id_: output_of(self.registry, id_, self.tags))
         self.allows_remote_maint = config.remote_maint
-        """The setting `remote_maint`, which a reload changes."""
+        """Whether other members may change this node's maintenance: the setting `remote_maint`."""
         self.maintenance_topic = LongTopic(
             self, order_messages.TOPIC, order_messages.Ask, order_messages.Reply,
             lambda *question: self.orders.reply(*question),
@@ -127,7 +130,7 @@ class Agent(RunningNode):
 
     @cached_property
     def drains(self) -> "Drains":
-        """Drains this node's instances, and answers the drains of others."""
+        """The part that drains this node's instances, and answers other members' drains."""
         from serfd.agent.drain.context import DrainContext
         from serfd.agent.drain.drains import Drains
 
@@ -135,7 +138,7 @@ class Agent(RunningNode):
 
     @cached_property
     def orders(self) -> "Orders":
-        """Changes this node's maintenance for operators on other members."""
+        """The part that changes this node's maintenance when an operator on another member asks."""
         from serfd.agent.drain.orders import Orders
 
         return Orders(self)
@@ -143,21 +146,21 @@ class Agent(RunningNode):
     def change_maintenance(
         self, member: str, order: order_messages.MaintenanceOrder, progress: "ShowProgress | None"
     ) -> "Deferred[DrainState]":
-        """See `ClusterAgent.change_maintenance`."""
+        """Have `member` begin or end maintenance; see `ClusterAgent.change_maintenance`."""
         from serfd.agent.drain.remote import give_order
 
         return give_order(self, member, order, progress)
 
     @cached_property
     def readers(self) -> "Readers":
-        """What on this node reads services."""
+        """The part that tells draining members whether this node's plugins have applied a drain."""
         from serfd.agent.drain.readers import Readers
 
         return Readers(self, self.watches)
 
     @cached_property
     def service_changes(self) -> "ServiceChanges":
-        """Finds the changes of instances, while a plugin wants them."""
+        """The part that tells plugins when instances appear, go or change their health."""
         from serfd.agent.view.service_changes import ServiceChanges
 
         return ServiceChanges(
@@ -167,7 +170,7 @@ class Agent(RunningNode):
 
     @cached_property
     def outages(self) -> "Outages":
-        """What is down, as far as this node can tell from its own view."""
+        """The part that finds which members and services are down, from this node's own view."""
         from serfd.agent.outages.outages import Outages
 
         return Outages(
@@ -176,7 +179,7 @@ class Agent(RunningNode):
         )  # fmt: skip
 
     def remember_members(self, state_dir: str) -> None:
-        """Keep the members in `state_dir`, if there is one, to tell after a restart who is gone."""
+        """Store the members in `state_dir`, if set, to notice missing ones after a restart."""
         if state_dir:
             from serfd.agent.outages.members_file import MembersFile
 
@@ -187,13 +190,13 @@ class Agent(RunningNode):
 
     @cached_property
     def lookout(self) -> "Lookout":
-        """Remembers the resources of the members that have asked this one to."""
+        """The part that remembers other members' resources, to report them if those fail."""
         from serfd.agent.outages.lookout import Lookout
 
         return Lookout(self, self._lookout_file)
 
     def declare_readers(self, reads: Mapping[str, Sequence[str]]) -> None:
-        """Take the services that each plugin reads; see `Readers.declare`."""
+        """Record the names of the services that each plugin reads; see `Readers.declare`."""
         if any(reads.values()) or "readers" in vars(self):
             self.readers.declare(reads)
 
@@ -224,9 +227,10 @@ class Agent(RunningNode):
         return self._driver.run(self._node.join, addresses, replay=replay)
 
     def leave(self) -> "Deferred[None]":
-        """Leave the cluster gracefully, after the plugins have prepared for it.
+        """Leave the cluster gracefully, after the plugins have prepared for the leave.
 
-        Fails with CommandError if a leave is in progress; that one then waits for no plugin.
+        A second call during a leave fails with CommandError, and makes the first call stop waiting
+        for the plugins.
         """
         _log.info("requesting graceful leave from Serf")
         if self._may_leave is not None:
@@ -276,7 +280,10 @@ class Agent(RunningNode):
 
     @cached_property
     def resources(self) -> "Resources":
-        """What the plugins may hold. A daemon that does not use it does not import it."""
+        """The resources, such as a virtual IP, that this node's plugins may hold.
+
+        Their code is imported only at the first use.
+        """
         from serfd.agent.resources.resources import Resources
 
         return Resources(self)
@@ -286,7 +293,7 @@ class Agent(RunningNode):
         self._driver.tell(self._node.ask_votes, voters, ballot, self._voted)
 
     def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
-        """Call `listener` with the votes on a session's ballots; the result ends the calls."""
+        """Pass the votes on a lease session's ballots to `listener`, until the result is called."""
         self._sessions[session] = listener
 
         def end() -> None:
@@ -295,17 +302,20 @@ class Agent(RunningNode):
         return end
 
     def ask_member(self, plugin: str, question: Question, answered: Answered | None = None) -> None:
-        """Send a question to a plugin of one member, once; `asking.ask` builds on this."""
+        """Send a question to a plugin on one member, without the retries that `asking.ask` adds."""
         self._driver.tell(self._node.ask_member, plugin, question, answered)
 
     def answer_member(self, question: Question, answer: bytes) -> None:
-        """Answer a member's question."""
+        """Send `answer` to the member whose plugin has asked `question`."""
         self._driver.tell(self._node.answer_member, question, answer)
 
     def follow_questions(
         self, plugin: str, asked: Callable[[Question], None], answered: Answered
     ) -> Callable[[], None]:
-        """Pass on the questions and answers for a plugin; the result ends the calls."""
+        """Pass other members' questions for `plugin` to `asked`, and their answers to `answered`.
+
+        Returns a function that ends these calls.
+        """
 
         def follow(questioner: Questioner | None) -> None:
             self._driver.tell(self._node.follow_questions, plugin, questioner)
@@ -314,15 +324,15 @@ class Agent(RunningNode):
         return lambda: follow(None)
 
     def hand_over(self, plugin: str, value: object) -> None:
-        """Keep a value for the next plugin of this name."""
+        """Keep a value in memory for the plugin that replaces `plugin`, as after a reload."""
         self._handed_over[plugin] = value
 
     def take_over(self, plugin: str) -> object:
-        """Return and forget what a plugin of this name has handed over; None if nothing."""
+        """Return and forget the value that `hand_over` has kept for `plugin`, or None."""
         return self._handed_over.pop(plugin, None)
 
     def send_test_ping(self, test_ping: "TestPing", listener: "Listener") -> None:
-        """Send a test ping, unless the daemon is ending."""
+        """Send a ping by which `serfctl doctor` tests the network, unless the daemon is ending."""
         sent = self._driver.run(self._node.send_test_ping, test_ping, listener)
         _ = sent.addErrback(lambda failure: failure.trap(CommandError))
 
@@ -343,10 +353,10 @@ class Agent(RunningNode):
         return self._driver.run(self._node.change_keys, query, key)
 
     def stats(self) -> dict[str, dict[str, str]]:
-        """Return sections of strings (spec/rpc 5).
+        """Return the statistics that `serfctl info` shows, as sections of strings (spec/rpc 5).
 
-        These are `agent`, `runtime`, `serf`, `tags`, `event_handlers`, and `plugins` if there are
-        any. A real agent's `agent` contains only the name, and it has no `plugins`.
+        The sections are `agent`, `runtime`, `serf`, `tags`, `event_handlers`, and `plugins` if
+        there are any. In HashiCorp Serf, `agent` contains only the name, and `plugins` is absent.
         """
         plugins = self.plugins()
         driver = self._driver
@@ -364,7 +374,10 @@ class Agent(RunningNode):
         }
 
     def stop(self) -> Deferred[Any]:
-        """End all checks, after the plugins have stopped; fires when all files are written."""
+        """Stop the agent's checks, drains and timers; fires when its state files are written.
+
+        The daemon calls this after the plugins have stopped.
+        """
         self.problem_feed.stop()
         for part in ("drains", "readers", "outages"):
             if part in vars(self):
@@ -434,7 +447,7 @@ def _last_resort(service: str) -> NodeProblem:
 
 
 def _summary(plugin: PluginStats) -> str:
-    """Return `running: 12 calls, 1 error, 0 lost, 0 waiting`."""
+    """Return a plugin's line in `stats`: `running: 12 calls, 1 error, 0 lost, 0 waiting`."""
     errors = plugin.errors + plugin.timeouts
     return (
         f"{plugin.state}: {plugin.calls} calls, {errors} error{'s' if errors != 1 else ''}, "
@@ -443,7 +456,7 @@ def _summary(plugin: PluginStats) -> str:
 
 
 def _handlers(specs: Sequence[str]) -> dict[str, str]:
-    """Return event scripts as Serf's `stats`: by `"query:load"`, `"member-join:"`, `"*:"`."""
+    """Map each event filter, such as `query:load`, to its script, as Serf's `stats` does."""
     shown: dict[str, str] = {}
     for spec in specs:
         filters, equals, script = spec.partition("=")

@@ -1,4 +1,4 @@
-"""`ClusterView`: the cluster as this node sees it, and what others answer."""
+"""`ClusterView` and `ClusterAgent`: how plugins and programs read and change the cluster."""
 
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -33,15 +33,16 @@ _log = logging.getLogger("serfd.agent")
 
 @checks_arguments
 class ClusterView(NodeView):
-    """The methods that need not wait. Plugins and applications on any loop have them in common."""
+    """The methods that read the cluster at once, for plugins and for programs on any event loop."""
 
     def __init__(self, agent: Agent, wait: Wait = as_deferred) -> None:
-        """`wait`: how coroutines that read answers wait."""
+        """`wait` adapts a Deferred to the caller's event loop, for awaiting a query's answers."""
         self._agent = agent
         self._layer = agent._layer
         self._wait = wait
         self.service_rules: tuple[ServiceRule, ...] = ()
-        """What a plugin adds to every reader's catalog; it sets this in its `__init__`."""
+        """Rules that derive services from tags. A plugin sets them in `__init__`, for all
+        plugins."""
         self._catalog: tuple[object, Catalog] | None = None
 
     @property
@@ -108,20 +109,20 @@ class ClusterView(NodeView):
         return watch
 
     def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
-        """Begin a subscription, and return the function that ends it."""
+        """Subscribe by calling `begin`, and return the function that ends the subscription."""
         return begin()
 
     def _caller_of(
         self, function: Callable[[Watch], object], watch: Watch
     ) -> "Callable[[], Deferred[object]]":
-        """Return what calls the `on_change` of a watch; its result never fails."""
+        """Return a function that calls `function(watch)`, and only logs its failure."""
         return lambda: maybeDeferred(function, watch).addErrback(
             lambda why: _log.error("on_change failed", extra={"details": why})
         )
 
     @property
     def catalog(self) -> Catalog:
-        """Knows each member's services. A reload or `serve_when_all_fail` may replace it."""
+        """The `Catalog` of members' services. A reload or `serve_when_all_fail` may replace it."""
         watches = self._agent.watches
         inputs = (*self.service_rules, *watches.rules), watches.failing
         if self._catalog is None or self._catalog[0] != inputs:
@@ -133,7 +134,7 @@ class ClusterView(NodeView):
         return self.catalog.instances(filter(Catalog.LISTED, self.members()), name)
 
     def on_trust_change(self, function: Callable[[Trust], object]) -> Callable[[], None]:
-        """Call `function(trust)` at first and after each change; the result ends the calls."""
+        """Call `function(trust)` now and whenever `trust` changes, until the result is called."""
         return self.watch(lambda _: False, lambda _: function(self.trust)).close
 
     def rtt(self, name: str | None, other: str = "") -> Seconds | None:
@@ -175,7 +176,7 @@ class ClusterAgent(ClusterView):
 
     @property
     def registry(self) -> Registry:
-        """Registers this node's instances of services, and knows their checks."""
+        """The `Registry` of this node's service instances, checks and maintenance."""
         return self._agent.registry
 
     def cluster_status(self) -> "Deferred[ClusterStatus]":
@@ -192,7 +193,7 @@ class ClusterAgent(ClusterView):
         progress: "Callable[[DrainState], object] | None" = None, until_gone: bool = False,
         by: str = "",
     ) -> "Deferred[DrainState]":  # fmt: skip
-        """Begin maintenance; fires when all readers have applied that, and `delay` has passed.
+        """Withdraw an instance or this node; fires `delay` seconds after all readers drop it.
 
         Fails with LastInstance, and changes nothing, if too few instances would be left. Fails
         with DrainIncomplete after `timeout`. Then maintenance stays on, as it does if the Deferred
@@ -240,7 +241,7 @@ class ClusterAgent(ClusterView):
         timeout: float = 60.0, delay: float | None = None, until_gone: bool = False,
         progress: "Callable[[DrainState], object] | None" = None,
     ) -> "Deferred[DrainState]":  # fmt: skip
-        """Let any member `drain`, or without `enable` `undrain`: `serfctl maint -node`.
+        """Run `drain` on any member, or `undrain` if `enable` is false: `serfctl maint -node`.
 
         Another member obeys only if it has `remote_maint = true`. Without `wait`, its maintenance
         begins or ends at once, whatever peers and checks say. `by` names who asks, for the member's
@@ -300,7 +301,7 @@ class ClusterAgent(ClusterView):
         return self._agent.user_event(name, payload, coalesce=coalesce)
 
     def respond(self, query: Query, payload: bytes) -> "Deferred[None]":
-        """Answer a query, once and before its deadline; a `query` hook can return it."""
+        """Answer a query, once and before its deadline. A `query` hook may return the answer."""
         return self._agent.respond(query, payload)
 
     def install_key(self, key: str) -> "Deferred[KeyResult]":

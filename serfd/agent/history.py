@@ -1,6 +1,7 @@
 """`History`: what has happened in the cluster, as this node saw it.
 
-Entries wait in memory until a thread has written them. Without a file they simply stay there.
+Entries wait in memory until a thread has written them to an SQLite file. On a node without a
+`state_dir` they stay in memory.
 """
 
 import logging
@@ -30,26 +31,27 @@ T = TypeVar("T")
 
 FILE = "history.sqlite"
 MEMORY_MAX = 4096
-"""Entries in memory; of more, the oldest are dropped."""
+"""The most history entries that are held in memory; beyond that, the oldest are dropped."""
 READ_DEFAULT = 1000
 READ_MAX = 10_000
-"""Entries that one request may ask for."""
+"""The most history entries that one call of `History.read` may ask for."""
 WRITE_GAP, RETRY_GAP = 0.5, 5.0
-"""Seconds after a write, and after a failed one, until the next."""
+"""Seconds until the history file is next written, after a successful and after a failed write."""
 MET_MAX = 32
-"""Members found at a join that get an entry each; thousands would crowd out all else."""
+"""The most members that get a history entry each when this node joins their cluster. More than that
+share one entry, because thousands would crowd out the rest of the history."""
 
 _log = logging.getLogger("serfd.agent")
 
 
 class History:
-    """Records the changes of members, and what other parts tell it."""
+    """Records members' joins, failures and updates, and the entries that other components add."""
 
     def __init__(self, agent: RunningNode) -> None:
         self._agent = agent
         self._memory: deque[HistoryEntry] = deque(maxlen=MEMORY_MAX)
         self._batch: deque[HistoryEntry] = deque()
-        """The entries that a thread is writing."""
+        """The history entries that a thread is writing to the file right now."""
         self._file: HistoryFile | None = None
         self._path = Path()
         self._lock = DeferredLock()
@@ -59,7 +61,7 @@ class History:
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
 
     def start(self, state_dir: str) -> None:
-        """Follow the node, and keep the entries in `state_dir` if there is one."""
+        """Begin to record the cluster's events, in a file in `state_dir` unless that is empty."""
         if state_dir:
             from serfd.storage.history_file import HistoryFile  # SQLite takes 1 MB
 
@@ -71,7 +73,7 @@ class History:
         self.add("start", f"serfd {__version__} started")
 
     async def stop(self) -> None:
-        """Write what is left."""
+        """Record that serfd has stopped, write the entries still in memory, and close the file."""
         self._next_look.cancel()
         self.add("stop", "serfd stopped")
         await self._write()
@@ -81,7 +83,7 @@ class History:
                 await self._agent.in_thread(file.close)
 
     def add(self, kind: str, text: str, member: str = "") -> None:
-        """Record something about a member, by default this node."""
+        """Add a history entry about `member`, by default this node."""
         now, member = self._agent.wall_clock(), member or self._agent.name
         self._memory.append(HistoryEntry(now, printable(kind), printable(member), printable(text)))
         if self._file is not None and not self._is_writing:
@@ -89,7 +91,11 @@ class History:
             _ = Deferred.fromCoroutine(self._keep_writing())
 
     def read(self, member: str, since: float | None, limit: int) -> Deferred[list[HistoryEntry]]:
-        """Return the latest entries of the last `since` seconds. Raises ValueError."""
+        """Return the newest `limit` history entries of the last `since` seconds.
+
+        An empty `member` selects all members. Raises ValueError if `limit` or `since` is out of
+        range.
+        """
         if not 1 <= limit <= READ_MAX:
             raise ValueError(f"the limit is {limit}, expected 1 to {READ_MAX}")
         if since is not None and not since > 0:
@@ -130,7 +136,7 @@ class History:
         self._problem.set(unwritable(error) if error else None)
 
     async def _look(self) -> None:
-        """Bring a deleted file back even while nothing happens in the cluster."""
+        """Check periodically whether the history file was deleted, and if so create it again."""
         async with self._lock:
             is_gone = self._file is not None and await self._on_disk(self._file.is_gone)
         if is_gone:

@@ -14,9 +14,10 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.serf.node import Node
 
 REPORTED_MAX = 1024
-"""Problems that components and plugins may report at a time; further ones are ignored."""
+"""The most reported problems that the list holds at a time; it ignores further reports."""
 HEALTH_SCORE_FINE = 2
-"""The highest health score that is no problem: a member that fails raises it for a moment."""
+"""The highest gossip health score (0 is best) at which this node is not reported as slow. It is
+above 0 because the failure of another member raises the score for a moment."""
 
 _LOOPBACK_PREFIXES = (b"\x7f", bytes(10) + b"\xff\xff\x7f")
 
@@ -41,9 +42,10 @@ come from another kind of agent, such as Serf."""
 
 
 class Retraction:
-    """Takes what was reported under this key off its list when it is called.
+    """A callable that withdraws one report, such as a problem, from the mapping that lists it.
 
-    For a plugin with `own_process`, the daemon calls it when that process ends.
+    The object is itself the report's key in that mapping. For a plugin with `own_process`, the
+    daemon calls it when the plugin's process ends.
     """
 
     def __init__(self, reported: "MutableMapping[Retraction, Any]") -> None:
@@ -54,7 +56,7 @@ class Retraction:
 
 
 class ProblemList:
-    """Reads problems off the node's state, and holds those that others report."""
+    """Derives this node's problems from its state, and holds those that components report."""
 
     def __init__(self, node: "Node", port: int, internal_errors: Callable[[], int]) -> None:
         self._node = node
@@ -62,31 +64,32 @@ class ProblemList:
         self._reported: dict[Retraction, NodeProblem] = {}
         self.bound = Address("", port)
         self.join_error = ""
-        """Why the last join failed."""
+        """Why this node's last attempt to join a cluster failed; empty if it did not."""
         self.examined: list[NodeProblem] = []
-        """What the last examination has found about this node."""
+        """The problems of this node that the last run of the doctor (`serfctl doctor`) has
+        found."""
         self.is_starved: Callable[[], bool] = lambda: False
         """Whether the machine keeps the process off the CPU again and again; set by the daemon."""
 
     @property
     def symptoms(self) -> Symptoms:
-        """What gossip has noticed."""
+        """The signs of network trouble that gossip has noticed, such as unanswered probes."""
         return self._node.memberlist.symptoms
 
     @property
     def advertised(self) -> Address:
-        """The address that other members are given."""
+        """The gossip address that this node advertises to the other members."""
         return self._node.memberlist.local.address
 
     def report(self, problem: NodeProblem) -> Retraction:
-        """List a problem until the result is called."""
+        """Add a problem to this node's list, and return a callable that removes it again."""
         retraction = Retraction(self._reported)
         if len(self._reported) < REPORTED_MAX:
             self._reported[retraction] = self._printable(problem)
         return retraction
 
     def current(self, of_plugins: Iterable[NodeProblem]) -> list[NodeProblem]:
-        """Return all problems, errors first."""
+        """Return this node's current problems together with `of_plugins`, errors first."""
         shared = self.on_shared_address()
         # A member that probes itself in place of the others also seems slow, deaf and suspected.
         of_network = (*self._of_network(),) if shared is None else (shared,)
@@ -96,16 +99,17 @@ class ProblemList:
         return sorted((*found, *self._reported.values()), key=urgency)
 
     def on_loopback(self) -> NodeProblem | None:
-        """Return the problem if members on other machines cannot reach this node's address."""
+        """Return a problem if this node is on loopback although members run on other machines."""
         table = self._node.memberlist.table
         remote = (peer for peer in table if not peer.addr.startswith(_LOOPBACK_PREFIXES))
         hosts = (peer.address.host for peer in remote if peer is not table.local)
         return loopback_problem(self.bound, self.advertised, hosts)
 
     def on_shared_address(self) -> NodeProblem | None:
-        """Return the problem if other members advertise this node's address, and no other works.
+        """Return a problem if other members advertise the same gossip address as this node.
 
-        Beside a member that works, such an entry is only a former name of this host.
+        There is no problem while a member with another address is present: the entries with this
+        node's address are then only former names of this host.
         """
         node, own = self._node, self.advertised
         if any(peer.is_present and peer.address != own for peer in node.memberlist.table):
@@ -208,13 +212,13 @@ class ProblemList:
 
 
 def stream_problem(peer: str, error: str) -> NodeProblem:
-    """Return what the failure of a TCP exchange with `peer` means."""
+    """Return the problem, with a remedy, that explains why a TCP exchange with `peer` failed."""
     kind, cause, remedy = _explained(error)
     return NodeProblem(kind, f"{peer} {cause}", remedy, "error")
 
 
 def shared_address_problem(members: Iterable[str], address: Address) -> NodeProblem:
-    """Return the problem of other members whose advertised address leads to this node."""
+    """Return the problem which says that `members` advertise an address that leads to this node."""
     return NodeProblem(
         "address",
         f"the address {address} leads to this node, but is advertised by "
@@ -227,7 +231,7 @@ def shared_address_problem(members: Iterable[str], address: Address) -> NodeProb
 
 
 def loopback_problem(bound: Address, advertised: Address, ips: Iterable[str]) -> NodeProblem | None:
-    """Return the problem if this node is on loopback, and one of the other addresses is not."""
+    """Return a problem if this node binds or advertises loopback, unlike one of `ips`."""
     for setting, own in (("bind", bound), ("advertise", advertised)):
         if _is_loopback(own.host) and not all(map(_is_loopback, ips)):
             cause = f"other machines cannot reach the loopback address {own}"

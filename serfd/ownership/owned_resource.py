@@ -29,39 +29,45 @@ from serfd.subprocesses.command import Command
 from serfd.toolkit.common_settings import common_settings
 
 LEADER_GRACE = 1.0
-"""Seconds for which a leader may be missing, as at a start or reload, before that is a problem."""
+"""Seconds for which the resource named in `follows` may be missing, as during a start or reload,
+before that is reported as a problem."""
 RESTART_WAIT_MAX = 3600.0
-"""Seconds that `wait_for_restart` may be."""
+"""The highest allowed value of the setting `wait_for_restart`, in seconds."""
 
 _OWN_KEYS = ("gained", "lost", "timeout", "follows", "repeat_gained")
-"""The settings that a follower does not take from its leader."""
+"""The settings that a resource with `follows` may set itself; it takes all others from the leader
+of its group."""
 _YIELDING_KEYS = ("requires", "give_up_after", "wait_for_restart")
-"""The settings whose names a plugin's subclass may use for something else."""
+"""The settings that a plugin's subclass of `ResourceSettings` may redefine with a meaning of its
+own. serfd then uses their defaults."""
 
 
 class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     """The settings of an `OwnedResource`."""
 
     requires: tuple[str, ...] = ()
-    """Checks or services. If one fails, the resource moves to a candidate on which all pass."""
+    """Names of checks or services. If one fails, the resource moves to a candidate on which all
+    pass."""
 
     give_up_after: Seconds = Seconds(0.0)
-    """If its start has been failing for this long, it moves to another candidate; 0: never."""
+    """The resource moves to another candidate if starting it has failed for this long; 0: never."""
 
     wait_for_restart: Seconds = Seconds(0.0)
-    """When the holder's serfd stops in good order, the others wait this long for its return."""
+    """How long other members leave the resource to a holder whose serfd has stopped in good
+    order."""
 
     follows: str = ""
-    """Another resource. This one runs on the same member, starts after it and stops before it."""
+    """The name of another resource. This one runs on the same member, starts after it and stops
+    before it."""
 
     rank: Command = ()
     """A program that prints a number. At a failover, the candidate with the highest takes over."""
 
     rank_timeout: Seconds = Seconds(2.0)
-    """A candidate whose `rank` takes longer has no number, and comes last."""
+    """How long `rank` may run. A candidate on which it takes longer comes last."""
 
     repeat_gained: bool = False
-    """Without `quorum`: the holder that remains after a partition runs `gained` again."""
+    """Without `quorum`: whether the remaining holder runs `gained` again when a partition heals."""
 
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
@@ -89,7 +95,7 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
 
 
 def _common(settings: ResourceSettings) -> ResourceSettings:
-    """Return the settings, with defaults for those whose names a subclass uses itself."""
+    """Return the settings, with the default for each field that a subclass has redefined."""
     if type(settings) is ResourceSettings:
         return settings
     shared = set(ResourceSettings.__struct_fields__).difference(_YIELDING_KEYS)
@@ -97,7 +103,7 @@ def _common(settings: ResourceSettings) -> ResourceSettings:
 
 
 class OwnedResource:
-    """The lease of one resource, and what decides between winning it and running the resource."""
+    """Says when this node should run one resource, from its lease, its checks and its group."""
 
     def __init__(
         self,
@@ -110,7 +116,7 @@ class OwnedResource:
         needs_allowance: bool = True,
         stop_time: float = 0.0,
     ) -> None:
-        """Create it in the plugin's `__init__` or later, and then its `holder`.
+        """Create the resource in the plugin's `__init__` or later, and then call `holder`.
 
         Args:
             agent: the plugin's agent.
@@ -130,7 +136,7 @@ class OwnedResource:
             is_sticky = settings.sticky or bool(settings.rank)
             settings = replace(settings, allowance=allowance, sticky=is_sticky)
         self.owners = settings.owners(agent)
-        """Says who has the resource; `OwnedThings` releases and closes it."""
+        """The `Owners` that elects this resource's holder; `OwnedThings` releases and closes it."""
         self._lease = self.owners.group_lease(
             name, self._lease_changed, self._view_changed, start_max=start_max,
             is_ranked=bool(settings.rank), follows=settings.follows,
@@ -176,9 +182,10 @@ class OwnedResource:
         changed: Callable[[], object] = lambda: None,
         retry_max: float = RETRY_MAX,
     ) -> Holder:
-        """Return a new `Holder` under the lease. The resource has started when all of them hold.
+        """Return a new `Holder` under the resource's lease; a resource may have several.
 
-        With `repeat_gained`, the last of them runs `gained` again.
+        The resource has started when all of them hold. With `repeat_gained`, the last one runs
+        `gained` again.
         """
         holder = Holder(
             self._agent, name, take=take, release=release, changed=changed, retry_max=retry_max,
@@ -199,7 +206,7 @@ class OwnedResource:
             self._update()
 
     async def settled(self) -> None:
-        """Wait until the followers have let the resource stop, and no step is in progress."""
+        """Wait until this resource is neither starting, stopping, nor waiting for its followers."""
         if self._reported and not self._may_run():
             self._waiting.append(stopping := Deferred[None]())
             await stopping
@@ -218,14 +225,14 @@ class OwnedResource:
     def _is_held_back(self) -> bool:
         """Whether the resource must not start yet, although this node may hold the lease.
 
-        A reload replaces a leader, and gives up waiting for a slow follower. The old leader has yet
-        to run `lost`, which would stop what the new one has started.
+        That is so while the candidates' ranks are compared, and while the resource that a reload
+        has replaced is still stopping: its `lost` would stop what this one has started.
         """
         is_comparing = self._scores is not None and self._scores.is_comparing
         return is_comparing or (self.plugin, self.name) in map(_key, self._groups.stopping)
 
     def _is_next(self) -> bool:
-        """Whether what this resource follows has started here, and is not about to stop."""
+        """Whether the resource that this one follows has started here, and is not about to stop."""
         return self._followed is not None and self._followed._has_started()
 
     def _has_started(self) -> bool:
@@ -245,8 +252,8 @@ class OwnedResource:
     def _waits_until(self) -> float:
         """Return the time at which this resource stops even if its followers still run.
 
-        n1 is cut off, and the `lost` of a follower hangs. n2 starts the leader after `allowance`
-        all the same, so n1 must have stopped it by then.
+        Suppose that n1 is cut off, and the `lost` of a follower hangs. n2 starts the leader after
+        `allowance` all the same, so n1 must have stopped the leader by then.
         """
         terms = self._lease.terms
         if self._is_out_of_time:
@@ -284,7 +291,7 @@ class OwnedResource:
             each._update()
 
     def _abandoned(self) -> None:
-        """Stop waiting for the followers: after the hook `stop`, nobody would stop the resource."""
+        """Stop the resource without waiting for its followers, because the plugin is ending."""
         if self._lease.view.is_closed:
             self._is_out_of_time = True
             self._update()
@@ -295,7 +302,7 @@ class OwnedResource:
     # Steps.
 
     def _step(self) -> None:
-        """Tell the followers' leases who may hold them; then act, the followers first."""
+        """Start or stop this resource as its lease demands, after doing so for its followers."""
         if self.follows:
             self._find_followed()
             self._lease.update_members(self._view())
@@ -349,7 +356,10 @@ class OwnedResource:
             )
 
     def _view(self) -> View:
-        """Return a follower's voters and its one candidate; give its lease the group's terms."""
+        """Return the voters and the only candidate for the lease of a resource with `follows`.
+
+        This also copies the terms of the leader's lease to that lease.
+        """
         leader, lease, me = self._leader(), self._lease, self._agent.name
         if leader.follows:
             view, candidate = lease.view, ""
@@ -383,7 +393,7 @@ class OwnedResource:
                 each.callback(None)
 
     def _use_lease(self) -> None:
-        """Keep the lease while the candidates are compared, and while a follower may run."""
+        """Keep the lease in use while this resource is about to start, or a follower may run."""
         is_about_to_start = self._lease.is_held and not self._reported
         followers = [holder for part in self._parts()[1:] for holder in part._holders]
         is_following = any(part._reported for part in self._parts()[1:]) or any(
@@ -412,7 +422,7 @@ class OwnedResource:
         self.owners.hold_back(self.name, is_held_back=fitness.has_given_up)
 
     def _tell_fitness(self) -> None:
-        """Tell `Owners` whether this node is fit; a leader is unfit if any of its group is."""
+        """Tell `Owners` whether this node can serve the resource and all that follow it."""
         verdicts = (self._fitness.is_fit, *(part._is_fit for part in self._parts()))
         known = [is_fit for is_fit in verdicts if is_fit is not None]
         if known or self._has_told_fitness:

@@ -28,19 +28,20 @@ from serfd.ownership.resource_tags import ResourceTags
 LEASES_MAX = 64
 """The most keys that get a lease because a function of `on_change` asks `mine` for them."""
 TERM, TERM_MIN, TERM_MAX = 4.0, 0.5, 3600.0
-"""Seconds for which a lease holds."""
+"""The default, least and greatest seconds for which a lease lasts without a renewal."""
 ALLOWANCE = 3.0
-"""Seconds in which a holder that has lost its lease must have stopped."""
+"""The default for the seconds in which a member must stop a resource after losing its lease."""
 STICKY_MAX = 32
-"""The most keys that are sticky on one node; a node's tags have room for about that many."""
+"""The most keys that one `Owners` keeps with their owner under `sticky`. Each needs a tag, and a
+node's tags have room for about that many."""
 RESERVED = 1.5
 """Seconds after a reload for which a lease stays reserved for the new `Owners` to take it."""
 BURST = 0.05
-"""Seconds in which several changes of members count as one."""
+"""Seconds for which `Owners` gathers changes of members before it works out the owners again."""
 
 
 class Owners:
-    """Knows which member currently owns something."""
+    """Elects one member as the owner of each key, a name for a resource or a task."""
 
     def __init__(
         self,
@@ -56,7 +57,7 @@ class Owners:
         witnesses: Collection[str] = (),
         alone_after: float = 0.0,
     ) -> None:
-        """Create it in the plugin's `__init__` or `start`. Raises ValueError for invalid arguments.
+        """Create this in the plugin's `__init__` or `start`. Raises ValueError for bad arguments.
 
         Args:
             agent: the plugin's agent.
@@ -92,39 +93,44 @@ class Owners:
         self._witnesses = frozenset(witnesses)
         self._alone_after = alone_after
         self._scope = ascii((sorted(tags.items()), list(prefer)))
-        """Keeps apart the keys of two `Owners` in one plugin."""
+        """Is mixed into the keys of leases, so that two `Owners` in one plugin with different
+        `tags` or `prefer` do not compete for one lease."""
         self._is_majority = isinstance(quorum, str)
         self._candidates_max = 2 * size - 1 if self._is_majority else math.inf
-        """With more candidates, the quorum is not the majority that it is meant to be."""
+        """The most candidates of which `quorum` is still a majority; beyond that, a warning is
+        logged."""
         self._leases: dict[str, Lease] = {}
         self._declared_leases: list[Lease] = []
-        """The leases of the keys that the functions of `on_change` serve."""
+        """The leases that were created because a function of `on_change` called `mine` for their
+        keys."""
         self._has_unleased_keys = False
         """Whether the plugin has asked for the owner of a key that has no lease."""
         self._declared_unleased: dict[str, str] = {}
-        """The keys without a lease that the functions of `on_change` serve, with their owners."""
+        """The owner of each key for which a function of `on_change` called `mine`, and that got no
+        lease."""
         self._elected = ElectedKeys(agent, hash_of(self._scope).to_bytes(8), partial(self._plan, 0))
         self._last_owner: dict[str, str] = {}
         """For each leased key, the last owner other than this node."""
         self._recorded: dict[str, str] = {}
-        """For each leased key, the owner that the history names."""
+        """For each leased key, the owner that was last written to the node's history."""
         self._is_fit: dict[str, bool] = {}
         self._held_back: set[str] = set()
-        """The keys for which this node replaces no holder that is fit."""
+        """The keys that this node does not take from a working holder, even if it ranks higher."""
         self._inheritances: Inheritances = agent.shared(Inheritances)
         self._sticky_keys: dict[str, None] = {}
-        """The keys asked for so far, if they are sticky."""
+        """With `sticky`, the keys that the plugin has asked about so far; otherwise empty."""
         self._tags = ResourceTags(agent, partial(self._plan, 0))
         self._is_stopped = self._has_acted_alone = False
         self._view_changed: Callable[[], None] = lambda: None
         self._functions: list[Callable[[], object]] = []
         self._seen: object = None
-        """What the owners depended on at the last report."""
+        """The leases, owners and candidates as they were when the functions of `on_change` were
+        last called. They are called again when this differs."""
         self._timer = Timer.in_plugin(agent, self._owners_changed)
         self._retries = Retries(Timer.in_plugin(agent, self._retry))
         self._is_retry_due = False
         self._reports = DeferredLock()
-        """Held while the functions are called."""
+        """A lock that is held while the functions passed to `on_change` run."""
         self._candidates = Candidates(
             agent, self._members_changed, tags=tags, settle=settle, quorum=size, members=members,
             prefer=prefer, is_sticky=sticky, witnesses=witnesses,
@@ -132,14 +138,15 @@ class Owners:
         )  # fmt: skip
         self._elected.minds_maintenance = self._candidates.minds_maintenance
         self._is_booting = agent.registry.is_booting
-        """After a shutdown, this node is unfit for all keys until all its checks have passed."""
+        """Whether this node has started after a shutdown and not all its checks have passed yet.
+        Until they have, it counts as unfit to own any key."""
         self._subscriptions = [agent.registry.follow_withdrawals(self._withdrawals_changed)]
         if HEALTH in tags:
             self._subscriptions.append(agent.registry.need_health_tag())
         self._end = agent.at_stop(self._stop)
 
     def owner(self, key: str | bytes, *, besides: Collection[str] = ()) -> Member | None:
-        """Return the member that owns something; None if this node sees no quorum.
+        """Return the member that owns `key`; None if this node sees no quorum.
 
         While a lease is passed on, that is the member that will probably get it. `besides`: the
         names of members that cannot own it.
@@ -155,7 +162,7 @@ class Owners:
         return self._candidates.member(self._candidates.elected(key, besides))
 
     def mine(self, key: str | bytes) -> bool:
-        """Whether this node owns something.
+        """Whether this node owns `key`.
 
         A node that is still joining owns nothing. A function of `on_change` declares the plugin's
         keys by asking for them: with a quorum, each is then owned only under a lease.
@@ -168,14 +175,15 @@ class Owners:
         return self._is_elected(key) and (self._terms.quorum < 2 or bool(self._agent.trust))
 
     def lease(self, key: str, changed: Callable[[], object], *, start_max: float = 0.0) -> Lease:
-        """Own a key only under a lease; `changed()` is called when its `is_held` has changed.
+        """Return a `Lease` without which this node never owns `key`.
 
-        `start_max`: the seconds that starting the resource may take.
+        `changed()` is called when its `is_held` has changed. `start_max`: the seconds that starting
+        the resource may take.
         """
         return self._add_lease(key, "", changed, start_max)
 
     def set_fit(self, key: str, *, is_fit: bool) -> None:
-        """Announce whether this node can serve a key; if not, it owns it only if nobody can."""
+        """Announce whether this node can serve `key`; if not, it owns it only if nobody can."""
         if self._is_fit.get(key) is not is_fit:
             self._is_fit[key] = is_fit
             self._plan(0)
@@ -200,7 +208,7 @@ class Owners:
         self._plan(0)
 
     async def release(self) -> None:
-        """Give up everything, because this node is leaving; for the hook `leaving`.
+        """Give up all keys, because this node is leaving; for the hook `leaving`.
 
         Returns when the functions passed to `on_change` have ended.
         """
@@ -212,7 +220,7 @@ class Owners:
     def abandon(self) -> None:
         """Note that a hook was cancelled while it waited for its `Holder`s after `release`.
 
-        Other members then wait until each has stopped or has had its `timeout`, even if serfd ends.
+        Other members then wait until each holder has stopped or timed out, even if serfd ends.
         """
         for lease in self._leases.values():
             lease.abandon()
@@ -220,9 +228,9 @@ class Owners:
     def reserve(self) -> Callable[..., None]:
         """Keep other members from taking what this node holds, for a reload.
 
-        Call it before `release`, and the result when new `Owners` for the same keys exist. If
-        the result is given those `Owners`, each reservation ends as soon as they hold the key or
-        do not want it.
+        Call this before `release`, and call the returned function once new `Owners` for the same
+        keys exist. If that function is given those `Owners`, each reservation ends as soon as they
+        hold the key or do not want it.
         """
         agent, user = self._agent, object()
         held = {key: lease for key, lease in self._leases.items() if lease.is_held}
@@ -265,7 +273,7 @@ class Owners:
         return self._is_stopped
 
     def close(self) -> None:
-        """Call no function any more, for a plugin that goes on without these owners."""
+        """Stop following the owners and calling `on_change` functions, while the plugin goes on."""
         self._end()
         self._unsubscribe()
         self._candidates.close()
@@ -288,9 +296,10 @@ class Owners:
         follows: str,
         wait_for_restart: float = 0.0,
     ) -> Lease:
-        """Like `lease`; `view_changed` is called when its voters or holder may have changed.
+        """Return a lease for `key` as `lease` does, for a resource that may be part of a group.
 
-        If the key `follows` another, the caller tells the lease who votes and who may hold.
+        `view_changed` is called when the voters or the holder may have changed. If the key
+        `follows` another, the caller tells the lease who votes and who may hold.
         """
         self._settings |= {"rank": is_ranked, "follows": follows}
         self._settings["wait_for_restart"] = float(wait_for_restart)
@@ -301,14 +310,14 @@ class Owners:
         return self._add_lease(key, "", changed, start_max)
 
     def hold_back(self, key: str, *, is_held_back: bool) -> None:
-        """Say whether this node leaves a key with a holder that works, whatever its own rank."""
+        """Set whether this node leaves `key` to a working holder even if that ranks lower."""
         if is_held_back is not (key in self._held_back):
             self._held_back ^= {key}
             self._plan(0)
 
     @property
     def is_released(self) -> bool:
-        """Whether `release` was called."""
+        """Whether this node has given up all its keys through `release`."""
         return self._candidates.is_released
 
     def elected(self, key: str) -> str:
@@ -449,7 +458,7 @@ class Owners:
         return self._elected_here(key) == self._agent.name
 
     def _elected_here(self, key: str | bytes) -> str:
-        """Return the elected member; nobody while this node waits for its cluster."""
+        """Return the name of the member elected for `key`; empty until this node has joined."""
         is_waiting = self._agent.awaits_others and not self.acts_alone
         return "" if is_waiting else self._candidates.elected(key)
 
@@ -460,7 +469,7 @@ class Owners:
             self._plan(BURST)
 
     def _plan(self, delay: float) -> None:
-        """Report changes after `delay` seconds, unless that is due earlier."""
+        """Schedule a review of the owners in `delay` seconds, unless one is due earlier."""
         if not self._is_stopped:
             self._timer.set_within(delay)
 
@@ -519,7 +528,7 @@ class Owners:
         self._plan(0)
 
     def _election(self) -> object:
-        """Return what the election depends on; nothing if leases decide all the plugin asks for."""
+        """Return the inputs of the election without leases, to detect changes; None if unused."""
         if self._declared_leases and not self._has_unleased_keys:
             return None
         agent, candidates = self._agent, self._candidates
@@ -542,7 +551,10 @@ class Owners:
         return lease.is_held
 
     def _drain_tags(self) -> dict[str, bool]:
-        """Return for each tag that shows a drain, or should, whether this node needs it now."""
+        """Return whether this node needs each `unfit-KEY` tag because it is drained or booting.
+
+        Tags that are neither needed nor set are left out.
+        """
         tags = self._agent.tags
         is_booting = self._is_booting and not self._settings["follows"]
         due = {UNFIT + key: is_booting or it.needs_unfit_tag for key, it in self._leases.items()}
@@ -555,7 +567,7 @@ class Owners:
         return {tag: is_due for tag, is_due in due.items() if is_due or tags.get(tag) == DRAINED}
 
     async def _update_tags(self) -> None:
-        """Set the tags that are due for this node's keys, and delete the others."""
+        """Set the tags `own-KEY` and `unfit-KEY` that this node needs, and delete the others."""
         is_released = self._candidates.is_released
         due = {STICKY + key: self._sticks(key) for key in list(self._sticky_keys)}
         due |= {UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()}
@@ -607,7 +619,7 @@ def check_voters(
 
 
 def check_lease(lease: float, allowance: float) -> None:
-    """Raise ValueError if these seconds are out of range."""
+    """Raise ValueError if the setting `lease` or `allowance`, in seconds, is out of range."""
     for name, value, least in (("lease", lease, TERM_MIN), ("allowance", allowance, 0)):
         if not least <= value <= TERM_MAX:
             raise ValueError(f"{name} is {value:g} s, expected {least:g} to {TERM_MAX:g} seconds")

@@ -16,8 +16,9 @@ _DISPLACEABLE = (
     ("own-", ("1",)),
     ("health-", ("warning", "critical")),
 )
-"""The prefixes and values of serfd's tags that give way to essential ones, in this order. There is
-one for each resource or check, and the code that sets it does so again when there is room."""
+"""The prefixes and values of serfd's tags that are dropped, in this order, when an essential tag
+such as `health` needs room. There is one such tag for each resource or check, and the code that
+sets it does so again when there is room."""
 
 
 class OwnTags:
@@ -28,15 +29,18 @@ class OwnTags:
     """
 
     def __init__(self, tags: Mapping[str, str], *, protocol: int) -> None:
-        """`protocol`: Serf's. Raises CommandError as `changed` does."""
+        """`protocol` is the version of Serf's protocol. Raises CommandError for invalid tags."""
         self._protocol = protocol
         self._announcement: dict[str, str] = {}
-        """The tag of the services. It is in `meta` but not in `tags`, which users set and store."""
+        """The tag `svc~`, which announces this node's services. It is gossiped in `meta`, but kept
+        out of `tags`, which users set and store."""
         self._signs = ""
         self._full_digest = b""
-        """The digest of the services with their later fields; empty if they have none."""
+        """The digest of this node's service definitions including the fields that are newer than
+        0.5.0; empty if no instance sets such a field."""
         self.hides_later_fields = False
-        """Whether the tags leave no room for that digest, so that no member gets those fields."""
+        """Whether the tags leave no room for `_full_digest`. Other members then do not get the
+        fields of this node's instances that are newer than 0.5.0."""
         self._trailers: Sequence[bytes] = (READS_NOTHING,)
         self.replace(tags)
 
@@ -46,7 +50,7 @@ class OwnTags:
         return dict(tags_of(self.meta))
 
     def changed(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> dict[str, str]:
-        """Return the tags without those in `delete` and with `tags`.
+        """Return what this node's tags would be after deleting `delete` and setting `tags`.
 
         An essential tag displaces others if necessary. Raises CommandError if the tags are too
         long, or one has the name of a secret setting.
@@ -58,11 +62,11 @@ class OwnTags:
         return result
 
     def room(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> int:
-        """Return how many bytes are left after such a change; negative if they are missing."""
+        """Return the bytes left for tags after deleting `delete` and setting `tags`; may be < 0."""
         return self._room_beside(self._announcement | self._merged(tags, delete))
 
     def replace(self, tags: Mapping[str, str]) -> None:
-        """Make these the tags. Raises CommandError as `changed` does."""
+        """Replace all of this node's tags. Raises CommandError if too long or named as a secret."""
         meta = self._encode(tags)
         if self._signs:
             signed = {**self._own(tags), SIGNS_TAG: self._signs}
@@ -79,7 +83,7 @@ class OwnTags:
         self.tags = dict(tags)
 
     def check_announcement(self, value: str) -> None:
-        """Raise CommandError if the tag of the services cannot have this value."""
+        """Raise CommandError if the tag `svc~`, which announces services, cannot hold `value`."""
         if not encode_tags({SERVICES_TAG: value}, protocol=self._protocol):
             raise CommandError(f"services need tags, which protocol {self._protocol} lacks")
         announcement = {SERVICES_TAG: value}
@@ -90,17 +94,20 @@ class OwnTags:
             )
 
     def announce(self, value: str, full_digest: bytes = b"") -> None:
-        """Set the tag of the services to a checked value; an empty one removes it.
+        """Set the tag `svc~` to a `value` that `check_announcement` accepted; empty removes it.
 
-        `full_digest` names the definitions with their later fields. It is announced only if there
-        is room, so that a change of health always fits.
+        `full_digest` identifies the service definitions including their fields newer than 0.5.0. It
+        is announced only if there is room, so that a change of health always fits.
         """
         self._full_digest = full_digest
         self._announcement = {SERVICES_TAG: value} if value else {}
         self.replace(self._with_room(self.tags, self._announcement))
 
     def set_trailer(self, choices: Sequence[bytes]) -> None:
-        """Let the first of these follow the tags that fits. It never takes room from them."""
+        """Append the first of `choices` that fits to the gossiped metadata, after the tags.
+
+        This trailer says which services the node reads. It never takes room from the tags.
+        """
         self._trailers = choices
         self.replace(self.tags)
 
@@ -108,7 +115,7 @@ class OwnTags:
         return META_SIZE_MAX - len(encode_tags(tags, protocol=self._protocol))
 
     def _with_room(self, tags: Mapping[str, str], announcement: dict[str, str]) -> dict[str, str]:
-        """Return the tags without as many displaceable ones as keep the others from fitting."""
+        """Return `tags`, dropping `_DISPLACEABLE` ones until the rest and `announcement` fit."""
         kept = dict(tags)
         for prefix, values in _DISPLACEABLE:
             for tag in [
@@ -120,7 +127,7 @@ class OwnTags:
         return kept
 
     def set_signs(self, value: str) -> None:
-        """Announce this value of `Signs` whenever it fits. It never takes room from the tags."""
+        """Announce `value`, a digest of this node's problems, in the tag `alerts~` when it fits."""
         self._signs = value
         self.replace(self.tags)
 

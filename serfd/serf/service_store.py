@@ -18,12 +18,13 @@ from serfd.wire.service_messages import (
 )
 
 MEMORY_MAX = 256 << 20
-"""Bytes that the definitions of all members may take, by a generous estimate."""
+"""The most bytes of memory for all members' service definitions, by a generous estimate."""
 RESERVE = 1 / 8
-"""The share of `MEMORY_MAX` beyond it for changes of members whose services are in the catalog.
-Otherwise a full catalog would go on serving the instances that they have removed."""
+"""Extra memory, as a fraction of `MEMORY_MAX`, for updates from members whose services are already
+stored. Without it, a full catalog would go on serving instances that those members have removed."""
 UNUSED_MAX = 16
-"""The most definitions that stay after their last member has changed. Peers may still ask."""
+"""The most service definitions that are kept although no member announces them any more, because
+other members may still ask for them."""
 _INSTANCE_COST, _STRING_COST = 1024, 96
 
 
@@ -38,9 +39,10 @@ class _Entry:
         self.older = _for_older(data)
         self.services = services = tuple(by_position.values())
         self.positions = bytes(by_position)
-        """Where each instance's health is in the tag, which counts invalid instances too."""
+        """For each valid instance, its position in the health bits of the member's tag `svc~`.
+        Invalid instances take up positions there too."""
         self.unwell: dict[tuple[int, int], Service] = {}
-        """Copies of instances, by index and health."""
+        """Cached copies of instances that do not pass, by the instance's index and its health."""
         strings = sum(len(it.tags) + 2 * len(it.meta) + len(it.checks) for it in services)
         # Beside its encoding, a character can take four bytes.
         self.cost = 5 * len(data) + _INSTANCE_COST * (1 + len(services)) + _STRING_COST * strings
@@ -55,12 +57,13 @@ class _Entry:
 
 
 class ServiceStore:
-    """Keeps definitions while their digest is retained, and a few beyond that."""
+    """Stores members' service definitions by digest while they are in use, and a few unused."""
 
     def __init__(self, sizes: Sizes) -> None:
         self._entries: dict[bytes, _Entry] = {}
         self._older: dict[bytes, list[_Entry]] = {}
-        """The entries that have later fields, by the digest under which 0.5.0 asks for them."""
+        """The stored definitions that have fields newer than 0.5.0, by the digest of their form
+        without those fields, which is what older members ask for."""
         self._users: Counter[bytes] = Counter()
         self._unused: dict[bytes, None] = {}
         self._cost = 0
@@ -71,11 +74,14 @@ class ServiceStore:
 
     @property
     def is_full(self) -> bool:
-        """Whether there is no room for the definitions of a further member."""
+        """Whether the memory limit leaves no room for a further member's service definitions."""
         return self._cost - sum(self._entries[each].cost for each in self._unused) >= MEMORY_MAX
 
     def has_room(self, *, is_change: bool) -> bool:
-        """Whether more may be added; forgets unused definitions if necessary."""
+        """Whether more service definitions fit into memory, after dropping unused ones if needed.
+
+        With `is_change`, they replace a member's stored ones, and may use the `RESERVE`.
+        """
         while self._unused and self._cost >= MEMORY_MAX:
             self._forget_oldest()
         return self._cost < (MEMORY_MAX * (1 + RESERVE) if is_change else MEMORY_MAX)
@@ -87,7 +93,10 @@ class ServiceStore:
         services: Mapping[int, Service],
         faults: Sequence[str] = (),
     ) -> None:
-        """Keep definitions, encoded and as instances by position. The caller retains the digest."""
+        """Store a member's service definitions: encoded in `data`, and decoded in `services`.
+
+        The caller must `retain` the digest to keep them.
+        """
         if digest not in self._entries:
             entry = self._entries[digest] = _Entry(data, services, faults)
             self._cost += entry.cost
@@ -99,12 +108,12 @@ class ServiceStore:
         return self._entries[digest].faults
 
     def retain(self, digest: bytes) -> None:
-        """Count one more member that has these definitions or waits for them, so that they stay."""
+        """Count one more member that uses the definitions with this digest, so that they stay."""
         self._users[digest] += 1
         self._unused.pop(digest, None)
 
     def release(self, digest: bytes) -> None:
-        """Undo one `retain`."""
+        """Undo one `retain` of a digest; definitions that nobody retains may be dropped."""
         self._users[digest] -= 1
         if not self._users[digest]:
             del self._users[digest]
@@ -122,7 +131,7 @@ class ServiceStore:
         }
 
     def by_row(self, digest: bytes) -> dict[bytes, Service]:
-        """Return the instances of definitions that are here, by their encoding.
+        """Return the instances stored under `digest`, each by the bytes of its encoded row.
 
         Definitions with faults give none, so that their rows are read and reported again.
         """
@@ -133,7 +142,7 @@ class ServiceStore:
         return {rows[at]: each for at, each in zip(entry.positions, entry.services, strict=True)}
 
     def services(self, announced: Announcement) -> tuple[Service, ...]:
-        """Return the instances of definitions that are here, with the announced health."""
+        """Return the stored instances for a member's announcement, with the health it announces."""
         entry = self._entries[announced.digest]
         healths = announced.healths % (1 << 2 * INSTANCES_MAX)  # a tag has room for more
         if not healths:

@@ -32,7 +32,8 @@ from serfd.wire.service_transfers import decode_request, encode_answer
 SLICE = 32
 """The most members whose records get their fetched services in one iteration of the reactor."""
 WAIT_MAX = 5.0
-"""Seconds for which a node waits for a member's definitions before it does without them."""
+"""Seconds that this node waits for a member's service definitions before it goes on without
+them."""
 
 _TAG_BYTES = SERVICES_TAG.encode()
 
@@ -62,26 +63,31 @@ class Services:
         self._trust_rule = trust_rule
         self._store = ServiceStore(context.sizes)
         self._own = self._checked = OwnDefinitions()
-        """`_checked`: the last result of `check`, which is usually published next."""
+        """This node's published service definitions, and the last result of `check`, which is
+        usually published next."""
         self.fetches = ServiceFetches(context, config, memberlist, self)
         self._shown: dict[str, bytes] = {}
-        """By member, the digest of the services in its record."""
+        """For each member's name, the digest of the service definitions that its record now
+        shows."""
         self.lacking: dict[str, Announcement] = {}
-        """By member, the announcement whose definitions this node is still fetching."""
+        """For each member whose service definitions are still being fetched, what its tag
+        announces."""
         self._deadlines: Timers[str] = Timers()
-        """By member in `lacking`, when its definitions become overdue. Then the entry goes."""
+        """For each member in `lacking`, when this node stops waiting for its service
+        definitions."""
         self._previous: dict[str, tuple[Service, ...]] = {}
-        """By member in `lacking`, its services and their health from before the change."""
+        """For each member in `lacking`, its instances as they were before it announced new ones."""
         self._to_review: dict[str, None] = {}
         self._unknown: dict[str, Sequence[str]] = {}
-        """By member, the parts of its services that this release cannot read."""
+        """For each member's name, phrases for the parts of its services that this release cannot
+        read."""
         context.sizes.add("members with unreadable services", self._unknown, lambda: len(members))
         context.sizes.add("members with services", self._shown, lambda: len(members))
         context.sizes.add("members whose services are lacking", self.lacking, lambda: len(members))
 
     @property
     def crowded_out(self) -> int:
-        """The number of members whose definitions are lacking while the catalog is full."""
+        """How many members' service definitions are missing because the catalog is full."""
         return len(self.lacking) if self._store.is_full else 0
 
     # This node's services.
@@ -97,7 +103,7 @@ class Services:
         return own
 
     def publish(self, services: Sequence[Service]) -> None:
-        """Replace this node's services, with one rumour. Raises CommandError."""
+        """Replace this node's services, and gossip the change. Raises CommandError."""
         self._own = own = self.check(services)
         tag, full_digest = "", b""
         if services:
@@ -185,7 +191,7 @@ class Services:
             self._do_without(record, announced)
 
     def start_over(self) -> None:
-        """Restart all fetches and their deadlines, because this node is in touch again.
+        """Restart all fetches of service definitions, because this node's isolation has ended.
 
         The fetches have probably failed through this node's own isolation.
         """
@@ -211,7 +217,10 @@ class Services:
     # Outcomes of fetches (`FetchListener`).
 
     def base_of(self, owner: str) -> tuple[bytes, bytes] | None:
-        """Return the digest and the definitions that a member had so far, if it had any."""
+        """Return the digest and encoding of the services last known of member `owner`, or None.
+
+        A fetch then needs to transfer only what has changed.
+        """
         digest = self._shown.get(owner)
         return None if digest is None else (digest, self._store.encoded([digest])[digest])
 
@@ -231,14 +240,14 @@ class Services:
         return True
 
     def try_over(self, names: Iterable[str]) -> None:
-        """Schedule a `review` of these members, because an attempt to fetch has ended."""
+        """Schedule a `review` of these members after an attempt to fetch their services."""
         for name in names:
             self._to_review[name] = None
         if Due.SERVICES not in self._context.timers:
             self._context.timers.set(Due.SERVICES, self._context.time.now)
 
     def overdue(self) -> None:
-        """Warn of each member whose definitions have not come in time, and schedule its review."""
+        """Warn of each member whose service definitions are overdue, and schedule its `review`."""
         while (name := self._deadlines.pop_due(self._context.time.now)) is not None:
             record = self._members.get(name)
             assert record is not None
@@ -316,7 +325,11 @@ class Services:
 
 
 def _announced(meta: bytes) -> Announcement | None:
-    """Return what a member's metadata says, with the digest of its fullest definitions."""
+    """Return the announcement of services in a member's metadata, or None if it has none.
+
+    If the metadata also has the digest that covers fields newer than 0.5.0, the result has that
+    one.
+    """
     announced = wire.decode_tag(tags_of(meta).get(SERVICES_TAG, ""))
     if announced is None or (full := wire.full_digest_in(meta)) is None:
         return announced

@@ -1,4 +1,4 @@
-"""Services between serfd nodes: the tag, and the definitions that it names.
+"""The wire formats of services: the tag `svc~`, and the definitions whose digest it carries.
 
 docs/spec/services.md describes the formats.
 """
@@ -25,20 +25,25 @@ INSTANCES_MAX = 256
 WHOLE_MAX = 512 * 1024
 """The most bytes that one node's encoded definitions may take."""
 DEFINITIONS_MAX = 64 * 1024
-"""The most bytes of definitions that releases before 0.5.0 read. Of more, they get an excerpt."""
+"""The most bytes of a node's service definitions that releases before 0.5.0 can read. If the
+definitions are longer, those releases get an excerpt with only the first instances."""
 EXCERPT_ROWS_MAX = DEFINITIONS_MAX - 64
-"""Bytes of the instances in an excerpt, which also has a header and the entry `_WHOLE_KEY`."""
+"""The most bytes of instances in an excerpt, the shortened service definitions for releases before
+0.5.0. The rest of `DEFINITIONS_MAX` is left for a header and the entry `_WHOLE_KEY`."""
 DIGEST_SIZE = 15
 READS_WHOLE = b"\x01"
-"""Ends the trailer of a member that needs no excerpts; other trailers have an even length."""
+"""The byte by which a member says that it reads service definitions of any length, and not only
+excerpts. It ends the trailer after the member's tags; trailers without it have an even length."""
 WARNING_WEIGHT_KEY = "serfd~warning_weight"
 _WHOLE_KEY = "serfd~whole"
 _VERSION = "1"
 _DIGEST_TEXT_SIZE = DIGEST_SIZE // 3 * 4
 _FULL_ENTRY = msgpack.encode(SERVICES_TAG) + bytes([0xA1 + _DIGEST_TEXT_SIZE]) + b"+"
-"""What precedes the full digest in the tags: a name, the header of a string, and a plus sign."""
+"""The bytes that precede the digest which `with_full_digest` adds to the encoded tags: the tag's
+name, MessagePack's header of a string, and a plus sign."""
 _SHARED_MAX = 256
-"""Instances with at most this many characters share equal ids, names and tags, to save memory."""
+"""The most characters that a decoded instance may have for its id, name, tags and checks to be
+shared with equal ones of other instances, which saves memory."""
 
 _Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
 _U16: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
@@ -54,31 +59,32 @@ class _Row(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
     weight: _U16
     checks: tuple[str, ...]
     later: dict[str, Any] | None = None
-    """The fields that are newer than 0.5.0, by name. A row without any has only eight columns."""
+    """The instance's fields that are newer than 0.5.0, by name. Without any, this column is
+    omitted."""
 
 
 _EIGHT_COLUMNS, _NINE_COLUMNS = b"\x98", b"\x99"
-"""The first byte of a row: MessagePack's header for an array of that length."""
+"""The first byte of an encoded instance: MessagePack's header for an array of 8 or 9 items."""
 _COLUMNS = msgpack.Decoder(list[Raw])
 _ROW = msgpack.Decoder(_Row)
 _ROWS = msgpack.Decoder(Annotated[list[Raw], Meta(max_length=INSTANCES_MAX)])
 
 
 class Announcement(NamedTuple):
-    """What a member's tag says."""
+    """The content of a member's tag `svc~`: the digest of its services, and their health."""
 
     digest: bytes
     healths: int
-    """Two bits for each instance, the first one lowest: an index of `HEALTHS`."""
+    """The health of each instance as a two-bit index of `HEALTHS`, the first instance lowest."""
 
 
 class Instances(NamedTuple):
-    """What a member's definitions say."""
+    """The result of decoding a member's service definitions: valid instances, and faults."""
 
     valid: dict[int, Service]
     """The valid instances, with the health `passing`, by the position of their row."""
     faults: list[str]
-    """Why each of the others was left out, and which unknown fields were ignored."""
+    """Why each invalid instance was left out, and which unknown fields were ignored."""
 
 
 def digest_of(definitions: bytes) -> bytes:
@@ -87,7 +93,7 @@ def digest_of(definitions: bytes) -> bytes:
 
 
 def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
-    """Return the value of the services' tag.
+    """Return the value of the tag `svc~`: the definitions' digest, and each instance's health.
 
     Its length does not depend on health, so a change of health always fits into the tags.
 
@@ -105,7 +111,7 @@ def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
 
 
 def decode_tag(text: str) -> Announcement | None:
-    """Read the tag's value; None if it announces nothing that this version understands."""
+    """Parse the value of a member's tag `svc~`; None if it is invalid or of an unknown version."""
     if not text.startswith(_VERSION):
         return None
     try:
@@ -118,10 +124,10 @@ def decode_tag(text: str) -> Announcement | None:
 
 
 def with_full_digest(tags: bytes, digest: bytes) -> bytes:
-    """Add the digest of the definitions with their later fields to a node's encoded tags.
+    """Add to a node's encoded tags the digest of its services with fields newer than 0.5.0.
 
-    It becomes a first entry with the name of the services' tag. Every decoder of tags keeps the
-    last of two entries with one name, so neither Serf nor a serfd shows it as a tag.
+    The digest becomes the first entry, under the name `svc~` like the real tag. Every decoder of
+    tags keeps the last of two entries with one name, so neither Serf nor a serfd shows it as a tag.
     """
     size = _header_size(tags)
     count = 1 + (tags[1] & 0x0F if size == 2 else int.from_bytes(tags[2:4], "big"))
@@ -161,7 +167,9 @@ def encode_row(service: Service) -> bytes:
 
 
 def decode_row(row: bytes, position: int, ignored: list[str] | None = None) -> Service:
-    """Read one valid MessagePack value as an instance that passes. Raises WireError.
+    """Decode one row of service definitions as an instance with health `passing`.
+
+    Raises WireError.
 
     A phrase for each field that this release does not know is appended to `ignored`.
     """
@@ -184,14 +192,17 @@ def without_later_fields(definitions: bytes) -> bytes:
 
 
 def joined(rows: Sequence[bytes]) -> bytes:
-    """Return the definitions that have these rows."""
+    """Return encoded service definitions: a MessagePack array of these encoded instances."""
     count = len(rows)
     header = bytes([0x90 + count]) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
     return b"".join((header, *rows))
 
 
 def pieces_of(definitions: bytes) -> list[bytes]:
-    """Cut definitions into the array's header and its rows; invalid ones stay in one piece."""
+    """Split encoded service definitions into the array's header and one row per instance.
+
+    Invalid definitions stay in one piece.
+    """
     try:
         rows = _rows_of(definitions)
     except WireError:
@@ -200,7 +211,9 @@ def pieces_of(definitions: bytes) -> list[bytes]:
 
 
 def excerpt_of(definitions: bytes) -> bytes:
-    """Return what a node before 0.5.0 gets: all, or the first instances and a hash of all.
+    """Return service definitions cut to the length that releases before 0.5.0 can read.
+
+    Short ones are unchanged. Of longer ones, the first instances remain, with a hash of the whole.
 
     Raises WireError for large definitions that no node would announce.
     """
@@ -216,7 +229,7 @@ def excerpt_of(definitions: bytes) -> bytes:
 
 
 def is_excerpt(definitions: bytes) -> bool:
-    """Whether these definitions have only the first of a node's instances."""
+    """Whether these service definitions were shortened for older releases by `excerpt_of`."""
     if _WHOLE_KEY.encode() not in definitions:
         return False
     try:
@@ -226,7 +239,7 @@ def is_excerpt(definitions: bytes) -> bool:
 
 
 def left_out_of_excerpt(definitions: bytes) -> int:
-    """Return how many of the last instances a node before 0.5.0 does not get."""
+    """Return how many instances `excerpt_of` cuts off for releases before 0.5.0."""
     if len(definitions) <= DEFINITIONS_MAX:
         return 0
     rows = _rows_of(definitions)
@@ -234,9 +247,11 @@ def left_out_of_excerpt(definitions: bytes) -> int:
 
 
 def decode_definitions(data: bytes, known: Mapping[bytes, Service] = {}) -> Instances:
-    """Read definitions, except the rows that are `known`; an invalid one does not affect others.
+    """Decode a member's service definitions, skipping invalid instances.
 
-    Their strings end up in files and DNS answers, so they are checked like the node's own.
+    `known` has instances that are decoded already, by their encoded row.
+
+    The strings end up in files and DNS answers, so they are checked like the node's own.
     """
     found = Instances({}, [])
     try:
@@ -260,8 +275,8 @@ def decode_definitions(data: bytes, known: Mapping[bytes, Service] = {}) -> Inst
 def pack_warning_weight(meta: Mapping[str, str], weight: int | None) -> Mapping[str, str]:
     """Return `meta` with an entry for an instance's `warning_weight`, if it has one.
 
-    serfd 0.3.0 refuses any further field, here and in `services.json`. It shows the entry and
-    passes it on, so the weight even outlasts a rollback.
+    serfd 0.3.0 refuses any further field, on the wire and in `services.json`. But it keeps an entry
+    of `meta` and passes it on, so the weight even outlasts a rollback.
     """
     return meta if weight is None else {**meta, WARNING_WEIGHT_KEY: str(weight)}
 
@@ -285,7 +300,7 @@ def decode_checked(decoder: "msgpack.Decoder[Any]", data: bytes | Raw, what: str
 
 
 def _header_size(meta: bytes) -> int:
-    """Return the bytes before the first tag: Serf's magic byte, and the header of the map."""
+    """Return how many bytes of metadata precede the first tag: magic byte and map header."""
     return 4 if meta[1:2] == b"\xde" else 2
 
 
@@ -328,7 +343,7 @@ def _service(row: _Row) -> Service:
 
 
 def _later_values(instance: str, plain: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the later fields that this release knows, with their types. Raises WireError."""
+    """Convert an instance's known fields newer than 0.5.0 to their types. Raises WireError."""
     try:
         return asdict(convert(plain, later_fields(Service)))
     except ValidationError as error:

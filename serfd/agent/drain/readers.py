@@ -1,4 +1,6 @@
-"""`Readers`: what on this node reads services, and how far it has applied the changes of others.
+"""`Readers`: tells a draining member whether this node has stopped using its instances.
+
+A reader is a plugin or a client that follows a service, for example to configure a load balancer.
 
 docs/spec/draining.md has the protocol.
 """
@@ -23,14 +25,14 @@ from serfd.net.timer import Timer
 from serfd.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
 
 REQUESTS_MAX = 1024
-"""Drains of other members that a reader works for at the same time; further ones wait."""
+"""The most drain requests that this node works on at a time; further requests stay pending."""
 SILENCE_MAX = 2 * asking.TIMEOUT + RENEWAL
-"""Seconds after which a reader stops working for a drain that has not asked again. That leaves
-time for the pause between two questions, and for two questions to be lost."""
+"""Seconds after which this node drops a drain request that the draining member has not repeated.
+That leaves time for the pause between two repetitions, and for two of them to be lost."""
 SHARED_MAX = 8
 """Shared jobs that fit into one answer. With more, a drain waits for this node even if it fails."""
 REVIEW_INTERVAL = 0.1
-"""Seconds between two reviews of the progress of all requests, while there are any."""
+"""Seconds between two checks of how far this node has applied the open drain requests."""
 
 Listener: TypeAlias = Callable[[int, str, Apply | None], object]
 """A reader's function. It is called with the number of a job, the name of the draining member and
@@ -44,7 +46,7 @@ class _Reader(NamedTuple):
 
 
 class _Job(Struct):
-    """The work of one reader for one request."""
+    """The work of one reading plugin to apply one drain or return, and its outcome so far."""
 
     number: int
     request: "_Request"
@@ -62,7 +64,8 @@ class _Request(Struct, eq=False):
     told: Progress | None = None
     jobs: dict[_Reader, _Job] = {}
     is_isolated: bool = False
-    """Whether the jobs began while this node was isolated; they are repeated afterwards."""
+    """Whether the request's jobs began while this node was isolated from the cluster. Such jobs run
+    again when the isolation ends."""
 
 
 class _Index:
@@ -72,7 +75,8 @@ class _Index:
         self.services = services
         self.by_id = {each.id: each for each in services}
         self.not_withdrawn = {each.name.lower() for each in services if each.health != MAINTENANCE}
-        """The services that have an instance outside maintenance."""
+        """The lower-case names of the member's services that have an instance outside
+        maintenance."""
 
 
 def _shared_work(jobs: Mapping[_Reader, _Job]) -> tuple[str, ...]:
@@ -85,14 +89,15 @@ def _shared_work(jobs: Mapping[_Reader, _Job]) -> tuple[str, ...]:
 
 
 class Readers:
-    """Announces what this node reads, and answers the members that wait for it."""
+    """Announces which services this node reads, and confirms drains that it has applied."""
 
     def __init__(self, node: RunningNode, watches: Watches) -> None:
         self._node = node
         self._watches = watches
         self._declared: dict[str, set[str]] = {}
-        """The services that each plugin reads, also while it does not run: the program that it
-        has configured goes on sending requests."""
+        """The names of the services that each plugin reads. A stopped plugin keeps its entry,
+        because the program that it has configured, such as a proxy, goes on using those services.
+        """
         self._for_clients: set[str] = set()
         self._attached: dict[_Reader, None] = {}
         self._requests: dict[tuple[str, Apply], _Request] = {}
@@ -100,14 +105,14 @@ class Readers:
         self._numbers = count()
         self._timer = Timer(node.reactor, self._review_all)
         self._reported: dict[_Request, None] = {}
-        """The requests whose jobs have reported since they were reviewed."""
+        """The drain requests for which a plugin has reported progress since their last review."""
         self._report_timer = Timer(node.reactor, self._review_reported)
         self._last_index = _Index(())
 
     # For the plugins' host, and for RPC.
 
     def declare(self, reads: Mapping[str, Collection[str]]) -> None:
-        """Take the services that each configured plugin reads; an empty name stands for all."""
+        """Record and announce the services that each plugin reads; an empty name stands for all."""
         self._declared = {plugin: set(services) for plugin, services in reads.items()}
         for reader in self._attached:
             if reader.plugin in self._declared:
@@ -115,19 +120,19 @@ class Readers:
         self._announce()
 
     def attach(self, plugin: str, service: str, listener: Listener) -> Callable[[], None]:
-        """Pass the changes of a service, or of all, to `listener`, until the result is called."""
+        """Pass `listener` the drains of `service` (empty: all), until the result is called."""
         self._attached[reader := _Reader(plugin, service.lower(), listener)] = None
         self._declared.setdefault(plugin, set()).add(reader.service)
         self._announce()
         return lambda: self._attached.pop(reader, None)
 
     def retire(self, plugin: str) -> None:
-        """After a running plugin has ended a reader, announce only what its other readers read."""
+        """Announce only the services that `plugin` still follows after detaching a listener."""
         self._declared[plugin] = {it.service for it in self._attached if it.plugin == plugin}
         self._announce()
 
     def report(self, job: int, outcome: Outcome, why: str) -> None:
-        """Take a listener's progress with a job."""
+        """Record how far a listener has applied the drain or return with the job number `job`."""
         if (found := self._jobs.get(job)) is not None:
             found.outcome, found.why = outcome, one_line(why)
             self._report_timer.set_within(0)
@@ -139,7 +144,7 @@ class Readers:
             found.shared_as = name
 
     def read_for_clients(self, service: str) -> None:
-        """Make drains of a service wait for this node from now on, because a client follows it."""
+        """Make drains of `service` wait for this node from now on, as a client here follows it."""
         if self._announced(self._for_clients) != READS_ALL:
             self._for_clients.add(service.lower())
             self._announce()
@@ -147,7 +152,10 @@ class Readers:
     # For drains.
 
     def ask(self, member: str, apply: Apply, tell: Callable[[Progress], None]) -> Progress:
-        """Return how far a member's change is applied. `tell` gets each later progress."""
+        """Return how far this node has applied the drain or return that `member` asks about.
+
+        `tell` is called whenever that progress changes later.
+        """
         request = self._requests.get((member, apply))
         if request is None:
             if len(self._requests) >= REQUESTS_MAX:
@@ -160,7 +168,7 @@ class Readers:
         return request.told
 
     def stop(self) -> None:
-        """Forget all requests, because the daemon is stopping."""
+        """Forget all drain requests, because the daemon is stopping."""
         self._requests.clear()
         self._timer.cancel()
         self._report_timer.cancel()
@@ -204,7 +212,7 @@ class Readers:
                 reader.listener(number, request.member, None)
 
     def _progress(self, request: _Request) -> Progress:
-        """Start the request's jobs that can start, and return the progress of the slowest one."""
+        """Have the affected plugins apply a drain or return; return the slowest one's progress."""
         progress = partial(Progress, request.apply.wait, request.apply.incarnation)
         trust = self._node.trust
         if request.told is not None and request.told.outcome is Outcome.APPLIED:
@@ -250,7 +258,7 @@ class Readers:
         return is_withdrawn and apply.service not in index.not_withdrawn
 
     def _affected(self, member: Member, apply: Apply) -> set[str]:
-        """Return the services that a change affects, and the empty name, which stands for all."""
+        """Return the services that a drain or return affects, plus the empty name for "all"."""
         if apply.instance:
             instance = self._index_of(member).by_id.get(apply.instance)
             return {"", apply.service, "" if instance is None else instance.name.lower()}

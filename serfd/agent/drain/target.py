@@ -1,4 +1,4 @@
-"""`DrainTarget`: what one drain or return withdraws, and what stands in the way of its return."""
+"""`DrainTarget`: what a drain puts into maintenance, and what keeps it from returning to use."""
 
 from twisted.internet.defer import Deferred
 
@@ -19,7 +19,10 @@ class DrainTarget:
     """
 
     def __init__(self, context: DrainContext, subject: str | Withdrawal) -> None:
-        """`subject` is a name or a withdrawal. Raises LookupError for an unknown instance."""
+        """`subject` is an instance's id, a service's name, empty for the node, or a `Withdrawal`.
+
+        Raises LookupError for an unknown instance.
+        """
         self._context = context
         self._registry = registry = context.registry
         self.own = subject if isinstance(subject, Withdrawal) else None
@@ -56,7 +59,10 @@ class DrainTarget:
     def withdrawal(
         self, reason: str, *, by: str, until_restart: bool, until_gone: bool
     ) -> Withdrawal:
-        """Return the withdrawal that a drain will begin. Raises as `Registry.withdraw` would."""
+        """Return the `Withdrawal` that a drain of the target will add, without adding it.
+
+        Raises the errors that `Registry.withdraw` would raise.
+        """
         asked = self.own or requested(
             self.scope, reason, until_restart=until_restart, until_gone=until_gone, by=by
         )
@@ -64,14 +70,14 @@ class DrainTarget:
         return asked
 
     def check_withdrawn(self) -> None:
-        """Raise CommandError if somebody has ended the maintenance of one of the instances."""
+        """Raise CommandError if somebody has ended the maintenance of a drained instance."""
         if not all(map(self._registry.authors, self._ids())):
             raise CommandError(f"the maintenance of {self.what} was ended meanwhile")
 
     # Returning.
 
     def release(self) -> Deferred[None]:
-        """End the withdrawal; fires when that is stored."""
+        """End the target's maintenance at once; fires when the change is stored on disk."""
         if self.own is not None:
             return self._registry.release(self.own)
         return self._registry.set_maintenance(self.scope.name, enable=False)
@@ -125,7 +131,8 @@ class DrainTarget:
     def consequence(self, *, has_begun: bool = True) -> str:
         """Return a sentence for the end of an error message: whether maintenance is on now.
 
-        It is empty for an author such as a deploy, which decides that itself after the error.
+        The sentence is empty for an author such as a deploy, which decides for itself after an
+        error whether maintenance stays on.
         """
         if self.own is not None:
             return ""
@@ -142,7 +149,7 @@ class DrainTarget:
         return self._registry.instances_in(self.scope)
 
     def _others(self, instance: str) -> set[str]:
-        """Return the other authors who have withdrawn an instance, or the whole node."""
+        """Return who has withdrawn `instance` or the node, besides this target's own author."""
         assert self.own is not None
         return (self._registry.authors(instance) | self._registry.authors(NODE)) - {self.own.author}
 

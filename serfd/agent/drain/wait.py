@@ -1,4 +1,4 @@
-"""`DrainWait`: one drain or return, from its first question to the end of its delay."""
+"""`DrainWait`: runs one drain or return, and waits until the other members have applied it."""
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -31,14 +31,15 @@ from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Apply, Count, Progress
 
 NAMES_SHOWN_MAX = 20
-"""Members that one line about a drain names; it counts the others."""
+"""The most members that a drain's progress message lists by name; it only counts the rest."""
 BURST_PAUSE = 0.01
-"""Seconds between two bursts of questions to readers."""
+"""Seconds between two batches of questions that ask members whether they have applied a drain."""
 PROGRESS_INTERVAL = ROUND_INTERVAL
-"""Seconds between two reports of progress within one stage. A wait also never sleeps for longer, so
-it is awake for each round of questions."""
+"""The least seconds between two progress reports within one stage of a drain. It is also the
+longest that a `DrainWait` sleeps, so that it is awake for each round of questions to other members.
+"""
 RECHECK_INTERVAL = 1.0
-"""Seconds between the runs of a failing check while somebody waits for it."""
+"""Seconds between two runs of a failing check while `undrain` waits for that check to pass."""
 
 _log = logging.getLogger("serfd.services")
 
@@ -65,9 +66,10 @@ class DrainWait:
         self._peers: dict[str, PeerRound] = {}
         self._ungranted: set[PeerRound] = set()
         self._readers: dict[Apply, ReaderRound] = {}
-        """One round for each instance of the change that the readers are asked about."""
+        """For each drained or returning instance, the record of which members have confirmed it."""
         self._kept: list[str] | None = []
-        """A sentence for each resource that stayed on the node; None while it hands them over."""
+        """A sentence for each resource that the drained node could not hand over to another member;
+        None while the handover is under way."""
         self._warnings: list[str] = []
         self._handover_delay = "handing over what it holds"
         self._is_handing_over = False
@@ -112,7 +114,7 @@ class DrainWait:
         return await self._finish(storing, is_withdrawn=True)
 
     async def undrain(self, healthy_for: float | None) -> DrainState:
-        """End maintenance when the checks pass afresh, and wait for the readers."""
+        """End maintenance when the checks pass afresh; wait until readers use the target again."""
         target = self._target
         if healthy_for is None and target.own is None:
             stored = self._registry.end_maintenance_when_passing(target.scope.name)
@@ -126,7 +128,7 @@ class DrainWait:
                 return await self._finish(storing, is_withdrawn=False)
 
     def progressed(self, member: str, progress: Progress) -> None:
-        """Take the progress that a reader has sent unasked."""
+        """Record a member's unprompted report of how far it has applied this drain or return."""
         for apply, readers in self._readers.items():
             # The incarnation tells two changes of one wait apart: an instance may return twice.
             if (apply.wait, apply.incarnation) == (progress.wait, progress.incarnation):
@@ -134,7 +136,7 @@ class DrainWait:
                 self._wake_if_done(readers)
 
     def close(self) -> None:
-        """Cancel the open questions and stop following events, because the wait has ended."""
+        """Cancel the open questions to other members and stop following events, after the drain."""
         self._end_questions()
         self._unsubscribe()
 
@@ -159,7 +161,7 @@ class DrainWait:
         _ = question.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(ended)
 
     def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
-        """Wake the wait if an answer in this round may let it go on.
+        """Wake the sleeping drain if the answer that `round_` has just received may let it go on.
 
         There may be thousands of answers. So a reader's answer wakes the wait only when all readers
         have confirmed, and a round of peers that allows the drain only when all rounds allow it.
@@ -184,7 +186,8 @@ class DrainWait:
     async def _claim_resources(self) -> None:
         """Wait until no member counts on this node to take over a resource.
 
-        The claim that this leaves in `resources.deciding` keeps others from beginning to do so.
+        Meanwhile this drain enters its number in `resources.deciding`, which keeps other members
+        from beginning to count on this node.
         """
         resources = self._context.parts.resources
         while self.number not in resources.deciding:
@@ -197,7 +200,10 @@ class DrainWait:
                 await self._pause("peers", {each.member: each.why for each in obstacles})
 
     async def _count_peers(self, keep: int) -> None:
-        """Return when `keep` other instances are sure to stay. Raises LastInstance."""
+        """Wait until other members confirm that `keep` healthy instances of each service will stay.
+
+        Raises LastInstance if too few would be left.
+        """
         node, context = self._node, self._context
         services = {it.service.name.lower() for it in self._target.instances() if it.is_healthy}
         for service in sorted(services) if keep else ():
@@ -290,7 +296,7 @@ class DrainWait:
         return over.addErrback(lambda failure: [failure.getErrorMessage()]).addCallback(done)
 
     async def _await_readers(self, *, is_withdrawn: bool, is_forced: bool) -> bool:
-        """Wait until all readers have applied the change, and return True.
+        """Wait until all members that read the services have applied the drain or return: True.
 
         Return False instead if a returning instance fails its checks again meanwhile.
         """
@@ -324,7 +330,7 @@ class DrainWait:
         return False
 
     def _ask_readers(self) -> bool:
-        """Ask one burst of the readers that are due, and return whether more may be due."""
+        """Ask a batch of readers for their progress; return whether more may be left to ask."""
         count = 0
         for apply, readers in self._readers.items():
             for member in readers.to_ask(self._now) if count < BURST_MAX else ():
@@ -342,7 +348,7 @@ class DrainWait:
                 yield name, status, None if reads is None else not hashes.isdisjoint(reads)
 
     def _holds(self, *, is_withdrawn: bool) -> bool:
-        """Whether the change that the readers are to apply still holds. Raises CommandError."""
+        """Whether the drain or return is still in effect. Raises CommandError if it was undone."""
         if not is_withdrawn:
             return not self._target.obstacle()
         self._target.check_withdrawn()

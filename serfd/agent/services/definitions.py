@@ -18,7 +18,7 @@ NODE = ""
 """Stands for the whole node where the id of an instance is expected."""
 
 NAME_MAX = 255
-"""Characters of a service's name, and of the id of an instance or a check."""
+"""The most characters in a service's name, or in the id of an instance or a check."""
 CHECKS_MAX = 1024
 """The most checks that the instances of one node may have together."""
 CHECK_SIZE_MAX = 4096
@@ -31,11 +31,11 @@ _LOCAL_KEYS = ("command", "systemd", "ca_file")
 
 
 NewCheck: TypeAlias = tuple[str, str, ServiceCheck]
-"""The id of a check, that of its instance, and its settings."""
+"""A check that is to be added: its id, the id of its instance, and its settings."""
 
 
 class DefinedCheck(NamedTuple):
-    """A check and the instance that it judges."""
+    """A health check's settings and plan, with the id of the instance whose health it tests."""
 
     instance: str
     settings: ServiceCheck
@@ -90,8 +90,9 @@ class Definitions(NamedTuple):
     ) -> Self:
         """Add or replace checks. Raises CommandError if an id is taken, or there are too many.
 
-        With `take_ids`, another instance loses its check of the same id instead. Checks that
-        `are_stored` are accepted even if their extra is no longer installed: the file has others.
+        With `take_ids`, a new check replaces another instance's check of the same id. With
+        `are_stored`, a check is accepted even if the optional package that it needs is no longer
+        installed, so that the rest of the state file still loads.
         """
         taken = {check for check, _, _ in new} if take_ids else set()
         checks = {check: each for check, each in self.checks.items() if check not in taken}
@@ -135,7 +136,7 @@ class Definitions(NamedTuple):
     def _add_checks(
         self, checks: dict[str, DefinedCheck], new: Iterable[NewCheck], *, needs_extras: bool = True
     ) -> None:
-        """Add to `checks` in place: a copy for each check would take quadratic time."""
+        """Validate the `new` checks and add them to `checks` in place, to avoid copying it."""
         for check, instance, settings in new:
             _check_name("the id of a check", check)
             if check not in checks:
@@ -167,7 +168,7 @@ class Definitions(NamedTuple):
 
 
 def changed_keys(before: Mapping[str, object], after: Mapping[str, object]) -> list[str]:
-    """Return the keys that are new, are gone, or have another object as their value."""
+    """Return the keys that `after` adds to `before`, removes, or maps to a different object."""
     gone = sorted(before.keys() - after.keys())
     return gone + [key for key, value in after.items() if before.get(key) is not value]
 

@@ -24,15 +24,16 @@ T = TypeVar("T")
 
 FILE = "last-health.json"
 STOP_TIME_MAX = 60.0
-"""Seconds for which serfd may be stopped and still go by the last results of its checks."""
+"""The most seconds that serfd may be down and still trust the check results of its last run."""
 RENEWAL = 15.0
-"""Seconds between two writes that only renew the time, since a crash stores none."""
+"""Seconds between two writes that refresh the timestamp in a file of check results. After a crash,
+that timestamp tells the next run for how long serfd was down."""
 
 
 class _Stored(Struct, Generic[T], frozen=True):
     boot: str
     stopped_at: float | None
-    """When serfd was last known to run, on the reactor's clock, which counts from the boot.
+    """When serfd was last known to run, in seconds since the machine's boot (the reactor's clock).
 
     None stands for a crash at an unknown time.
     """
@@ -40,10 +41,18 @@ class _Stored(Struct, Generic[T], frozen=True):
 
 
 class LastResults(Generic[T]):
-    """A file of results by name, which serfd's next run gets only while they can be trusted."""
+    """A file that carries what serfd last knew about its services over a restart of serfd.
+
+    The results are the status of each check by its id, or the provided instances by their plugin.
+    The next run gets them only if the machine has not rebooted, and only until `STOP_TIME_MAX`
+    seconds after the previous run ended.
+    """
 
     def __init__(self, node: RunningNode, path: Path | None, result_type: type[T]) -> None:
-        """Read the file. msgspec must be able to convert `result_type` from JSON and to it."""
+        """Read the previous run's results from `path`; with None, nothing is read or stored.
+
+        msgspec must be able to convert `result_type` from and to JSON.
+        """
         self._node = node
         self._boot = boot_id()
         self._has_file = path is not None
@@ -52,25 +61,27 @@ class LastResults(Generic[T]):
         self._file = StateFile(path, self._as_stored, node.in_thread, node.reactor)
         self._file.problem.connect(node.report_problem)
         self.expires_at = 0.0
-        """When the results of the run before become worthless, on the reactor's clock."""
+        """When the results that serfd's previous run stored expire, in seconds on the reactor's
+        clock."""
         stored_type: Any = _Stored
         self._earlier = self._trusted(self._file.read(stored_type[result_type]))
         self._file.expire_unknown(self.expires_at - node.reactor.seconds())
         self._current: Mapping[str, T] | None = None if self._earlier else {}
-        """The results to store; None while the file still has those of serfd's previous run."""
+        """The results to store for serfd's next run; None while the file has those of its previous
+        run."""
 
     def earlier(self) -> Mapping[str, T]:
-        """Return the results of the run before; none after a reboot, or past `expires_at`."""
+        """Return what serfd's previous run stored; empty after a reboot or past `expires_at`."""
         return self._earlier if self._node.reactor.seconds() <= self.expires_at else {}
 
     def keep(self, results: Mapping[str, T]) -> None:
-        """Store exactly these results for the next run."""
+        """Replace what is stored for serfd's next run, such as checks' statuses, with `results`."""
         if results != self._current and not self._is_stopped:
             self._current = dict(results)
             self._save()
 
     def stop(self) -> Deferred[str]:
-        """Store the time of the stop; fires when that is done."""
+        """Write the file a last time, with the time of serfd's stop; fires when it is written."""
         self._is_stopped = True
         self._renewal.cancel()
         _ = self._file.stop()
@@ -97,14 +108,17 @@ class LastHealth:
     """
 
     def __init__(self, node: RunningNode, path: Path | None) -> None:
-        """Read the file."""
+        """Read the statuses that the checks had in serfd's previous run from the file at `path`."""
         self._results = LastResults(node, path, Health)
         self._taken: set[str] = set()
         self._of_checks: Mapping[str, Health] = {}
         self._of_node: Mapping[str, Health] = {}
 
     def take(self, check: str) -> Health | None:
-        """Return a check's status before the restart, once; None if it is unknown or critical."""
+        """Return a check's status from before serfd's restart; None if it is unknown or critical.
+
+        Each status is returned only once: a second call for the same check returns None.
+        """
         earlier = self._results.earlier()
         if check not in earlier or check in self._taken:
             return None
@@ -122,7 +136,7 @@ class LastHealth:
         self._results.keep({**self._of_checks, **self._of_node})
 
     def stop(self) -> Deferred[str]:
-        """Store the time of the stop; the result fires when the file is written."""
+        """Store the time at which serfd stops; fires when the file is written."""
         return self._results.stop()
 
 

@@ -1,4 +1,4 @@
-"""`Maintenance`: begins and ends withdrawals, logs them, and keeps the node's tag in step."""
+"""`Maintenance`: puts instances or the node into maintenance and back, and sets health=maint."""
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
@@ -18,13 +18,16 @@ from serfd.checks.verdict import one_line
 from serfd.events import OVERDUE
 
 _UNATTENDED = {"shutdown": "shutdown", "deploy": "deploy", "operator": "ending"}
-"""The value of the tag `maint~` for an unattended withdrawal of the node, by its author."""
+"""The value of the tag `maint~`, by the author of the node's withdrawal. The tag marks maintenance
+that should end by itself, without an operator."""
 
 _log = logging.getLogger("serfd.services")
 
 
 class Maintenance:
-    """Changes `withdrawals`, which the registry then announces and stores.
+    """Begins and ends this node's withdrawals, the records of what is in maintenance and why.
+
+    The registry announces and stores them.
 
     The node is in maintenance while it has the tag health=maint, which people can also set and
     delete by hand. A tag set by hand becomes an operator's withdrawal, and so outlasts a restart,
@@ -38,26 +41,28 @@ class Maintenance:
         record: Record,
         changed_by_hand: Callable[[], None],
     ) -> None:
-        """`changed_by_hand` is called when a person's edit of the tag has changed `withdrawals`."""
+        """`changed_by_hand` is called when a person's edit of the tag `health` has taken effect."""
         self._node = node
         self._health = health
         self._record = record
         self._changed_by_hand = changed_by_hand
         self.withdrawals = WithdrawalSet()
         self.is_drained = False
-        """Whether the node holds no resources for as long as its maintenance lasts."""
+        """Whether the node has been drained, so that it may hold no resources, such as a virtual
+        IP, until its maintenance ends."""
         self.drained_changed: Callable[[], None] = lambda: None
         self._is_overdue = False
         self._old_files: set[Path] = set()
-        """The empty files by which the health plugin of 0.2.0 and 0.3.0 remembered the tag."""
+        """The empty marker files by which the health plugin of 0.2.0 and 0.3.0 remembered
+        health=maint."""
 
     def current(self) -> Mapping[str, str]:
-        """Map each withdrawn instance's id, and `NODE`, to the reason, which may be empty."""
+        """Return the reason, maybe empty, for each instance in maintenance, by id or `NODE`."""
         by_hand = {NODE: ""} if self._health.is_in_maintenance else {}
         return by_hand | {k: it.reason for k, it in self.withdrawals.by_instance().items()}
 
     def authors(self, instance: str) -> set[str]:
-        """Return who has withdrawn an instance or `NODE`, except those who are ending that."""
+        """Return who has withdrawn an instance or `NODE`, ignoring withdrawals that are ending."""
         covering = self.withdrawals.covering(instance)
         if not covering and instance == NODE and self._health.is_in_maintenance:
             return {"operator"}
@@ -68,13 +73,16 @@ class Maintenance:
         return [each for each in self.withdrawals if each.is_ending][::-1]
 
     def stored(self) -> StoredMaintenance:
-        """Return what must outlast a restart."""
+        """Return the part of the maintenance state that is stored to outlast a restart of serfd."""
         withdrawals = self.withdrawals
         services = withdrawals.services_of_covered()
         return StoredMaintenance(tuple(withdrawals), services, is_drained=self.is_drained)
 
     def resume(self, stored: StoredMaintenance) -> None:
-        """Restore the stored withdrawals. Those of a shutdown now end when the checks pass."""
+        """Restore the stored withdrawals at serfd's start.
+
+        Those that a shutdown has made are marked to end as soon as the checks pass.
+        """
         resumed = [replace(each, is_ending=not each.is_lasting) for each in stored.withdrawals]
         self.withdrawals = WithdrawalSet(resumed, stored.services)
         if self.withdrawals.of(WHOLE_NODE):
@@ -82,7 +90,7 @@ class Maintenance:
             self.set_drained(is_drained=stored.is_drained)
 
     def begin(self, withdrawal: Withdrawal) -> None:
-        """Add a withdrawal, or replace its author's for that scope. Raises CommandError."""
+        """Add a withdrawal, replacing any with the same author and scope. Raises CommandError."""
         scope = withdrawal.scope
         if scope == WHOLE_NODE and withdrawal.author != "operator" and self._is_only_a_tag:
             # The end of this withdrawal must not delete a tag that somebody has set by hand.
@@ -104,7 +112,7 @@ class Maintenance:
             self._ended(withdrawal.scope)
 
     def hand_down(self, shutdown: Withdrawal, instances: Iterable[str]) -> None:
-        """Replace the node's withdrawal for a shutdown by one for each of these instances."""
+        """Replace the whole node's `shutdown` withdrawal with one for each of `instances`."""
         for instance in instances:
             self.begin(replace(shutdown, instance=instance, is_from_node=True))
         self.end(shutdown)
@@ -117,7 +125,7 @@ class Maintenance:
         self._ended(scope)
 
     def end_all_when_passing(self, scope: Scope) -> None:
-        """Let whatever withdraws the scope end as soon as the checks pass."""
+        """Mark all withdrawals within `scope` to end as soon as the checks pass."""
         ending = self.withdrawals.within(scope)
         if scope == WHOLE_NODE and self._is_only_a_tag:
             ending.append(Withdrawal(author="operator"))
@@ -129,7 +137,7 @@ class Maintenance:
             self._write_tag()
 
     def set_drained(self, *, is_drained: bool) -> None:
-        """Let the node give up its resources, or take them again."""
+        """Set whether the node must give up its resources; a change calls `drained_changed`."""
         if is_drained != self.is_drained:
             self.is_drained = is_drained
             self.drained_changed()
@@ -142,7 +150,7 @@ class Maintenance:
                 self._write_tag()
 
     def follow_instances(self, defined: Definitions, provisions: Provisions) -> None:
-        """Take the instances that exist now, and end the withdrawals that have lost theirs."""
+        """Record which instances exist now, and end the withdrawals of instances that are gone."""
         ended = self.withdrawals.follow(
             {instance: each.name for instance, each in defined.instances.items()},
             awaited=provisions.awaited,
@@ -167,7 +175,7 @@ class Maintenance:
             self._changed_by_hand()
 
     def take_over(self, old_file: Path) -> None:
-        """Remove a file of an earlier release when the maintenance that it stands for has ended."""
+        """Delete `old_file`, an older release's marker of maintenance, once maintenance ends."""
         self._old_files.add(old_file)
         if not self._health.is_in_maintenance:
             self._remove_old_files()

@@ -32,17 +32,18 @@ class PluginResults(NamedTuple):
     is_complete: bool
     """Whether each check that the plugin started with has had a result."""
     tagged: Mapping[str, Health]
-    """The checks that get a tag of their own."""
+    """The status of each check that is to be announced in a tag of its own, by the check's name."""
     hold: float
-    """Seconds between two announcements, unless something has become critical."""
+    """The least seconds between two changes of the health tags, unless a status becomes
+    critical."""
     owner: NodeCheckOwner
-    """Has the plugin's logger and metrics."""
+    """The plugin that runs the checks, whose logger and metrics record each announcement."""
     failed: Callable[[str], object]
-    """Tells the plugin why the tags could not be set."""
+    """Is called with the reason when the health tags cannot be set, to tell the plugin."""
 
 
 class NodeHealth:
-    """Announces the worst status of the node's checks: those of plugins and the registered ones.
+    """Sets the tag `health` to the worst status of the node's checks, from plugins or registered.
 
     The tag is left alone during maintenance, and on a node without such checks.
     """
@@ -59,9 +60,10 @@ class NodeHealth:
         self._announced: Mapping[str, str] = {}
         self._announced_at: float | None = None
         self._held = Timer(node.reactor, self._review)
-        """The timer of an announcement that waits for the end of `hold`."""
+        """Runs while a change of the health tags waits for the end of `PluginResults.hold`."""
         self._lacks_room = False
-        """Whether a tag was left out of the last announcement, which is then tried again."""
+        """Whether a health tag did not fit into the node's tags at the last announcement. If so,
+        the next change of the node's tags triggers another attempt."""
         self._problem = ProblemSlot(node.report_problem)
 
     @property
@@ -71,13 +73,13 @@ class NodeHealth:
 
     @property
     def status(self) -> Health | None:
-        """The worst status: critical while results are missing, None without any checks."""
+        """The worst status of the node's checks, or None; critical while a result is missing."""
         if all(each.is_complete for each in self._plugins.values()):
             return self._worst_known()
         return Health.CRITICAL
 
     def set_registered(self, status: Health | None) -> None:
-        """Take the worst status of the registered checks."""
+        """Record the worst status of the node's registered checks, and update the tag `health`."""
         before, self._registered = self._registered, status
         if status is not before:
             for listener in self._listeners:
@@ -86,7 +88,7 @@ class NodeHealth:
             self._review()
 
     def set_results(self, plugin: str, results: PluginResults) -> None:
-        """Take the latest results of a plugin's checks."""
+        """Record the latest results of a plugin's checks, and update the health tags."""
         self._plugins[plugin] = results
         self._was_in_maintenance |= self.is_in_maintenance
         self._review()
@@ -99,7 +101,7 @@ class NodeHealth:
             self._announced_at = None
 
     def begin_maintenance(self, *, is_lasting: bool = True, unattended: str = "") -> None:
-        """Set health=maint; unless it `is_lasting`, a tags file does not get it.
+        """Set the tag health=maint, which is written to the tags file only if `is_lasting`.
 
         `unattended` is the value of the tag `maint~`, and empty for a person's maintenance.
         """
@@ -111,7 +113,7 @@ class NodeHealth:
             self._write(tags, {})
 
     def end_maintenance(self) -> None:
-        """Replace health=maint by what the checks say, without waiting for `hold`."""
+        """Replace health=maint at once with the status of the node's checks."""
         self._node.unstored_tags, self._unattended = set(), ""
         was_in_maintenance, self._was_in_maintenance = self._was_in_maintenance, False
         if self.is_in_maintenance or (was_in_maintenance and self.status is not None):
@@ -137,7 +139,7 @@ class NodeHealth:
             self._announce()
 
     def leave_tag_to(self, listener: Callable[[str], object]) -> Callable[[], None]:
-        """See `Registry.follow_node_checks`."""
+        """Let a plugin write the tag `health` itself; see `Registry.follow_node_checks`."""
         self._listeners.append(listener)
         listener(self._registered_text)
         return lambda: self._listeners.remove(listener)
@@ -149,7 +151,7 @@ class NodeHealth:
         return "" if self._registered is None else self._registered.text
 
     def _tags_in_maintenance(self) -> dict[str, str]:
-        """Return health=maint, with `maint~` if that is due and the other tags leave it room."""
+        """Return the tags health=maint and, for unattended maintenance, `maint~` if that fits."""
         tags = {TAG: MAINTENANCE, UNATTENDED_TAG: self._unattended}
         with suppress(CommandError):
             if self._unattended:
@@ -174,7 +176,10 @@ class NodeHealth:
             self._announce()
 
     def _announce(self) -> None:
-        """Bring the tags up to date, now or when `hold` is over."""
+        """Update the health tags, but no sooner than `hold` seconds after the last update.
+
+        A status that has become critical is announced at once.
+        """
         self._held.cancel()
         before = {tag: value for tag, value in self._node.tags.items() if self._is_own(tag, value)}
         self._lacks_room = False
@@ -204,7 +209,7 @@ class NodeHealth:
         return tag == TAG or (is_of_a_check and bool(self._plugins))
 
     def _wanted(self, before: Mapping[str, str]) -> Mapping[str, str]:
-        """Return the tags that should replace `before`."""
+        """Return the health tags that the node should have, given its current ones in `before`."""
         if self._listeners and not self._plugins:
             # After maintenance the listener sets the tag; without one the node would seem healthy.
             return {TAG: Health.CRITICAL.text} if self.is_in_maintenance else before
@@ -220,7 +225,10 @@ class NodeHealth:
         return {**before, TAG: Health.CRITICAL.text}
 
     def _with_tags_of_checks(self, status: Health, before: Mapping[str, str]) -> dict[str, str]:
-        """Return the node's tag and those of its checks: the worst first, while there is room."""
+        """Return the tag `health`, and a tag `health-NAME` for as many failing checks as fit.
+
+        The checks with the worst status come first.
+        """
         unwell = {
             name: health for each in self._plugins.values() for name, health in each.tagged.items()
         }

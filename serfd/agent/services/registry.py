@@ -65,7 +65,8 @@ class Registry:
         )
         self._limit = ReturnLimit(node, self._maintenance, self._returns, self._publish)
         self._first_review = Timer(node.reactor, self._publish)
-        """Set until plugins have declared their checks: no stored maintenance ends before that."""
+        """Is set at serfd's start until plugins have declared their checks. While it is set, no
+        stored maintenance ends on the grounds that all checks pass."""
         self._converted = services_file.Converted()
         self._file = StateFile(None, dict, node.in_thread, node.reactor)
         self._published: Sequence[Service] = []
@@ -147,17 +148,20 @@ class Registry:
         return {k: reason for k, reason in self._maintenance.current().items() if k in known}
 
     def withdrawals(self) -> list[Withdrawal]:
-        """Return who has withdrawn what, also where no instance exists now."""
+        """Return all withdrawals on this node, including those whose instances do not exist now."""
         return list(self._maintenance.withdrawals)
 
     def withdraw(self, withdrawal: Withdrawal) -> Deferred[None]:
-        """Add a withdrawal, or replace its author's for that scope. A service needs no instance."""
+        """Put something into maintenance, replacing any withdrawal with the same author and scope.
+
+        A service may be withdrawn while it has no instance.
+        """
         self.check_withdrawal(withdrawal)
         self._maintenance.begin(withdrawal)
         return self._publish_and_store()
 
     def release(self, withdrawal: Withdrawal) -> Deferred[None]:
-        """End the withdrawal with this one's author and scope, if any. Other authors' stay."""
+        """End the withdrawal with the same author and scope, if any; other authors' stay."""
         self._maintenance.end(withdrawal)
         return self._publish_and_store()
 
@@ -190,7 +194,10 @@ class Registry:
     # For the drains.
 
     def check_exists(self, instance: str) -> None:
-        """Raise LookupError for an unknown id, CommandError if the node's tag finds no room."""
+        """Raise LookupError if this node has no such instance.
+
+        For `NODE`, raise CommandError if the node's tags have no room for the tag `health`.
+        """
         if instance == NODE:
             self._node.check_tags({TAG: Health.CRITICAL.text})
         elif instance not in self._all.instances:
@@ -210,7 +217,10 @@ class Registry:
             self.check_exists(withdrawal.instance)
 
     def scope_of(self, name: str) -> Scope:
-        """Return what an id or a service's name stands for. Raises as `check_exists`."""
+        """Return the `Scope` that an instance's id or a service's name denotes; empty is the node.
+
+        Raises the errors of `check_exists`.
+        """
         scope = self._maintenance.withdrawals.scope_named(name)
         if scope is None or scope == WHOLE_NODE:
             self.check_exists(name)
@@ -221,11 +231,11 @@ class Registry:
         return self._maintenance.withdrawals.instances_in(scope)
 
     def authors(self, instance: str) -> set[str]:
-        """Return who has withdrawn an instance or the node, except those who are ending that."""
+        """Return who has withdrawn an instance or the node, ignoring ending withdrawals."""
         return self._maintenance.authors(instance)
 
     def end_maintenance_when_passing(self, instance: str) -> Deferred[None]:
-        """Run the checks afresh, and end maintenance as soon as they pass."""
+        """Rerun the checks of an instance, service or node; end maintenance when they pass."""
         scope = self.scope_of(instance)
         for each in self.instances_in(scope):
             self.recheck(each)
@@ -233,7 +243,7 @@ class Registry:
         return self._publish_and_store()
 
     def is_ending(self, instance: str) -> bool:
-        """Whether maintenance ends as soon as the checks pass."""
+        """Whether `instance` is in maintenance that will end as soon as its checks pass."""
         return bool(self._maintenance.withdrawals.covering(instance)) and not self.authors(instance)
 
     def recheck(self, instance: str) -> None:
@@ -241,7 +251,7 @@ class Registry:
         self._checks.recheck(self._returns.deciding(instance))
 
     def hurry_checks(self, instance: str) -> None:
-        """Run those checks of an instance or of the whole node now that do not pass."""
+        """Run the failing checks of an instance or of the whole node now, ahead of schedule."""
         self._checks.hurry(self._returns.deciding(instance))
 
     def is_rechecking(self, instance: str) -> bool:
@@ -249,11 +259,11 @@ class Registry:
         return self._checks.is_rechecking(self._returns.deciding(instance))
 
     def check_fault(self, instance: str) -> str:
-        """Return why the checks of an instance or of the whole node do not pass, or nothing."""
+        """Return why the checks of an instance or of the node do not pass; empty if they do."""
         return self._returns.fault(instance)
 
     def give_up_resources(self) -> None:
-        """Hold no resource until the node's maintenance ends, also after a restart."""
+        """Make this node give up its resources until maintenance ends, even across a restart."""
         self._maintenance.set_drained(is_drained=True)
         self._file.save_soon()
 
@@ -269,7 +279,7 @@ class Registry:
         return self._maintenance.withdrawals.is_booting()
 
     def passes(self, name: str) -> bool | None:
-        """Whether a check, or an instance of a service, is passing or has only a warning.
+        """Whether the check, instance or service called `name` is passing or has only a warning.
 
         None while that depends on a check without a result. Raises LookupError for an unknown name.
         """
@@ -281,13 +291,16 @@ class Registry:
         return lambda: self._check_listeners.remove(listener)
 
     def need_health_tag(self) -> Callable[[], None]:
-        """Note that health=maint keeps this node from a resource, until the result is called."""
+        """Record that health=maint keeps this node from holding a resource.
+
+        Call the result when that is no longer so.
+        """
         self._returns.health_tag_users.append(user := object())
         self._review_ending()
         return lambda: self._returns.health_tag_users.remove(user)
 
     def note_resource(self) -> None:
-        """Note that this node may hold a resource, so that a check may pass only on the holder."""
+        """Record that this node may hold a resource, so some checks may pass only while it does."""
         self._returns.may_hold_resources = True
         self._review_ending()
 
@@ -302,7 +315,10 @@ class Registry:
 
     @property
     def return_timeout(self) -> float:
-        """The setting of that name, in seconds; the daemon sets it at its start and at a reload."""
+        """Seconds that maintenance for a reboot or a deploy may last before it counts as overdue.
+
+        The daemon copies the setting `return_timeout` here at its start and at each reload.
+        """
         return self._limit.timeout
 
     @return_timeout.setter
@@ -312,12 +328,15 @@ class Registry:
             self._announcement.request()
 
     def keep_providers(self, plugins: Container[str]) -> None:
-        """Withdraw the instances of all plugins but these."""
+        """Remove the provided instances and node checks of every plugin not in `plugins`."""
         self._registrations.keep_providers(plugins)
         self._checks.keep_plugins(plugins)
 
     def start(self, tables: Mapping[str, ServiceSettings], state_dir: str) -> None:
-        """Publish these instances, and those stored in `state_dir`. Raises ConfigError."""
+        """Publish the configured instances in `tables`, and those stored in `state_dir`.
+
+        Raises ConfigError.
+        """
         registrations, node = self._registrations, self._node
         folder = self._checks.state_dir = Path(state_dir) if state_dir else None
         path = None if folder is None else folder / services_file.FILE
@@ -338,11 +357,14 @@ class Registry:
         node.built_in_queries.add("_checks", self._checks.answer)
 
     def prepare(self, tables: Mapping[str, ServiceSettings]) -> Callable[[], None]:
-        """Check these instances, and return a function that declares them. Raises ConfigError."""
+        """Validate the configured instances in `tables`; return a function that applies them.
+
+        Raises ConfigError.
+        """
         return partial(self._declare, self._registrations.checked(tables))
 
     def stop(self) -> Deferred[Any]:
-        """End all checks; fires when their reports are stored."""
+        """Stop all health checks; fires when the registry's state files are written."""
         self._announcement.flush()
         self._first_review.cancel()
         self._limit.stop()
@@ -428,7 +450,7 @@ class Registry:
         self._tell_of_checks()
 
     def _happened(self, event: Event) -> None:
-        """Follow the tag `health`, which people can change too."""
+        """Update maintenance and health when this node's tags change, as people can edit them."""
         if (
             isinstance(event, MemberEvent)
             and event.kind is MemberEventKind.UPDATE

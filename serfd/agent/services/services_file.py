@@ -33,20 +33,23 @@ FILE = "services.json"
 
 _WITHDRAWALS_VERSION = 1
 _DEPLOY_REASON = re.compile(r"deploy ([0-9a-f]{16}) (.*?)(?: \(job (.*)\))?")
-"""Matches a deploy's reason. In a file without `withdrawals`, only that shows who the author is."""
+"""Matches the reason that a deploy gives for maintenance. In a file of an older release, which
+lacks `withdrawals`, only this text shows that a deploy was the author."""
 _DEPLOY_STEPS = {"is under way": "running", "was interrupted": "interrupted"}
 
 
 class StoredMaintenance(NamedTuple):
-    """What is withdrawn on this node."""
+    """The maintenance state of this node, as it is read from and written to `services.json`."""
 
     withdrawals: tuple[Withdrawal, ...] = ()
     services: Mapping[str, str] = {}
-    """The service of each withdrawn instance. A plugin's instances are unknown at the start."""
+    """The service name of each withdrawn instance, by id. It is stored because a plugin's instances
+    are not yet known when serfd starts."""
     is_drained: bool = False
-    """Whether the node has given up its resources."""
+    """Whether the node has been drained, and so has given up resources such as a virtual IP."""
     since: Mapping[str, float] = {}
-    """When each withdrawal with a `return_timeout` began; see `ReturnLimit.dates`."""
+    """When each withdrawal that `return_timeout` limits began; `ReturnLimit.dates` has the
+    format."""
 
 
 class _StoredWithdrawals(msgspec.Struct):
@@ -61,23 +64,30 @@ class _Stored(msgspec.Struct, omit_defaults=True):
     checks: Mapping[str, StoredCheck]
     maintenance: Mapping[str, str]
     fields: Mapping[str, Any] = {}
-    """The later fields of each instance that sets some. Releases up to 0.5.0 drop them."""
+    """By instance id, the values of fields that are newer than those in `instances`. Releases up to
+    0.5.0 drop this key when they rewrite the file."""
     plugins: Mapping[str, str] = {}
-    """For each instance in maintenance that a plugin provides, the plugin. 0.3.0 ignores it."""
+    """The plugin that provides each instance in maintenance, by instance id. 0.3.0 ignores it."""
     until_restart: Mapping[str, str] = {}
-    """Reasons of maintenance that ends after a restart. In `maintenance`, 0.3.0 would keep it."""
+    """The reason for each maintenance that ends after a restart, by instance id. It is kept out of
+    `maintenance`, where release 0.3.0 would take it for permanent."""
     is_drained: bool = False
     withdrawals: Any = None
-    """A `_StoredWithdrawals`. 0.4.0 drops it at its first write."""
+    """All withdrawals in full, as a `_StoredWithdrawals`. Release 0.4.0 drops this key when it
+    rewrites the file."""
     since: Mapping[str, float] = {}
-    """Releases up to 0.5.0 drop it, after which the times begin anew."""
+    """When each withdrawal that `return_timeout` limits began. Releases up to 0.5.0 drop this key,
+    after which the timeouts start again."""
 
 
 class _Table(Generic[T]):
-    """One of the file's maps. It encodes an entry only when the entry has changed."""
+    """One map in `services.json`, such as `checks`; caches each entry's JSON until it changes."""
 
     def __init__(self, name: str, stored_form: Callable[[T], object]) -> None:
-        """`stored_form` returns what is stored for a value; None if nothing is."""
+        """`name` is the map's key in the file.
+
+        `stored_form` converts a value to what is stored for it, or to None to store nothing.
+        """
         self._name = name
         self._stored_form = stored_form
         self._values: Mapping[str, T] = {}
@@ -85,7 +95,10 @@ class _Table(Generic[T]):
         """The JSON of each entry, by its key as the file has it."""
 
     def resume(self, values: Mapping[str, T], state: Mapping[str, Any], unknown: Unknowns) -> None:
-        """Write each entry that has unknown parts as it was read, until its value changes."""
+        """Cache the original JSON of each loaded entry that has keys unknown to this release.
+
+        Such an entry is written back unchanged until its value changes.
+        """
         self._values = {k: it for k, it in values.items() if unknown.has(self._name, escaped(k))}
         self._encoded = {
             key: msgspec.Raw(msgspec.json.encode(state[self._name][key]))
@@ -93,7 +106,10 @@ class _Table(Generic[T]):
         }
 
     def of(self, values: Mapping[str, T], unknown: Unknowns) -> dict[str, msgspec.Raw]:
-        """Return the map for these values. An entry that has changed loses its unknown parts."""
+        """Return the JSON of each of `values` by its key, encoding only the entries that changed.
+
+        An entry that has changed loses the keys that this release does not know.
+        """
         encoded = self._encoded.copy()
         for key in changed_keys(self._values, values):
             unknown.forget(self._name, escaped(key))
@@ -107,7 +123,7 @@ class _Table(Generic[T]):
 
 
 class Converted:
-    """What `from_json` and `as_json` remember of one file between their calls."""
+    """The cached JSON and unreadable parts of `services.json`, kept from one write to the next."""
 
     def __init__(self) -> None:
         self.unknown = Unknowns()
@@ -115,10 +131,11 @@ class Converted:
         self.fields: _Table[ServiceSettings] = _Table("fields", lambda it: later_values(it) or None)
         self.checks = _Table("checks", stored_check)
         self.checks_left_out: dict[str, str] = {}
-        """The keys of the checks whose instance could not be read, and the id of that instance."""
+        """For each stored check that was skipped because its instance is unreadable, the id of that
+        instance, by the check's key in the file."""
 
     def drop_unknown(self, instance: str) -> None:
-        """Stop keeping an instance that could not be read, and its checks."""
+        """Drop an unreadable instance and its checks from what is written back to the file."""
         self.unknown.forget("instances", escaped(instance))
         self.unknown.forget("fields", escaped(instance))
         for check in [key for key, owner in self.checks_left_out.items() if owner == instance]:
@@ -132,7 +149,10 @@ def as_json(
     plugins: Mapping[str, str] = {},
     converted: Converted | None = None,
 ) -> Any:
-    """Return a value for `msgspec.json`. With `converted`, only what has changed is encoded."""
+    """Return the content of `services.json`, ready for `msgspec.json.encode`.
+
+    With `converted`, only the entries that have changed since the last call are encoded again.
+    """
     converted = converted or Converted()
     unknown = converted.unknown
     for instance in registered.instances.keys() & converted.checks_left_out.values():
@@ -162,9 +182,13 @@ def as_json(
 def from_json(
     state: Any, unknown: Unknowns | None = None, converted: Converted | None = None
 ) -> tuple[Definitions, StoredMaintenance, dict[str, str]]:
-    """Return the first three arguments of `as_json`. Raises ValueError.
+    """Parse the decoded `services.json` in `state`. Raises ValueError.
 
-    `unknown` gets what this release cannot read, and `converted` is prepared to keep that.
+    Returns the registered instances and checks, the maintenance, and the plugin of each provided
+    instance that is in maintenance.
+
+    What this release cannot read is collected in `unknown`, and `converted` is prepared so that
+    `as_json` writes it back.
     """
     unknown = Unknowns() if unknown is None else unknown
     converted = converted or Converted()
@@ -184,7 +208,7 @@ def from_json(
 
 
 def _instances_of(stored: _Stored, state: Any, unknown: Unknowns) -> dict[str, ServiceSettings]:
-    """Return the instances that can be read with all their known fields, by id."""
+    """Return the stored instances by id, and record the unreadable ones in `unknown`."""
     instances: dict[str, ServiceSettings] = {}
     for key, first in stored.instances.items():
         try:
@@ -207,7 +231,7 @@ def _checks_of(
     left_out: Collection[str],
     unknown: Unknowns,
 ) -> dict[str, DefinedCheck]:
-    """Return the checks by id, except those of the instances that are `left_out`."""
+    """Return the readable stored checks by id, except those of the instances in `left_out`."""
     checks: dict[str, DefinedCheck] = {}
     for key, each in stored.checks.items():
         try:
@@ -224,7 +248,10 @@ def _checks_of(
 def _maintenance_of(
     stored: _Stored, left_out: Collection[str], unknown: Unknowns
 ) -> StoredMaintenance:
-    """Return the withdrawals. Those of the instances that are `left_out` wait for their return."""
+    """Return the stored maintenance.
+
+    The withdrawals of the unreadable instances in `left_out` are marked to outlast their instance.
+    """
     whole = _whole_withdrawals(stored.withdrawals, unknown)
     withdrawals, services = list(whole.entries), whole.services
     # The reasons stand in for each withdrawal that is missing or cannot be read.

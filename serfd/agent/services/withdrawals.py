@@ -14,18 +14,18 @@ from serfd.agent.services.definitions import NODE
 from serfd.errors import CommandError
 
 WITHDRAWALS_MAX = 4096
-"""Withdrawals on one node, also those whose instances are gone."""
+"""The most withdrawals that one node may have, counting those whose instances are gone."""
 
 Author: TypeAlias = Literal["operator", "deploy", "shutdown"]
 _PRECEDENCE: tuple[Author, ...] = ("operator", "deploy", "shutdown")
 
 
 class Scope(NamedTuple):
-    """One instance, all instances of a service, or with neither the whole node."""
+    """What a withdrawal covers: one instance, a whole service, or the node if both are empty."""
 
     instance: str = ""
     service: str = ""
-    """In lower case."""
+    """The name of the service in lower case; empty unless the scope is a whole service."""
 
     @property
     def name(self) -> str:
@@ -33,7 +33,7 @@ class Scope(NamedTuple):
         return self.instance or self.service
 
     def includes(self, instance: str, service: str) -> bool:
-        """Whether the scope names this instance or its service. The node's names only `NODE`."""
+        """Whether the scope covers `instance` of `service`. The node's scope covers only `NODE`."""
         return service.lower() == self.service if self.service else instance == self.instance
 
 
@@ -41,16 +41,16 @@ WHOLE_NODE = Scope()
 
 
 class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Why something is in maintenance. Without `instance` and `service`, it is the whole node."""
+    """A record of who has put what into maintenance. Without `instance` or `service`: the node."""
 
     author: Author
-    """`operator`, `deploy`, or `shutdown`, whose withdrawal ends after the next start of serfd."""
+    """Who withdrew: `operator`, `deploy`, or `shutdown` (which ends after serfd's next start)."""
     instance: str = ""
-    """The id of one instance."""
+    """The id of the withdrawn instance; empty for a service or the node."""
     service: str = ""
-    """The name of a service: all its instances on this node, also those that appear later."""
+    """The withdrawn service: all its instances on this node, also those that appear later."""
     reason: str = ""
-    """For people."""
+    """Why maintenance began, as text for people."""
     run: str = ""
     """The id of a deploy's run."""
     job: str = ""
@@ -58,33 +58,35 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
     step: str = ""
     """How far a deploy has come: `draining`, `running`, `checking`, `failed` or `interrupted`."""
     is_ending: bool = False
-    """Whether it ends as soon as the checks pass."""
+    """Whether the withdrawal ends as soon as the checks pass."""
     returned: tuple[str, ...] = ()
-    """The instances of `service` that an operator has returned one by one."""
+    """The ids of instances of `service` that an operator has taken out of maintenance singly."""
     outlasts_instance: bool = False
-    """Whether it stays while `instance` is gone; serfd sets this from `keeps_maintenance`."""
+    """Whether the withdrawal stays while `instance` is gone; set from `keeps_maintenance`."""
     is_from_node: bool = False
-    """Whether it is what is left of the node's withdrawal for a shutdown."""
+    """Whether this instance's withdrawal replaces the whole node's withdrawal for a shutdown."""
     by: str = ""
-    """Who has asked for it, if that is known, for people: `ada on n1`."""
+    """Who asked for the withdrawal, if known, such as `ada on n1`."""
     until_gone: bool = False
-    """Whether it ends when `instance` goes or is replaced, even with `keeps_maintenance`."""
+    """Whether the withdrawal ends when `instance` goes or is replaced, despite
+    `keeps_maintenance`."""
     identity: str = ""
-    """With `until_gone`, the `identity` of the provided instance that it covers; serfd sets it."""
+    """With `until_gone`, the covered instance's `identity`, by which serfd notices a
+    replacement."""
 
     @property
     def scope(self) -> Scope:
-        """What is withdrawn."""
+        """The instance, service or node that is withdrawn."""
         return Scope(self.instance, self.service.lower())
 
     @property
     def is_lasting(self) -> bool:
-        """Whether it stays until somebody ends it."""
+        """Whether the withdrawal stays until somebody ends it."""
         return self.author != "shutdown" and not self.is_ending
 
     @property
     def is_unattended(self) -> bool:
-        """Whether no person wants it to last, so that `return_timeout` applies to it."""
+        """Whether the withdrawal should end by itself, so that `return_timeout` applies."""
         return self.author != "operator" or self.is_ending
 
 
@@ -99,12 +101,12 @@ def requested(
 
 
 class WithdrawalSet:
-    """The withdrawals, and the instances that they may cover."""
+    """All withdrawals (reasons for maintenance) on this node, and the instances they cover."""
 
     def __init__(
         self, withdrawals: Iterable[Withdrawal] = (), services: Mapping[str, str] = {}
     ) -> None:
-        """`services` is what `services_of_covered` has returned before a restart."""
+        """`services` maps instance ids to service names, as `services_of_covered` last returned."""
         self._all = {(each.scope, each.author): each for each in withdrawals}
         self._services = dict(services)
         """The service of each instance that exists, is awaited, or is outlasted by a withdrawal."""
@@ -121,14 +123,14 @@ class WithdrawalSet:
         return [self._all[scope, by] for by in _PRECEDENCE if (scope, by) in self._all]
 
     def covering(self, instance: str) -> list[Withdrawal]:
-        """Return the withdrawals of an instance and its service, or of `NODE`; lasting first."""
+        """Return the withdrawals that cover an instance or `NODE`, the lasting ones first."""
         found = self.of(Scope(instance))
         if service := self._services.get(instance):
             found += [it for it in self.of(Scope(service=service)) if instance not in it.returned]
         return sorted(found, key=_rank)
 
     def by_instance(self) -> dict[str, Withdrawal]:
-        """Return the first withdrawal that covers each instance, and `NODE`."""
+        """Return the foremost withdrawal of each instance in maintenance, by id or `NODE`."""
         if not self._all:
             return {}
         named = {scope.instance for scope, _ in self._all if not scope.service}
@@ -136,7 +138,7 @@ class WithdrawalSet:
         return {instance: covering[0] for instance, covering in found.items() if covering}
 
     def services_of_covered(self) -> dict[str, str]:
-        """Return the service of each instance that is covered, where that is known."""
+        """Return the service name of each withdrawn instance, by id, where the name is known."""
         return {each: self._services[each] for each in self.by_instance() if each in self._services}
 
     def instances_in(self, scope: Scope) -> list[str]:
@@ -188,7 +190,7 @@ class WithdrawalSet:
         return self._all.pop((withdrawal.scope, withdrawal.author), None) is not None
 
     def exempt(self, instance: str) -> list[Withdrawal]:
-        """Take an instance out of its service's withdrawals, and return those that had it.
+        """Exempt an instance from the withdrawals of its whole service, and return them.
 
         A withdrawal ends when none of its instances is left.
         """
@@ -206,7 +208,7 @@ class WithdrawalSet:
         self, services: Mapping[str, str], *, awaited: Collection[str], returning: Collection[str],
         identities: Mapping[str, str],
     ) -> list[Withdrawal]:  # fmt: skip
-        """Take the instances that exist now; remove and return the withdrawals that end with one.
+        """Record which instances exist now; remove and return the withdrawals of those that went.
 
         Args:
             services: the name of each instance's service, by the id of the instance.

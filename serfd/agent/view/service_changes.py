@@ -1,8 +1,9 @@
 """`ServiceChanges`: turns the changes of members into changes of instances.
 
-Two rules keep them quiet. While the node distrusts its view, nothing is reported; afterwards, only
-what differs from the last report. And the instances of a failed member wait while further members
-are about to fail, so that a rack which loses its power is one event.
+Two rules limit the number of events. While this node distrusts its member list, nothing is
+reported; afterwards, only what differs from the last report. And the instances of a failed member
+are held back while further members are about to fail, so that a rack which loses power is one
+event.
 """
 
 from collections import Counter
@@ -21,14 +22,15 @@ from serfd.events import SERVICES_TAG, Instance, Member, ServiceChange, ServiceE
 QUIET_TIME = 1.0
 """Seconds without a further failure before the instances of failed members are reported."""
 GATHER_MAX = 30.0
-"""Seconds for which the instances of a failed member wait while other members are suspected."""
+"""The most seconds that the report of a failed member's instances is held back while other members
+are suspected of having failed too."""
 
 _Instances = Mapping[tuple[str, str, str], Instance]
-"""Those of one member, by `Instance.key`."""
+"""The instances of one member, by `Instance.key`."""
 
 
 class ServiceChanges:
-    """Costs nothing while nobody follows it."""
+    """Tells listeners when instances in the cluster appear, go or change."""
 
     def __init__(
         self, watches: Watches, reactor: Any,
@@ -45,13 +47,14 @@ class ServiceChanges:
         self._catalog = Catalog(self._rules)
         self._has_looked = self._reports_first_look = False
         self._reported: dict[str, _Instances] = {}
-        """By member, the instances as the listeners know them."""
+        """The instances as they were last reported to the listeners, by the name of their
+        member."""
         self._total: Counter[str] = Counter()
         self._healthy: Counter[str] = Counter()
         self._unfetched: set[str] = set()
         """The members that were there before this node, and whose services have yet to arrive."""
         self._failed: set[str] = set()
-        """The failed members whose instances wait."""
+        """The names of failed members whose instances have not been reported as failed yet."""
         self._first_failure = self._last_failure = -inf
         self._timer: Any = None
 
@@ -59,11 +62,11 @@ class ServiceChanges:
         self, listener: Callable[[ServiceEvent], object],
         *, reports_existing: bool = False, updates: bool = False,
     ) -> Callable[[], None]:  # fmt: skip
-        """Call `listener` with each event, until the result is called.
+        """Call `listener` when instances appear, go or change health, until the result is called.
 
-        `reports_existing`, for the first listener: the instances in the first trusted view count
-        as having appeared. With `updates`, the events are instead about instances that have
-        another address, port, tag, weight or metadata.
+        If the first listener passes `reports_existing`, the instances in the first trusted member
+        list are reported as having appeared. With `updates`, the events are instead about instances
+        whose address, port, tags, weight or metadata have changed.
         """
         listeners = self._update_listeners if updates else self._listeners
 
@@ -132,7 +135,7 @@ class ServiceChanges:
                     listener(event)
 
     def _due(self, names: Iterable[str], members: Mapping[str, Member]) -> set[str]:
-        """Return the members to report now; those that have failed wait for each other."""
+        """Return the changed members to report now; failed ones wait to be reported together."""
         now, due = self.clock.seconds(), set()
         for name in names:
             has_failed = name in members and members[name].status is Status.FAILED
@@ -154,7 +157,7 @@ class ServiceChanges:
     def _take(
         self, name: str, members: Mapping[str, Member]
     ) -> Iterator[tuple[Instance | None, Instance | None]]:
-        """Note a member's instances; yield each of them before and after."""
+        """Record a member's current instances as reported; yield each as a pair of old and new."""
         before, after = self._reported.pop(name, {}), self._instances(members.get(name))
         if after:
             self._reported[name] = after

@@ -1,4 +1,4 @@
-"""What one node knows about the silence of a member with `fail_after`, and when that is enough.
+"""The evidence that a member with `fail_after` has gone silent, and when it is declared failed.
 
 Times are shares of the member's `fail_after`, counted from its last heartbeat:
 
@@ -22,32 +22,41 @@ from serfd.gossip.peer import Peer, State
 from serfd.wire.watch_messages import Heartbeat, Silence
 
 WATCHERS_MIN = 2
-"""A verdict needs this many watchers, and only so many get heartbeats."""
+"""The fewest watchers (nodes that monitor a member) needed to declare that member failed. The
+member sends its heartbeats to only this many."""
 VOLUNTEERS_MAX = 14
-"""Watchers and reserves of one member. If half the cluster dies, one member in 16,000 loses all."""
+"""The most nodes that monitor one member, as its watchers or in reserve. If half the cluster dies,
+one member in 16,000 loses all of them."""
 INTERVAL = 0.28
-"""Share of `fail_after` between two heartbeats."""
+"""The time between two heartbeats of a member, as a fraction of its `fail_after`."""
 REMINDER_BEATS = 12
-"""Heartbeats between two reminders, each to the next reserve or to a random member."""
+"""How many heartbeats a member sends between two reminders. A reminder goes to the next of its
+reserves (its backup watchers), or to a random member."""
 REMINDER_INTERVAL = (VOLUNTEERS_MAX - WATCHERS_MIN + 1) * REMINDER_BEATS * INTERVAL
-"""Multiples of `fail_after` between two reminders to the same reserve, at most."""
+"""The longest time between a member's reminders to the same reserve (backup watcher), in multiples
+of the member's `fail_after`."""
 PING_INTERVAL = 0.04
-"""Share of `fail_after` between two pings to a silent member."""
+"""The time between two pings to a silent member, as a fraction of its `fail_after`."""
 OVERDUE = INTERVAL + PING_INTERVAL
-"""Share of `fail_after` from the last heartbeat to the first ping."""
+"""The time from a member's last heartbeat to the first ping, as a fraction of its `fail_after`."""
 INQUIRY_AFTER = 0.27
 HEADCOUNT_AFTER = 0.35
 VERDICT_AFTER = 0.55
-"""`INQUIRY_AFTER`, `HEADCOUNT_AFTER` and `VERDICT_AFTER` count from the first unanswered ping."""
+"""When a watcher asks other nodes about a silent member (`INQUIRY_AFTER`), counts the nodes that it
+can reach (`HEADCOUNT_AFTER`), and may declare the member failed (`VERDICT_AFTER`). Each is a
+fraction of the member's `fail_after`, counted from the first unanswered ping."""
 STALL = 0.2
-"""A node whose timer is late by this share of `fail_after` has stalled, and drops its evidence."""
+"""How late this node's timer may fire, as a fraction of a member's `fail_after`. If it is later,
+this node itself has stalled, and discards its evidence that the member is silent."""
 GIVE_UP = 3.0
-"""After this multiple of `fail_after` the pings end, and the member is left to ordinary probes."""
+"""How long a silent member is pinged, in multiples of its `fail_after`. After that, only gossip's
+ordinary probes can find that it has failed."""
 INQUIRIES_OPEN = 4
-"""An answer counts only if it belongs to one of this many latest inquiries, and so is prompt."""
+"""How many of the latest inquiries about a silent member may still be answered. An answer to an
+older inquiry is too slow to count as evidence."""
 ANSWERS_MIN = 3
-"""How many inquiries must be answered before a verdict. A single answer could mean that this node's
-own network has come back only this moment."""
+"""How many inquiries about a silent member other nodes must answer before it is declared failed. A
+single answer could mean that this node's own network has come back only this moment."""
 
 
 class Role(Enum):
@@ -56,26 +65,30 @@ class Role(Enum):
     WATCHER = auto()
     """The node gets the member's heartbeats, and pings the member when they stop."""
     RESERVE = auto()
-    """The node pings the member when many members die at once, or when another node inquires."""
+    """The node pings the member only when many members fail at once, or another node asks."""
     DEPUTY = auto()
-    """The node pings the member only because another node has inquired, and gives no verdict."""
+    """The node pings the member only because another node asked, and never declares it failed."""
 
 
 class Evidence:
-    """What has happened since the first of the pings that a member has not answered."""
+    """The pings, inquiries and answers since a monitored member stopped answering pings."""
 
     def __init__(self, now: float) -> None:
         self.since = now
         self.pings = 0
         self.inquiries: deque[int] = deque(maxlen=INQUIRIES_OPEN)
         self.respondents: dict[Peer, None] = {}
-        """The nodes that have answered an inquiry, including the other watchers."""
+        """The nodes that have answered an inquiry about the silent member, other watchers
+        included."""
         self._answered: set[int] = set()
         self._others_since = now
-        """The time since which every respondent that does not abstain has pinged in vain."""
+        """The time since which all respondents, except those that abstain, have pinged the silent
+        member without an answer."""
 
     def add(self, respondent: Peer, seq: int, silence: Silence, now: float) -> float:
-        """Record an answer, and return for how many seconds both nodes have pinged in vain.
+        """Record another node's answer to an inquiry about the silent member.
+
+        Returns for how many seconds both that node and this one have pinged the member in vain.
 
         The result is 0 until `ANSWERS_MIN` inquiries have been answered.
         """
@@ -88,7 +101,7 @@ class Evidence:
 
 
 class Monitor:
-    """One member, as one of its watchers, reserves or deputies sees it."""
+    """This node's state for one member whose liveness it monitors, in one of the three `Role`s."""
 
     def __init__(self, peer: Peer, role: Role, fail_after: float) -> None:
         self.peer = peer
@@ -97,21 +110,22 @@ class Monitor:
         self.timer = MonitorDue(peer.name)
         self.due = math.inf
         self.beat: Heartbeat | None = None
-        """The heartbeat that has made this node a watcher."""
+        """The member's heartbeat that made this node its watcher, kept to recognize repeats."""
         self.colleagues: list[Peer] = []
-        """The other watchers; only a watcher knows them."""
+        """The member's other watchers; empty unless this node is a watcher too."""
         self.heard_at = -math.inf
-        """When the last heartbeat or ack came."""
+        """When the member's last heartbeat, or its last answer to a ping, arrived."""
         self.pings_until = -math.inf
         self.kept_until = -math.inf
-        """Until when a reserve remembers the member."""
+        """The time until which this node, as a reserve or deputy, keeps this record of the
+        member."""
         self.may_accuse = role is Role.WATCHER
         self.seq: int | None = None
         """The sequence number of all pings since the last heartbeat; None before the first."""
         self.evidence: Evidence | None = None
 
     def is_repeated(self, peer: Peer, beat: Heartbeat) -> bool:
-        """Whether a heartbeat is like the last one and in time, as nearly all are."""
+        """Whether a heartbeat equals the member's last one and came in time, as nearly all do."""
         is_same = beat == self.beat and peer is self.peer
         return is_same and self.seq is None and peer.state is State.ALIVE
 
@@ -125,14 +139,14 @@ class Monitor:
         return self.evidence
 
     def silence(self, now: float) -> Silence:
-        """Return the answer to an inquiry."""
+        """Return the answer to an inquiry: how long the member has ignored this node's pings."""
         evidence = self.current_evidence(now)
         silent = 0.0 if evidence is None else now - evidence.since
         abstains = self.role is not Role.WATCHER and now - self.heard_at > self.fail_after
         return Silence(self.peer.name, int(1000 * silent), abstains)
 
     def has_all_colleagues(self, evidence: Evidence) -> bool:
-        """Whether this node is a watcher, and all others that the member has named answer it."""
+        """Whether this node is a watcher, and all of the member's other watchers answer it."""
         return bool(self.colleagues) and all(
             each in evidence.respondents for each in self.colleagues
         )

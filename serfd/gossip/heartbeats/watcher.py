@@ -35,27 +35,29 @@ from serfd.wire.swim_messages import Ack, Dead
 from serfd.wire.watch_messages import Heartbeat, Inquiry, Offer, Silence
 
 WATCHED_MAX = 16
-"""The most members whose watcher this node can be at a time."""
+"""The most members whose heartbeats this node watches at a time."""
 RESERVED_MAX = 64
-"""The most members whose reserve this node can be at a time."""
+"""The most members for which this node is a reserve (a backup watcher) at a time."""
 DEPUTIZED_MAX = 32
 """The most members that this node pings at a time only because another node has asked it to."""
 RESERVE_TIME = 3.4 * REMINDER_INTERVAL
-"""How long a reserve remembers a member after a reminder, in multiples of its `fail_after`.
+"""How long a reserve (backup watcher) keeps monitoring a member after the member's last reminder,
+in multiples of the member's `fail_after`.
 
 The member sends three further reminders in that time, so two of them may be lost.
 """
 LAGGING_REST = 3
-"""How long a lagging reserve waits after a member's ack before it pings that member again, in
-multiples of the member's `fail_after`."""
+"""How long a reserve (backup watcher) that is overloaded waits after a member's ack before it pings
+that member again, in multiples of the member's `fail_after`."""
 RESPONDENTS = 2
-"""How many nodes should answer this node's inquiries. Deputies replace watchers that do not."""
+"""How many other nodes should answer when this node asks whether they hear a silent member. If too
+few of the member's watchers answer, other nodes are asked as deputies."""
 
 _LIMITS = {Role.WATCHER: WATCHED_MAX, Role.RESERVE: RESERVED_MAX, Role.DEPUTY: DEPUTIZED_MAX}
 
 
 class Watcher:
-    """Monitors members as their watcher, reserve or deputy."""
+    """Monitors members that have set `fail_after`, and declares those failed that fall silent."""
 
     def __init__(
         self,
@@ -119,7 +121,7 @@ class Watcher:
             self._begin(Monitor(peer, role, fail_after), beat)
 
     def due(self, name: str) -> None:
-        """Ping the member whose timer is due, unless it is gone or was pinged for too long."""
+        """Ping the member whose timer has fired, unless it is gone or was pinged for too long."""
         monitor, now = self._monitors[name], self._context.time.now
         if not monitor.peer.is_present or now > monitor.pings_until:
             self._rest(monitor)
@@ -223,7 +225,7 @@ class Watcher:
         self._wait(monitor, now + OVERDUE * monitor.fail_after)
 
     def _check(self, monitor: Monitor, at: float) -> None:
-        """As a reserve or deputy, ping the member from the time `at` on, until it answers."""
+        """Ping the monitored member from the time `at` until it answers, as a reserve or deputy."""
         monitor.pings_until = at + GIVE_UP * monitor.fail_after
         if monitor.evidence is None and at < monitor.due:
             self._wait(monitor, at)
@@ -247,7 +249,7 @@ class Watcher:
             self._prober.send_watch(inquiry, other, seq)
 
     def _further_deputies(self, monitor: Monitor, evidence: Evidence) -> list[Peer]:
-        """Return further nodes to send an inquiry to, from those that have answered the headcount.
+        """Pick more nodes to ask about a silent member, among those that answered the headcount.
 
         They are drawn anew each time, because Serf and older releases never answer an inquiry.
         """

@@ -23,17 +23,18 @@ from serfd.wire.ballots import (
 )
 
 KEYS_MAX = 1024
-"""Keys on which a node votes. While all have requests, it drops ballots for further ones."""
+"""The most lease keys on which a node votes. While all of them have unexpired requests, the node
+drops ballots for further keys."""
 REQUESTS_MAX = 16
-"""Requests for one key that a node remembers."""
+"""The most requests for one lease that a voter remembers."""
 DURATION_MAX = 86_400.0
-"""Seconds for which a request stands at most."""
+"""The most seconds for which a voter honours one request for a lease."""
 
 _NO_ROLE = LocalRole(Role.STRANGER, b"", 0.0)
 
 
 class TableFullError(Exception):
-    """A voter cannot record a ballot without forgetting a request that still stands."""
+    """A voter has no room for a ballot, short of forgetting an unexpired request for a lease."""
 
 
 class _Request(NamedTuple):
@@ -41,16 +42,18 @@ class _Request(NamedTuple):
     until: float
     is_holding: bool = False
     has_held: bool = False
-    """Whether the member has held at any time since the request began."""
+    """Whether the requesting member has held the lease at any time since this request began."""
     is_question: bool = False
-    """Whether the ballot neither made a request nor ended one; `until` is then its arrival."""
+    """Whether the ballot only asked about the lease, and neither made a request nor ended one. If
+    so, `until` is the time at which the ballot arrived."""
     chosen_until: float = -math.inf
     is_refused: bool = False
-    """Whether it was not kept here. It may stand with other voters, for an unknown time."""
+    """Whether this voter refused the request because another member's came first. Other voters may
+    still honour the request, for an unknown time."""
     arrived_at: float = -math.inf
     announced: int = 0
     restart_wait: float = 0.0
-    """As in the ballot."""
+    """Seconds for which the member asks to be waited for while its daemon restarts."""
 
 
 _NO_REQUEST = _Request(0, -math.inf)
@@ -65,7 +68,10 @@ class _Local(NamedTuple):
 
 
 class _Discarded(NamedTuple):
-    """A watermark that was too high for a ballot, and when that ballot arrived."""
+    """A watermark (how far a lease's holders have got with their work) that was discarded.
+
+    It lay in the future by the clock of a ballot's sender; `at` is when that ballot arrived.
+    """
 
     mark: int
     mark_since: int
@@ -73,7 +79,7 @@ class _Discarded(NamedTuple):
 
 
 class _Renewal(NamedTuple):
-    """A holder's ballot and what came of it. The next one is most likely the same."""
+    """A holder's last ballot and the votes on it, cached since the next is likely the same."""
 
     member: str
     ballot: Ballot
@@ -81,37 +87,41 @@ class _Renewal(NamedTuple):
     news: list[Vote]
     at: float
     until: float
-    """When the role of a lease on this node expires, which changes the votes."""
+    """When this cached renewal becomes invalid, because the role that a lease on this node has
+    reported expires, which changes the votes."""
 
 
 class _Entry(Struct):
     requests: dict[tuple[str, int], _Request] = {}
-    """By member and session, oldest first; also those that have ended, for their numbers."""
+    """The requests for the lease by member and session, oldest first. Ended requests stay, so that
+    their ballot numbers reveal outdated ballots."""
     local: dict[int, _Local] = {}
-    """By session. There are two while a reload replaces a lease."""
+    """The last ballot of each of this node's own sessions for the lease, by session number. There
+    are two while a reload replaces the lease."""
     mark: int = 0
     mark_since: int = 0
     discarded: _Discarded | None = None
     knows_holder: bool = False
     given_back_at: float = -math.inf
-    """When this node gave the lease back, unless somebody has held it since."""
+    """When this node gave the lease back; minus infinity if somebody has held it since."""
     renewal: _Renewal | None = None
-    """Only while no other ballot has followed it."""
+    """The holder's last ballot with its votes, cached until a different ballot arrives."""
 
 
 class RememberedRequest(Struct):
-    """The last ballot of a session when the voter stopped; its request may have ended."""
+    """A member's last request for a lease, maybe ended, as a voter stores it over its restart."""
 
     member: bytes
     session: int
     number: int
     remaining: Annotated[float, Meta(ge=0, le=DURATION_MAX)]
     restart_wait: Annotated[float, Meta(ge=0, le=DURATION_MAX)] = 0.0
-    """Seconds at the end of `remaining` that only wait for the member's daemon to restart."""
+    """How many of the `remaining` seconds only reserve the lease while the member's daemon
+    restarts."""
 
 
 class RememberedKey(Struct):
-    """What the voter knew about one key."""
+    """What a voter knew about one lease when it stopped, as stored for its next start."""
 
     key: bytes
     knows_holder: bool
@@ -119,10 +129,10 @@ class RememberedKey(Struct):
 
 
 class Memory(Struct):
-    """What a voter takes across an orderly restart."""
+    """What a voter stores about all leases at an orderly stop, to go on voting after a restart."""
 
     seconds: Annotated[float, Meta(ge=0)]
-    """How far it reaches back."""
+    """For how many seconds before its stop the voter had been recording ballots without a gap."""
     keys: Annotated[list[RememberedKey], Meta(max_length=KEYS_MAX)]
 
 
@@ -139,12 +149,13 @@ class Voter:
         return len(self._entries)
 
     def vote(self, now: float, member: str, ballot: Ballot) -> tuple[Vote | None, list[Vote]]:
-        """Record a ballot. Raises TableFullError.
+        """Record a member's ballot on a lease, and vote on it. Raises TableFullError.
 
-        Returns the answer, or None if the ballot is outdated; and new votes for the leases of this
-        node that wait for the resource, so that they need not ask to learn of a change. News that a
-        member is chosen also goes to a holder; it has the number 0, and is no vote on any ballot.
-        When a session of this node takes charge, those that still have a request get a vote too.
+        Returns this node's vote, or None if the ballot is outdated, and a list of unprompted votes
+        for this node's own leases. These tell a waiting lease of a change, so that it need not ask.
+        A holding lease is told when a move has chosen a member; that vote has the ballot number 0.
+        When one of this node's sessions takes charge, its other sessions that still have a request
+        get a vote too.
         """
         entry = self._entry(now, ballot.key)
         before = self._last_request(now, entry, member, ballot.session)
@@ -189,10 +200,10 @@ class Voter:
         return vote, news
 
     def vetted(self, now: float, ballot: Ballot) -> Ballot:
-        """Return a ballot of this node as it may be sent: it ends no session that is still alive.
+        """Return this node's outgoing ballot, without claims that its live sessions have ended.
 
-        n1 is reloaded. The new lease has started the resource, but the old one keeps its request
-        for a program that has not ended. Only n1's own voter hears from both without fail.
+        For example, n1 is reloaded. The new lease has started the resource, but the old one keeps
+        its request for a program that has not ended. Only n1's own voter is sure to hear from both.
         """
         if not ballot.ended or (entry := self._entries.get(ballot.key)) is None:
             return ballot
@@ -203,8 +214,8 @@ class Voter:
     def end_restart_waits(self, now: float, member: str) -> list[Vote]:
         """Stop waiting for the restart of a member that has left, or was forced to leave.
 
-        Its requests stand for as long as the resource may still run there. Returns new votes for
-        the leases of this node.
+        The member's requests for leases then last only as long as the resource may still run there.
+        Returns new votes for the leases of this node.
         """
         news = []
         for entry in self._entries.values():
@@ -236,7 +247,10 @@ class Voter:
         return max((entry.given_back_at for entry in self._entries.values()), default=-math.inf)
 
     def memory(self, now: float) -> Memory:
-        """Return what to `resume` with. It is complete only if no further ballot is answered."""
+        """Return the voter's state, to be stored and passed to `resume` after a restart.
+
+        The state is complete only if the voter answers no further ballot.
+        """
         keys = []
         for key, entry in self._entries.items():
             requests = [
@@ -249,7 +263,10 @@ class Voter:
         return Memory(now - self._remembers_since, keys)
 
     def resume(self, now: float, memory: Memory, downtime: float) -> None:
-        """Before the first ballot: go on from a stop that was at least `downtime` seconds ago."""
+        """Restore the state that `memory` returned at a stop at least `downtime` seconds ago.
+
+        Call this before the first ballot.
+        """
         stopped_at = now - downtime
         self._remembers_since = stopped_at - memory.seconds
         for each in memory.keys:
@@ -280,7 +297,7 @@ class Voter:
         return entries[key]
 
     def _last_request(self, now: float, entry: _Entry, member: str, session: int) -> _Request:
-        """Return a session's last request; if there is none, make room for its first."""
+        """Return a session's last request for the lease; if it has none, make room for one."""
         requests = entry.requests
         if (member, session) not in requests and len(requests) >= REQUESTS_MAX:
             first = min(requests, key=lambda each: requests[each].until)
@@ -292,7 +309,7 @@ class Voter:
     def _renew(
         self, now: float, entry: _Entry, ballot: Ballot, last: _Renewal
     ) -> tuple[Vote, list[Vote]]:
-        """Do what `vote` would do with a ballot that `_repeats`: only times and numbers change."""
+        """Vote on a ballot that repeats the holder's last one, by updating the cached votes."""
         entry.requests[last.member, ballot.session] = _Request(
             ballot.number, now + min(ballot.duration, DURATION_MAX), is_holding=True, has_held=True,
             arrived_at=now, announced=ballot.announced, restart_wait=ballot.restart_wait,
@@ -303,7 +320,7 @@ class Voter:
         return self._later(now, last.vote, ballot, now - last.at), news
 
     def _later(self, now: float, vote: Vote, ballot: Ballot, seconds: float) -> Vote:
-        """Return a vote as it is given again after so many seconds."""
+        """Return a copy of a cached vote for `ballot`, with its ages advanced by `seconds`."""
         if (local := vote.local).questions:
             questions = [(name, age + seconds) for name, age in local.questions]
             local = replace(local, questions=tuple(questions))
@@ -333,7 +350,7 @@ class Voter:
         )  # fmt: skip
 
     def _catch_up(self, now: float, entry: _Entry, ballot: Ballot) -> None:
-        """End the requests that would be over if their members' later ballots had arrived here."""
+        """End the requests that `ballot` reports as ended, whose last ballots this voter missed."""
         for member, session, number in ballot.ended:
             whose = member.decode("utf-8", "surrogateescape"), session
             request = entry.requests.get(whose)
@@ -341,7 +358,7 @@ class Voter:
                 entry.requests[whose] = _Request(number, now, announced=request.announced)
 
     def _note_mark(self, now: float, entry: _Entry, ballot: Ballot) -> None:
-        """Keep the highest watermark that can be right by the clock of the ballot's sender.
+        """Update the lease's watermark; discard one that is ahead of the ballot sender's clock.
 
         n1 runs the job of 3:00, its clock is set back to 1:00, and its ballot discards the
         watermark. Either of the two times may be wrong. If n2 takes over, or n1's clock is
@@ -367,7 +384,7 @@ class Voter:
             entry.local[ballot.session] = _Local(ballot, local_role, now + local_role.lasts)
 
     def _ahead(self, now: float, entry: _Entry, own: tuple[str, int]) -> dict[str, float]:
-        """Return the other members whose requests come before a session's, and when these end."""
+        """Return the members whose requests are ahead of session `own`, with their expiry times."""
         ahead: dict[str, float] = {}
         for (member, session), request in entry.requests.items():
             if (member, session) == own and request.until > now:
@@ -415,7 +432,7 @@ class Voter:
         )
 
     def _news_for_standbys(self, now: float, entry: _Entry, given_back_by: str = "") -> list[Vote]:
-        """Return a new vote for each lease on this node that makes no request."""
+        """Return a fresh vote for each of this node's leases that stands by without a request."""
         return [
             self._answer(now, entry, self._name, local.ballot, given_back_by)
             for local in entry.local.values()
@@ -445,7 +462,10 @@ class Voter:
         )
 
     def _ended(self, now: float, entry: _Entry, member: str, ballot: Ballot) -> tuple[Ended, ...]:
-        """Return the ballots that request nothing now, as far as this member is to hear of them."""
+        """Return the other members' ended requests for the lease that `member` needs to know of.
+
+        This node's own leases get all; another member gets those of the member that it waits for.
+        """
         if member != self._name and not ballot.waits_for:
             return ()
         ended = tuple(
@@ -459,11 +479,13 @@ class Voter:
 
 
 def _remembered(now: float, member: str, session: int, request: _Request) -> RememberedRequest:
-    """Return what a voter that stops now must assume about a request when it is back.
+    """Return a lease request in the form that a stopping voter stores for its next start.
 
-    All daemons are restarted, and the voter n2 stops just before the holder n1. It misses the
-    ballot with which n1 asks to be waited for, so it assumes that n1 sends one. If n1 crashes
-    instead, n3 sees the request expire, and tells n2. That ends only a request with a lower number.
+    A holder's request is extended by its `restart_wait`. Suppose that all daemons are restarted,
+    and the voter n2 stops just before the holder n1. n2 misses the ballot with which n1 asks to be
+    waited for, so it assumes that n1 sends one. If n1 crashes instead, n3 sees the request expire,
+    and tells n2. Such news ends only a request with a lower number, so the stored number is lowered
+    by one.
     """
     number, remaining = request.number, max(0.0, request.until - now)
     wait = min(request.restart_wait, DURATION_MAX) if remaining else 0.0
@@ -474,7 +496,7 @@ def _remembered(now: float, member: str, session: int, request: _Request) -> Rem
 
 
 def _is_undisputed(now: float, entry: _Entry, ballot: Ballot) -> bool:
-    """Whether a ballot that has just been recorded is a holder's, and nothing else is going on."""
+    """Whether `ballot` is the lease holder's, and no rival request or move is pending."""
     if not (ballot.is_holding and ballot.duration) or ballot.ended or entry.discarded:
         return False
     requests = entry.requests.values()
@@ -483,7 +505,7 @@ def _is_undisputed(now: float, entry: _Entry, ballot: Ballot) -> bool:
 
 
 def _repeats(now: float, member: str, ballot: Ballot, last: _Renewal) -> bool:
-    """Whether a ballot asks what the last one did. A job's `mark_max` grows with the clock."""
+    """Whether `ballot` repeats the cached one, apart from its number and a grown `mark_max`."""
     before = last.ballot
     if member != last.member or now >= last.until or ballot.mark_max < before.mark_max:
         return False
@@ -497,13 +519,19 @@ def _is_in_charge(now: float, entry: _Entry, session: int) -> bool:
 
 
 def _announced(entry: _Entry, own: tuple[str, int]) -> int:
-    """An announcement outlasts its request: the work may have begun behind a broken link."""
+    """Return the lowest watermark of unfinished work that another session has announced, or 0.
+
+    Ended requests count too, because the work may have begun behind a broken link.
+    """
     marks = (request.announced for whose, request in entry.requests.items() if whose != own)
     return min((mark for mark in marks if mark > entry.mark), default=0)
 
 
 def _chosen(now: float, entry: _Entry) -> str:
-    """Return the chosen member. One that does not hold yet was chosen later than one that does."""
+    """Return the member to which an operator has moved the lease; empty if there is none.
+
+    Of two such members, the one that does not hold the lease yet wins: it was chosen later.
+    """
     chosen = (
         (request.is_holding, member)
         for (member, _), request in entry.requests.items()
