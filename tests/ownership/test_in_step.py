@@ -5,11 +5,12 @@ import re
 import sys
 from threading import current_thread, main_thread
 from typing import ClassVar
+from zlib import crc32
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
-from serfd.hooks import ConfigError, DrainIncomplete, RetryLater, keep_in_step
+from serfd.hooks import ConfigError, DrainIncomplete, RetryLater, Topic, keep_in_step
 from serfd.testing import HookFailed
 
 pytestmark = pytest.mark.slow
@@ -428,6 +429,17 @@ def test_a_drain_outlasts_the_crash_of_a_holder_that_has_no_other_work(
     assert drain.has_succeeded is not has_own_reader
     assert holder not in outside.names
     assert {staying, drained}.intersection(drain.names) == {staying}
+
+
+def test_the_holder_confirms_no_change_that_it_has_not_seen(held, outside):
+    asker = held.plugin("mirror", on=others(held, outside.caller)[0]).agent
+    question, answers = ["n2", "web", True, crc32(b"False"), 0, 0], []
+    for health in "passing", "maint":
+        held.set_service("n2", "web", health)
+        asked = asker.ask(outside.caller, Topic("in-step web", list, list), question)
+        asked.addCallback(answers.append)
+        held.run(1)
+    assert [why for why, *_ in answers] == ["the change has not reached it", ""]
 
 
 def test_members_that_are_no_voters_find_the_holder_for_a_drain(serf_cluster, outside):
