@@ -174,7 +174,7 @@ def test_the_example_plugin_sets_the_records_when_the_provider_is_back(provider,
     (terminals.folder / "plugins.d").mkdir()
     (terminals.folder / "plugins.d" / "records.py").write_text(plugin)
     (terminals.folder / "my.toml").write_text(settings.replace("8081", str(provider.server_port)))
-    both = [terminals.run(f"{line} --config my.toml") for line in DAEMONS]
+    both = [terminals.run(f"{line} --drop-in-dir plugins.d --config my.toml") for line in DAEMONS]
     output("serfctl join 127.0.0.1:7947")
     until("a call has failed", lambda: any("503" in each.screen.read_text() for each in both))
     provider.status = 204
