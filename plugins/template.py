@@ -10,9 +10,10 @@
 After each change of the members, the plugin renders the file, checks it, replaces the old file
 atomically, and reloads the program. After a failure the old file stays, and the plugin tries again.
 Except `template`, the settings are those of all plugins that write files,
-`serfd.hooks.FileSettings`.
+`serfd.hooks.FileSettings`; here `service` may be a list.
 """
 
+import json
 import logging
 import math
 import os
@@ -31,12 +32,13 @@ from serfd.hooks import (
     Backends,
     Catalog,
     FilePlugin,
-    FileSettings,
     Instance,
     Member,
     NodeProblem,
+    ProblemSet,
     RenderError,
     Service,
+    ServiceListSettings,
     hookimpl,
     install_command,
     is_port,
@@ -72,6 +74,8 @@ POLL_INTERVAL = 5.0
 
 WORD_MAX = 100
 """Characters of a word, without the number that distinguishes it from others."""
+UNNAMED_SHOWN_MAX = 8
+"""Services that the warning about those missing from the setting `service` lists."""
 
 _PARTS_AT_A_TIME = 16
 _NO_WORD = re.compile(r"[^A-Za-z0-9_.:-]")
@@ -196,6 +200,8 @@ class Services(Mapping[str, list[dict[str, object]]]):
         self._members = members
         self._originals = originals
         self._shown = {member.name: each for member, each in zip(members, as_shown, strict=True)}
+        self._asked: set[str] = set()
+        """The names that the template has looked up, in lower case."""
 
     @cached_property
     def _by_name(self) -> dict[str, list[Instance]]:
@@ -205,12 +211,14 @@ class Services(Mapping[str, list[dict[str, object]]]):
         return found
 
     def __getitem__(self, name: str) -> list[dict[str, object]]:
-        if (instances := self._by_name.get(name := name.lower())) is None:
+        self._asked.add(name := name.lower())
+        if (instances := self._by_name.get(name)) is None:
             return []
         return [each.copy(self._shown) for each in self._originals.of(name, instances)]
 
     def __contains__(self, name: object) -> bool:
-        return str(name).lower() in self._by_name
+        self._asked.add(name := str(name).lower())
+        return name in self._by_name
 
     def __iter__(self) -> Iterator[str]:
         return iter(sorted(self._by_name))
@@ -222,7 +230,7 @@ class Services(Mapping[str, list[dict[str, object]]]):
 class Plugin(FilePlugin):
     """Renders the template; `FilePlugin` does the rest."""
 
-    class Settings(FileSettings, frozen=True, kw_only=True):
+    class Settings(ServiceListSettings, frozen=True, kw_only=True):
         """The table [plugins.template]."""
 
         template: str
@@ -234,14 +242,15 @@ class Plugin(FilePlugin):
             if not os.path.isabs(self.template):
                 raise ValueError(f"template is {self.template!r}, expected an absolute path")
 
-    _reported: frozenset[str] = frozenset()
-    _withdraw_problem: Callable[[], None] | None = None
-
     def __init__(self, agent: Agent, settings: Settings) -> None:
         super().__init__(agent, settings)
+        self._problems = ProblemSet(agent.report_problem)
+        self.file.on_rendered = self._report_unnamed
         # For `serfd --check`, which renders nothing. No error: the file may be installed later.
         if fault := self._template.fault():
             agent.logger.warning("%s cannot be rendered: %s", settings.target, fault)
+        elif unnamed := self._template.unnamed_in_source():
+            agent.logger.warning("%s: %s", unnamed.cause, unnamed.remedy)
 
     @cached_property
     def _backends(self) -> Backends:
@@ -266,17 +275,15 @@ class Plugin(FilePlugin):
         before, self._seen = self._seen, version(self._path)
         if self._backends.refresh() or self._seen != before:
             self.file.changed()
-        if (left_out := self._template.left_out) != self._reported:
-            self._report(left_out)
-
-    def _report(self, left_out: frozenset[str]) -> None:
-        if self._withdraw_problem is not None:
-            self._withdraw_problem()
-        self._reported, self._withdraw_problem = left_out, None
-        if left_out:
+        problem = None
+        if left_out := self._template.left_out:
             cause = f"{self._path} leaves out {'; '.join(sorted(left_out))}"
             remedy = "give each instance a port, and an address that resolves here"
-            self._withdraw_problem = self.agent.report_problem(NodeProblem("file", cause, remedy))
+            problem = NodeProblem("file", cause, remedy)
+        self._problems.set("left out", problem)
+
+    def _report_unnamed(self) -> None:
+        self._problems.set("unnamed", self._template.unnamed)
 
 
 class Loader(FileSystemLoader):
@@ -424,10 +431,13 @@ class Template:
         log: logging.Logger = log,
         catalog: Callable[[], Catalog] = Catalog,
         *,
-        service: str = "",
+        service: str | Sequence[str] = "",
         backends: Backends | None = None,
     ) -> None:
-        self._service = service
+        names = [service] if isinstance(service, str) else service
+        self._services = [printable(name) for name in names if name]
+        self.unnamed: NodeProblem | None = None
+        """The warning, if the last rendering used services that `service` does not name."""
         self._backends = backends or Backends()
         self.left_out: frozenset[str] = frozenset()
         """The instances that the filter `backends` could not use in the last rendering, and why."""
@@ -465,13 +475,31 @@ class Template:
             return self._explained(error)
         return ""
 
+    def unnamed_in_source(self) -> NodeProblem | None:
+        """Return the warning if the template's text has services that `service` does not name.
+
+        This finds `services.NAME` and `services["NAME"]` without rendering; call it only if there
+        is no `fault`.
+        """
+        if not self._services:
+            return None
+        tree = self._environment.parse(read_text(self._path, size_max=RENDERED_MAX))
+        services = nodes.Name("services", "load")
+        names = {each.attr for each in tree.find_all(nodes.Getattr) if each.node == services}
+        for each in tree.find_all(nodes.Getitem):
+            if each.node == services and isinstance(each.arg, nodes.Const):
+                names.add(str(each.arg.value))
+        return self._warning_about(name for name in names if not hasattr(Services, name))
+
     def render(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
         """Render these members. Raises RenderError with the template's file and line."""
         own, as_shown = shown(me), [shown(member) for member in members]
+        services = Services(self._catalog(), members, as_shown, self._originals)
         variables = {
             "members": as_shown,
-            "services": Services(self._catalog(), members, as_shown, self._originals),
-            "service": printable(self._service) or NOT_SET,
+            "services": services,
+            "service": self._services[0] if self._services else NOT_SET,
+            "service_names": list(self._services),
             "me": own, "name": own.name, "tags": own.tags,
         }  # fmt: skip
         self._words, self._no_ports = Words(), set()
@@ -485,7 +513,24 @@ class Template:
             raise RenderError(self._explained(error)) from error
         self.left_out = frozenset(self._backends.left_out)
         self._log_left_out(members)
+        # `services.items()` looks up a service `items` too, which counts only if there is one.
+        used = [it for it in tuple(services._asked) if not hasattr(Services, it) or it in services]
+        self.unnamed = self._warning_about(used)
         return text.encode()
+
+    def _warning_about(self, used: Iterable[str]) -> NodeProblem | None:
+        """Return a warning if `service` is set, and does not name all of these services."""
+        unnamed = {name.lower() for name in used if name} - set(map(str.lower, self._services))
+        if not (self._services and unnamed):
+            return None
+        names = sorted(unnamed)[:UNNAMED_SHOWN_MAX]
+        cause = (
+            f"{self._path} uses {', '.join(map(repr, names))}, which the setting `service` does "
+            f"not name, so it lists only instances on members where "
+            f"{' or '.join(map(repr, self._services))} is healthy"
+        )
+        remedy = f"set service = {json.dumps([*self._services, *names], ensure_ascii=False)}"
+        return NodeProblem("file", cause, remedy, subject=self._path, may_pass=False)
 
     # Jinja2 would evaluate a filter without the context only once, when it compiles a constant.
     @pass_context

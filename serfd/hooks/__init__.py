@@ -90,6 +90,7 @@ from serfd.toolkit.generated_file import (
     FollowedFile,
     GeneratedFile,
     RenderError,
+    ServiceListSettings,
 )
 from serfd.user_files import is_litter, read_text
 
@@ -164,6 +165,7 @@ __all__ = [
     "ServiceChange",
     "ServiceEvent",
     "Catalog",
+    "ServiceListSettings",
     "ServiceRule",
     "SERVICES_TAG",
     "lacks_tags",

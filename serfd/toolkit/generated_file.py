@@ -135,6 +135,19 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
             raise ValueError(f"mode is {self.mode!r}, expected three octal digits like '0644'")
 
 
+class ServiceListSettings(FileSettings, frozen=True, kw_only=True):
+    """`FileSettings` for a file that can be about several services."""
+
+    service: str | tuple[str, ...] = ""  # type: ignore[assignment]
+    """Only members with a healthy instance of this service, or of any in this list."""
+
+    def __post_init__(self) -> None:
+        """Check the values that types cannot describe."""
+        super().__post_init__()
+        if isinstance(self.service, tuple) and not (self.service and all(self.service)):
+            raise ValueError(f"service is {list(self.service)}, expected one or more names")
+
+
 def _selection(settings: FileSettings) -> Selection:
     return Selection(statuses=settings.statuses, tags=settings.tags, exclude=settings.exclude)
 
@@ -152,6 +165,8 @@ def _common(settings: FileSettings) -> FileSettings:
         shared.append("exclude")
     if isinstance(settings.in_place, bool):
         shared.append("in_place")
+    if isinstance(settings, ServiceListSettings):
+        shared.append("service")
     return common_settings(settings, FileSettings(target="/", exclude=()), shared)
 
 
@@ -169,6 +184,8 @@ class GeneratedFile:
         self._agent = agent
         self._settings = _common(settings)
         self._render = render
+        self.on_rendered: Callable[[], None] = lambda: None
+        """Called on the loop after each successful rendering, which itself runs in a thread."""
         self._runs = Runs(agent, self._bring_up_to_date, self._inputs)
         self._progress = self._runs.progress
         self._is_rendering = False
@@ -414,6 +431,7 @@ class GeneratedFile:
             raise RenderError(why) from None
         # The marker means that serfd ended before it could run the reload.
         self._reload_due |= is_marked
+        self.on_rendered()
         return old, new
 
     def _not_written(self, failure: Failure) -> float:

@@ -6,8 +6,9 @@ from msgspec.structs import replace
 
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.agent.view.watches import Watch
-from serfd.events import Member, Status
+from serfd.events import Instance, Member, Status
 from serfd.host.plugin_agent import PluginAgent
+from serfd.toolkit.run_progress import service_names
 
 
 class KeptList:
@@ -24,12 +25,12 @@ class KeptList:
         *,
         tags: Mapping[str, str],
         exclude: Sequence[str],
-        service: str,
+        service: str | Sequence[str],
     ) -> None:
         """`tags`, `exclude` and `service` are the settings of the file."""
         self._agent = agent
         self._selection = Selection(tags=tags, exclude=set(exclude).difference(NOT_WELL))
-        self._service = service
+        self._services = service_names(service)
         self._changed = changed
         self._candidates: Watch | None = None
         """The members that the file would select if they were well. Open only while it is used."""
@@ -66,17 +67,21 @@ class KeptList:
     def _is_candidate(self, member: Member) -> bool:
         if not self._selection(member):
             return False
-        return not self._service or bool(self._agent.catalog.services_of(member, self._service))
+        return not self._services or bool(self._instances(member))
 
     def _is_alive(self, name: str) -> bool:
         member = self._agent.member(name)
         return member is not None and member.status is Status.ALIVE
 
     def _may_serve(self, member: Member) -> bool:
-        if not self._service:
+        if not self._services:
             return member.tags.get("health") != "maint"
-        instances = self._agent.catalog.instances([member], self._service)
-        return any(each.health != "maint" for each in instances)
+        return any(each.health != "maint" for each in self._instances(member))
+
+    def _instances(self, member: Member) -> list[Instance]:
+        """Return the member's instances of the file's services."""
+        catalog = self._agent.catalog
+        return [each for name in self._services for each in catalog.instances([member], name)]
 
 
 def _as_healthy(member: Member) -> Member:

@@ -1,6 +1,6 @@
 """`RunProgress`: tells a drain whether a run has succeeded with its change."""
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from serfd.agent.drain.values import MaintenanceChange
@@ -32,6 +32,12 @@ class Verdict(NamedTuple):
     """Whether the old list is kept on purpose."""
 
 
+def service_names(service: str | Sequence[str]) -> tuple[str, ...]:
+    """Return the distinct names in a setting `service`, in lower case; none if it is not set."""
+    names = [service] if isinstance(service, str) else service
+    return tuple(dict.fromkeys(name.lower() for name in names if name))
+
+
 class RunProgress:
     """Numbers the runs of one `Runs`, and is the reader that drains wait for."""
 
@@ -41,8 +47,8 @@ class RunProgress:
         self._is_current = is_current
         self._phrases = Phrases("", "", "")
         self._tags: Mapping[str, str] = {}
-        self._service: str | None = None
-        self.close: Callable[[], None] = lambda: None
+        self._readers: dict[str, Callable[[], None]] = {}
+        """By service, the function that ends its reader; the empty name stands for all."""
         self._begun = self._succeeded = 0
         """The numbers of the latest run, and of the latest one without a failure."""
         self._failure = ""
@@ -52,20 +58,26 @@ class RunProgress:
         """To be woken when the result of `is_current` may have changed."""
 
     def take(
-        self, phrases: Phrases, service: str, tags: Mapping[str, str],
+        self, phrases: Phrases, service: str | Sequence[str], tags: Mapping[str, str],
         wait: Callable[[MaintenanceChange], Awaitable[None]] | None = None,
     ) -> None:  # fmt: skip
-        """Make drains of `service` on members with `tags` wait for the runs on this node.
+        """Make drains of one or more services on members with `tags` wait for this node's runs.
 
         If the runs may take place on another member, `wait` does the waiting instead.
         """
         self._phrases = phrases
         self._tags = {tag: it for tag, it in tags.items() if tag not in (TAG, SERVICES_TAG)}
-        if service != self._service:
-            before = self.close
-            self.close = self._agent.add_reader(wait or self._wait, service=service)
-            self._service = service
-            before()
+        before, self._readers = self._readers, {}
+        for name in service_names(service) or ("",):
+            kept = before.pop(name, None)
+            self._readers[name] = kept or self._agent.add_reader(wait or self._wait, service=name)
+        for end in before.values():
+            end()
+
+    def close(self) -> None:
+        """Let drains no longer wait for the runs."""
+        for end in self._readers.values():
+            end()
 
     def run_begins(self) -> None:
         """Note that a run reads the members now."""

@@ -4,7 +4,7 @@ A *run* reads the members and makes the outside equal to them. `GeneratedFile` a
 each supply their kind of run; this module decides when one takes place.
 """
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from enum import Enum, auto
 from math import inf
 from typing import Any
@@ -18,7 +18,7 @@ from serfd.config.durations import Seconds
 from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
-from serfd.toolkit.run_progress import RunProgress
+from serfd.toolkit.run_progress import RunProgress, service_names
 
 WAIT = Seconds(0.5)
 """By default, a run begins when nothing has changed for this long."""
@@ -200,12 +200,23 @@ class Runs:
 
 def watch_served(
     agent: PluginAgent, selection: Selection, on_change: Callable[[Watch], object],
-    *, service: str, trusted: bool,
+    *, service: str | Sequence[str], trusted: bool,
 ) -> Watch:  # fmt: skip
-    """Like `agent.watch`, but a member that is served as a last resort counts as healthy."""
+    """Like `agent.watch`, but a member that is served as a last resort counts as healthy.
+
+    With several services, a member is selected if it has a healthy instance of any of them.
+    """
+    names = service_names(service)
 
     def is_served(member: Member) -> bool:
         return selection(agent.catalog.as_served(member))
 
-    wanted = selection if service else is_served
-    return agent.watch(wanted, on_change, service=service, trusted=trusted)
+    def offers_any(member: Member) -> bool:
+        catalog = agent.catalog
+        return any(
+            selection(catalog.as_served(member, name))
+            and any(each.is_healthy for each in catalog.services_of(member, name))
+            for name in names
+        )
+
+    return agent.watch(offers_any if names else is_served, on_change, trusted=trusted)
