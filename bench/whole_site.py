@@ -35,14 +35,18 @@ def steps(site: Site) -> Iterator[tuple[str, Machine, Callable[[], object]]]:
         assert site.versions() == [version] * 3
         site.settle()
 
+    def fail_to_deploy(version: str) -> None:
+        site.deploy(version, works=False)
+        site.wait_for_version("good")
+
     def reboot(host: Machine) -> None:
         host.reboot()
         site.settle()
 
     yield "a good deploy", three, partial(deploy, "good")
     for bad, what in (("crashes", "crashes"), ("fails-its-test", "fails its own test")):
-        yield f"a deploy that {what}", three, partial(site.deploy, bad, works=False)
-        yield "the deploy that repairs it", three, partial(deploy, "good")
+        yield f"a deploy that {what}", three, partial(fail_to_deploy, bad)
+        yield "the next deploy", three, partial(deploy, "good")
     yield "a restart of serfd on all hosts", three, restart_serfd
     # A client on the host that has the address would connect from it, and lose it at a move.
     standby = two if ADDRESS in one.run("ip address") else one

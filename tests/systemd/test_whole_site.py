@@ -30,12 +30,14 @@ def test_the_site_survives_planned_work_and_tells_of_a_crash_loop(tmp_path: Path
 
         with site.under_load(three, rate=50) as outcomes:
             assert "missing_library" in site.deploy("crashes", works=False)
-            assert site.versions() == ["crashes", "1.28", "1.28"]
+            site.wait_for_version("1.28")
             site.deploy("good")
             assert site.versions() == ["good"] * 3
             (one if ADDRESS in one.run("ip address") else two).reboot()
             site.settle()
         assert list(outcomes) == ["200"], outcomes
+        assert "good" in two.run("serfctl deploys")
+        assert "<title>" in two.run("curl -fsSL http://127.0.0.1:7380/")
         check_crash_loop(site)
 
 

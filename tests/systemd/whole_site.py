@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.system import http_load
+from tests.system.processes import until
 from tests.systemd.machines import SOURCE, Machine, booted
 
 PAGE = (
@@ -79,6 +80,12 @@ class Site:
         """Return the version that each host runs."""
         images = [host.run("docker ps --all --format '{{.Image}}'") for host in self.hosts]
         return [image.strip().removeprefix("shop:") for image in images]
+
+    def wait_for_version(self, version: str) -> None:
+        """Wait until all hosts serve this version, as they do some time after a failed deploy."""
+        until(f"all run {version}", lambda: self.versions() == [version] * 3, limit=DEPLOY_LIMIT)
+        self.settle()
+        self.hosts[2].until("! serfctl status -all | grep -qE '^ *(Maintenance|Deploy)'")
 
     def settle(self) -> None:
         """Wait until both balancers list all three containers."""
