@@ -22,7 +22,8 @@ ELSEWHERE = {
     "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
     "guides/redis.md": "interop/test_redis.py",
     "operate/resources.md": "system/test_owner_command.py, with other names",
-    "upgrading.md": "systemd/test_guides.py; not the commands for the Debian package",
+    "upgrading.md": "systemd/test_guides.py, `make test-deb`",
+    "plugins/containers.md": "plugins/containers, with a simulated engine and the same labels",
     "reference/rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",
     "reference/serfctl.md": "nothing: generated from the help, whose examples need a cluster",
     "reference/serfd.md": "nothing: likewise",
@@ -97,7 +98,8 @@ def test_moving_from_consul(reader: Reader) -> None:
 def test_services(reader: Reader) -> None:
     reader.type("python3 -m http.server 8080")
     reader.start("web1", "10.0.0.7", first("concepts/services.md"))
-    reader.follow("concepts/services.md", skipped={})
+    skipped = {"serfctl maint -enable -wait -until-gone": "needs an engine: plugins/containers"}
+    reader.follow("concepts/services.md", skipped=skipped)
 
 
 def test_taking_out_and_removing_hosts(reader: Reader) -> None:
