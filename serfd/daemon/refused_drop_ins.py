@@ -51,7 +51,7 @@ def _problem(refusal: Refusal) -> NodeProblem:
     return NodeProblem(
         "plugin",
         _cause(refusal),
-        "correct it or remove it from drop_in_dir, and type serfctl reload",
+        "correct it, or remove it and its table if it has one; then type serfctl reload",
         "warning" if refusal.is_running else "error",
         subject=refusal.name,
         is_outage=not refusal.is_running,

@@ -141,15 +141,17 @@ Found: TypeAlias = PluginFile | InstalledPlugin
 class Places:
     """The places where plugins are looked for."""
 
-    def __init__(self, plugin_dirs: Sequence[str], bundled: Path) -> None:
+    def __init__(self, plugin_dirs: Sequence[str], bundled: Path, drop_in_dir: str = "") -> None:
         """`bundled` has the plugins that come with serfd. Raises ConfigError."""
         for text in plugin_dirs:
             _check_directory(text)
         self._folders = [Path(text) for text in plugin_dirs]
         self._bundled = bundled
+        self._dropped = [Path(drop_in_dir)] if drop_in_dir else []
 
-    def find_dropped(self, name: str, file: str, folder: Path) -> PluginFile:
-        """Read the plugin `file` of `drop_in_dir`, which is `folder`. Raises ConfigError."""
+    def find_dropped(self, name: str, file: str) -> PluginFile:
+        """Read the plugin `file` of `drop_in_dir`. Raises ConfigError."""
+        [folder] = self._dropped
         try:
             path = _in_folder(folder, file)
             if path is not None and path.exists() and (why := other_writers(path)):
@@ -187,7 +189,7 @@ class Places:
             return InstalledPlugin(name, entry_point)
         if (path := _in_folder(self._bundled, file)) is not None:
             return structs.replace(_read(name, path, "comes with serfd"), is_bundled=True)
-        where = [*map(str, self._folders), "installed packages", str(self._bundled)]
+        where = [*map(str, self._dropped + self._folders), "installed packages", str(self._bundled)]
         raise ConfigError(
             f"plugin {file!r}, switched on by [plugins.{name}], was not found; looked in "
             f"{', '.join(where)}{self._hint(file)}"
@@ -208,12 +210,14 @@ class Places:
         near = _SERVED_BY.get(name.lower()) or nearest(name, self._names())
         if near:
             return f"; did you mean {near!r}?"
+        if self._dropped:
+            return "; if you have removed its file, remove the table too"
         if self._folders:
             return ""
         return "; if it is a file, put it into drop_in_dir, or name its directory in plugin_dirs"
 
     def _names(self) -> list[str]:
-        folders = (*self._folders, self._bundled)
+        folders = (*self._dropped, *self._folders, self._bundled)
         names = {path.stem for folder in folders for path in folder.glob("*.py")}
         names |= {path.parent.name for folder in folders for path in folder.glob(f"*/{INIT}")}
         names |= {entry_point.name for entry_point in self._entry_points}

@@ -116,8 +116,7 @@ class _Enabled:
     """The plugins that a configuration enables, by a table or by a file in `drop_in_dir`."""
 
     def __init__(self, config: Config, bundled: Path) -> None:
-        self._config = config
-        self._places = Places(config.plugin_dirs, bundled)
+        self._places = Places(config.plugin_dirs, bundled, config.drop_in_dir)
         self.drop_ins = DropIns(config)
         named = _tables(config)
         self.tables = named | {k: v for k, v in self.drop_ins.tables.items() if k not in named}
@@ -127,7 +126,7 @@ class _Enabled:
         if file in self.drop_ins.files:
             if self._places.is_bundled(file):
                 log.warning("plugin %s: the file in drop_in_dir replaces the bundled plugin", name)
-            return self._places.find_dropped(name, file, Path(self._config.drop_in_dir))
+            return self._places.find_dropped(name, file)
         try:
             return self._places.find(name, file)
         except ConfigError as error:

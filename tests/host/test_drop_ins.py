@@ -133,6 +133,15 @@ def test_the_error_of_another_plugin_still_fails_the_whole_load(folder):
         folder.load(script={"x": 1})
 
 
+@pytest.mark.parametrize(
+    ("table", "step"), [("greter", "did you mean 'greeter'"), ("xyzzy", "remove the table too")]
+)
+def test_a_table_without_a_dropped_file_gets_the_next_step(folder, table, step):
+    folder.drop("greeter.py")
+    with pytest.raises(ConfigError, match=f"looked in {folder.path}, .*{step}"):
+        folder.load(**{table: {}})
+
+
 def test_an_import_that_hangs_is_ended_without_load_timeout(folder, agent, monkeypatch):
     monkeypatch.setattr(time, "pass_the_limit", lambda: agent.block(31), raising=False)
     folder.drop("a.py", "import time; time.pass_the_limit(); time.sleep(20)")
