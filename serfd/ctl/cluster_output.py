@@ -104,7 +104,16 @@ def _outages(status: Mapping[str, Any], kind: str) -> list[Mapping[str, Any]]:
 
 
 def _outage_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """Return cause and remedy of what is down. The row `Failed` stands for the failed members."""
+    """Return cause and remedy of what is down, unless another row tells it.
+
+    The row `Failed` stands for the failed members, and the problem of a check for its instance.
+    """
+    checks = {
+        (member, ":".join(each.get("subject", "").split(":")[:2]))
+        for each in status["problems"]
+        if each["kind"] == "check"
+        for member in each["members"]
+    }
     told = [(each["cause"], each["remedy"]) for each in _outages(status, "service")]
     overdue = [each["member"] for each in _outages(status, "member") if each["is_overdue"]]
     if overdue:
@@ -112,7 +121,8 @@ def _outage_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
         told.append((cause, _START_IT))
     alike: dict[str, list[Mapping[str, Any]]] = {}
     for each in _outages(status, "instance"):
-        if each["since"] is None:  # its member runs
+        is_running = each["since"] is None
+        if is_running and (each["member"], f"service:{each['instance']}") not in checks:
             alike.setdefault(each["service"], []).append(each)
     for first, *others in alike.values():
         places = _names([f"{each['instance']} on {each['member']}" for each in others])
