@@ -41,7 +41,7 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Plugin:
-    """Passes the containers' instances to the registry, and reports faults."""
+    """Registers the service instances that containers declare, and reports faulty containers."""
 
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The table [plugins.containers]."""
@@ -53,10 +53,10 @@ class Plugin:
         """Read registrator's labels and environment variables, `SERVICE_*`, too."""
 
         interval: Seconds = Seconds(300.0)
-        """Compare with the engine's list this often even if it reports no event."""
+        """Seconds between comparisons with the engine's list of containers, even without events."""
 
         timeout: Seconds = Seconds(10.0)
-        """How long the engine may take for an answer."""
+        """Seconds that the engine may take to answer a request."""
 
         def __post_init__(self) -> None:
             """Check the values that types cannot describe."""
@@ -77,7 +77,7 @@ class Plugin:
         self._follower = Follower(agent, self._publish)
         self._crashes = Crashes(None, "", agent.wall_clock())
         self._stored: Stored | None = None
-        """What the file has, or is about to have."""
+        """The records of crashed containers that `crashes.json` holds, or is about to hold."""
         self._file = StateFile(None, lambda: self._stored, agent.in_thread, agent.reactor)
         self._review = Timer.in_plugin(agent, self._publish)
         self._problems = ProblemSet(agent.report_problem)
@@ -92,12 +92,12 @@ class Plugin:
     @staticmethod
     @hookimpl
     def needed_permissions(needs: Needs, settings: Settings) -> None:
-        """Open the engine's socket."""
+        """Declare that the plugin needs permission to open the container engine's socket."""
         needs.container_engine(settings.socket, "follows the engine at `socket`")
 
     @hookimpl
     def start(self) -> None:
-        """Follow the engine, without waiting for it."""
+        """Begin to follow the engine's containers, without waiting for the engine to answer."""
         name, self._address = self._agent.name, self._agent.me.ip
         self._agent.watch(lambda member: member.name == name, self._own_change, trusted=False)
         self._load_records()
@@ -105,14 +105,17 @@ class Plugin:
 
     @hookimpl
     def reload(self, settings: Settings) -> None:
-        """Connect again with the new settings; the instances stay meanwhile."""
+        """Reconnect to the engine with the new settings; registered instances stay meanwhile."""
         self._settings = settings
         engine = Engine(self._agent.reactor, settings.socket, settings.timeout)
         self._follower.follow(engine, settings.interval)
 
     @hookimpl
     async def stop(self) -> None:
-        """Leave the instances as they are: a quick restart of serfd withdraws nothing."""
+        """Disconnect from the engine, and save the records of crashed containers.
+
+        The containers' instances stay registered, so a quick restart of serfd withdraws nothing.
+        """
         self._follower.stop()
         self._review.cancel()
         self._agent.hand_over(msgspec.to_builtins(self._crashes.stored()))
@@ -154,7 +157,7 @@ class Plugin:
             self._publish()
 
     def _is_shutting_down(self) -> bool:
-        """Whether the whole member is in maintenance until its restart."""
+        """Whether this node is shutting down, and has put itself into maintenance for that."""
         return any(
             each.author == "shutdown" and not (each.is_ending or each.instance or each.service)
             for each in self._agent.registry.withdrawals()
@@ -175,7 +178,10 @@ class Plugin:
         self._report(faults | follower.unreadable(), follower.outage)
 
     def _offers(self, running: Mapping[str, Container]) -> tuple[dict[str, Offer], dict[str, str]]:
-        """Judge the containers that have ended, and return what `offers_of` does."""
+        """Decide which ended containers have crashed, and return the instances to register.
+
+        Returns the instances by id, and the faults of containers by container name.
+        """
         follower, now = self._follower, self._agent.wall_clock()
         ended, stopping = follower.ended, follower.stopping()
         self._crashes.forget(ended.removed)

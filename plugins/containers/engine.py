@@ -25,29 +25,30 @@ from . import responses
 T = TypeVar("T")
 
 RESPONSE_MAX = 16 << 20
-"""Bytes of the list of containers, and of the details of one."""
+"""The most bytes of a response from the engine, such as the list of containers."""
 EVENT_MAX = 1 << 20
-"""Bytes of an event, which repeats all labels of its container."""
+"""The most bytes of one event from the engine. An event repeats all labels of its container."""
 SURVEYED_MAX = 1024
-"""The newest containers among which the plugin looks for those that have ended unnoticed."""
+"""How many of the newest containers the plugin lists to find those that have ended unnoticed."""
 EVERYWHERE = ("", "0.0.0.0", "::")
-"""The addresses of a binding that stand for all of the host's; the last two, of one family."""
+"""The host addresses that mean "published at every address of the host". The last two mean that for
+IPv4 and for IPv6 only."""
 
 _STOP_TIMEOUT = 10
-"""Seconds that both engines give a container by default."""
+"""Seconds that Docker and Podman wait by default between a container's stop signal and SIGKILL."""
 _SIGNALS: Mapping[str, int] = {
     **{name.removeprefix("SIG"): each for name, each in signal.Signals.__members__.items()},
     **{f"RTMIN+{offset}": 34 + offset for offset in range(16)},
     **{f"RTMAX-{offset}": 64 - offset for offset in range(15)},
     **{str(number): number for number in range(1, 65)},
 }
-"""By how Docker lets them be named."""
+"""The number of each signal, by every name that Docker accepts for it, without `SIG`."""
 _HEALTH = re.compile(r"\((?:un)?healthy\)|\(health: starting\)")
-"""How Docker ends the `Status` of a container in its list."""
+"""Matches the health check's result, which Docker appends to `Status` in its container list."""
 
 
 class EngineError(Exception):
-    """The engine does not answer, or not as it should."""
+    """The container engine did not answer a request, or gave an error or an invalid answer."""
 
     def __init__(self, why: str, status: int = 0) -> None:
         super().__init__(why)
@@ -55,44 +56,47 @@ class EngineError(Exception):
 
 
 class Listed(NamedTuple):
-    """A running container in the engine's list. If this changes, its details are read again."""
+    """A running container as the engine's list shows it.
+
+    When a container's entry in the list changes, the plugin reads its details again.
+    """
 
     name: str
     ports: frozenset[object]
     health: str
-    """Docker's words for the result of its health check. Always empty with Podman."""
+    """Docker's words for the result of the container's health check. Always empty with Podman."""
 
 
 class Binding(NamedTuple):
     """Where the host accepts connections for a port of a container."""
 
     ip: str
-    """Empty: at all addresses."""
+    """The host's IP address at which the port is published; empty for all of its addresses."""
     port: int
     gateway_of: str = ""
-    """The subnet of the engine's bridge network whose gateway is `ip`, as 172.17.0.1 is that of
-    172.17.0.0/16. Empty for any other address: the engine gives the host only that one."""
+    """If `ip` is the gateway of one of the engine's bridge networks, that network's subnet, such as
+    172.17.0.0/16 for 172.17.0.1. Otherwise empty."""
 
 
 class Event(NamedTuple):
-    """Something has happened to a container."""
+    """The engine's report that something has happened to a container, such as a start."""
 
     action: str
     container: str
     signal: int
     """The number of the signal in Docker's event `kill`; otherwise 0."""
     time: float
-    """Seconds since 1970."""
+    """When the event happened, in seconds since 1970."""
 
 
 class Run(NamedTuple):
     """The current or latest run of a container. Times are seconds since 1970, or 0 for never."""
 
     status: str
-    """The engine's word, such as `running`, `paused`, `restarting`, `stopping` or `exited`."""
+    """The container's state, such as `running`, `paused`, `restarting`, `stopping` or `exited`."""
     began_at: float
     ended_at: float
-    """While the container runs, this is the end of its previous run."""
+    """When the container last exited. While it runs, this is the end of its previous run."""
     exit_code: int
     is_out_of_memory: bool
     start_error: str
@@ -100,7 +104,8 @@ class Run(NamedTuple):
     restarts: int
     """How often the engine has restarted the container since a person last started it."""
     is_held_back: bool
-    """Whether Docker leaves it stopped despite a policy that restarts it after every exit."""
+    """Whether Docker leaves the container stopped although its restart policy restarts it after
+    every exit. That shows that somebody has stopped it."""
 
 
 class Container(NamedTuple):
@@ -109,15 +114,16 @@ class Container(NamedTuple):
     id: str
     name: str
     pid: int
-    """The id of its main process, as the engine sees it."""
+    """The id of the container's main process, as the engine sees it."""
     image: str
     labels: Mapping[str, str]
     variables: Mapping[str, str]
-    """Its environment variables that begin with `SERVICE_`. Others are likely to hold secrets."""
+    """The container's environment variables that begin with `SERVICE_`. The others are not kept,
+    because they are likely to hold secrets."""
     network: str
-    """Its network mode: `host`, `container:ID`, or any other, in which it has its own ports."""
+    """The container's network mode: `host`, `container:ID`, or another, with ports of its own."""
     exposed: Sequence[str]
-    """The ports that it declares, such as `80/tcp`."""
+    """The ports that the container declares, published or not, such as `80/tcp`."""
     published: Mapping[str, Sequence[Binding]]
     """The bindings that the engine really forwards, by the container's port, such as `80/tcp`.
 
@@ -125,30 +131,31 @@ class Container(NamedTuple):
     choose one.
     """
     networks: frozenset[str]
-    """The names of the networks that it is in."""
+    """The names of the networks that the container is connected to."""
     addresses: frozenset[str]
-    """Its own IP addresses in those networks."""
+    """The container's own IP addresses in the networks that it is connected to."""
     health: str
     """`starting`, `healthy` or `unhealthy`; empty without a health check."""
     stop_signal: int
     stop_timeout: float
-    """Seconds from that signal to SIGKILL, unless the command that stops it says otherwise."""
+    """Seconds between `stop_signal` and SIGKILL when the container is stopped, unless the stop
+    command gives another time."""
     run: Run
 
     @property
     def is_running(self) -> bool:
-        """Whether it runs and is not paused."""
+        """Whether the container runs and is not paused."""
         return self.run.status == "running"
 
     @property
     def has_labels(self) -> bool:
-        """Whether it has a label or variable that may declare an instance."""
+        """Whether the container has a label or variable that may declare a service instance."""
         labels = self.labels
         return bool(self.variables) or any(it.startswith(("serfd.", "SERVICE_")) for it in labels)
 
     @property
     def is_swarm_task(self) -> bool:
-        """Whether a swarm has started it."""
+        """Whether Docker Swarm has started the container."""
         return "com.docker.swarm.task.id" in self.labels
 
 
@@ -163,10 +170,14 @@ class Engine:
         self._forwarding: dict[str, bool] = {}
         """By the name of one of Podman's networks, whether ports can be published from it."""
         self._gateways: dict[str, str] = {}
-        """`Binding.gateway_of`, by IP address."""
+        """For each host address that was looked up, the subnet of the bridge network whose gateway
+        it is; empty if it is no gateway."""
 
     async def identify(self) -> None:
-        """Find out which engine it is. Call it first, and again when it may have restarted."""
+        """Find out whether the engine is Docker or Podman, and set `is_podman`.
+
+        Call this before any other request, and again whenever the engine may have restarted.
+        """
         self.keep_networks(())
         self.is_podman = await self._get_if_offered("/libpod/_ping") is not None
 
@@ -182,11 +193,11 @@ class Engine:
         self._forwarding = {name: it for name, it in self._forwarding.items() if name in used}
 
     async def ping(self) -> None:
-        """Find out whether the engine answers."""
+        """Raise EngineError unless the engine answers."""
         await self._get("/_ping")
 
     async def running(self) -> dict[str, Listed]:
-        """Return the running containers by their ids; paused and restarting ones are not."""
+        """Return the running containers by their ids, without paused and restarting ones."""
         summaries = _decoded(await self._get("/containers/json"), list[responses.Summary])
         return {
             each.id: Listed(
@@ -199,7 +210,7 @@ class Engine:
         }
 
     async def not_running(self) -> list[str]:
-        """Return the ids of the other containers; none if the engine refuses to list them."""
+        """Return the ids of the containers that do not run; none if the engine refuses the list."""
         path = f"/containers/json?all=true&limit={SURVEYED_MAX}"
         summaries = await self._optional(path, list[responses.Summary]) or ()
         return [each.id for each in summaries if each.state != "running"]
@@ -228,7 +239,7 @@ class Engine:
     async def events(
         self, subject: Literal["container", "network"], happened: Callable[[Event], None]
     ) -> None:
-        """Call `happened` for each event of this kind, until the engine hangs up."""
+        """Call `happened` for each container or network event, until the engine hangs up."""
         path = "/events?filters=" + quote(f'{{"type":["{subject}"]}}')
         try:
             with closing(await self._http.get(path)) as response:
@@ -257,7 +268,10 @@ class Engine:
         return [_event("container", _decoded(line, responses.Event)) for line in lines]
 
     async def _is_forwarded_to(self, details: responses.Details) -> bool:
-        """Podman shows ports as published even if none of the container's networks can do that."""
+        """Whether any of a Podman container's networks can forward ports from the host to it.
+
+        Podman shows ports as published even if none of them can.
+        """
         settings = details.network_settings
         if details.host_config.network_mode != "bridge" or settings.networks is None:
             return True
@@ -291,14 +305,14 @@ class Engine:
         return self._gateways.get(ip, "")
 
     async def _optional(self, path: str, kind: type[T]) -> T | None:
-        """Ask for something that the plugin can do without."""
+        """Return the response for `path`, decoded as `kind`; None if it is refused or invalid."""
         body = await self._get_if_offered(path)
         with suppress(EngineError):
             return _decoded(body or b"", kind)
         return None
 
     async def _get_if_offered(self, path: str) -> bytes | None:
-        """Return None if the engine lacks this path, or a proxy in front of it refuses it."""
+        """Return the response body for `path`; None if the engine or a proxy refuses it."""
         try:
             return await self._get(path)
         except EngineError as error:
@@ -332,7 +346,10 @@ async def _check_status(response: StreamedResponse, path: str) -> None:
 
 
 async def _read_until_lost(response: StreamedResponse) -> bytes:
-    """An engine that restarts does not end its stream of events properly."""
+    """Return the next bytes of the event stream, or none if the connection has broken.
+
+    A broken connection is no error here: an engine that restarts does not end its stream properly.
+    """
     try:
         return await response.read()
     except OSError:
@@ -347,7 +364,10 @@ def _decoded(body: bytes, kind: type[T]) -> T:
 
 
 def _is_gateway(ip: str, addresses: responses.AddressRange) -> bool:
-    """Docker names no gateway if it has chosen one itself: the first address that it may assign."""
+    """Whether `ip` is the gateway of this range of addresses in a container network.
+
+    Docker names no gateway if it has chosen one itself: it takes the first address of the range.
+    """
     try:
         if addresses.gateway:
             return ip_address(ip) == ip_interface(addresses.gateway).ip

@@ -22,19 +22,22 @@ from .exits import Exits
 from .stops import Polls, Signals, StopSigns
 
 RETRY = Backoff(first=0.1, longest=2.0)
-"""Pauses before the engine is connected again, or asked again for a list that is behind."""
+"""The pauses, in seconds, before the plugin reconnects to the engine, or asks again for a list of
+containers that still lacks one that has started."""
 PING_INTERVAL = 5.0
 """Seconds after which a quiet engine is asked whether it still answers."""
 COMPARISONS_MAX = 5.0
-"""The most comparisons per second in the long run, as while a container crashes in a loop."""
+"""How often per second, on average, the plugin may compare its containers with the engine's list.
+This limits the load while a container crashes in a loop."""
 LAG = 1.0
-"""Seconds by which Podman may be behind what it has said: it sends the headers of the stream of
-events before it has subscribed, and reports a health check before it has stored the result."""
+"""Seconds that the plugin waits before it looks again, because Podman announces things early: it
+opens the event stream before it has subscribed to events, and reports a health check before it has
+stored the result."""
 AFTER_EXIT = (0.005, 0.015, 0.03, 0.06)
 """Seconds after the exit of a container's process at which its details are read again."""
 UNREADABLE_PAUSE = 30.0
-"""Seconds between requests for the details of a container that the engine does not describe. If it
-is stuck, each of them holds up all other containers for `timeout`."""
+"""Seconds between requests for the details of a container after such a request has failed. If the
+container is stuck, each request holds up all other containers for the setting `timeout`."""
 
 _BURST = 20.0
 _WITHOUT_EFFECT = (
@@ -45,13 +48,17 @@ _WITHOUT_EFFECT = (
 
 
 class Follower:
-    """Calls `changed` whenever it may have learned something new about a container or an outage."""
+    """Tracks an engine's containers, and calls `changed` whenever it may have news.
+
+    News is a change of a container, or that the engine has stopped or resumed answering.
+    """
 
     def __init__(self, agent: Agent, changed: Callable[[], None]) -> None:
         self._agent = agent
         self._changed = changed
         self.containers: Mapping[str, Container] | None = None
-        """The running containers by id, as last described; None before the first answer."""
+        """The latest details of the running containers, by id; None until the engine first
+        answers."""
         self.ended = Ended()
         self.signs = StopSigns()
         self._recall_since = inf
@@ -61,14 +68,15 @@ class Follower:
         self.outage = ""
         """Why the engine does not answer; empty while it does."""
         self._attended: Mapping[str, int] = {}
-        """The process ids of the containers that have instances, by their ids."""
+        """The process id of each container that offers a service instance, by container id."""
         self._exits = Exits(agent.reactor, self._exited)
         self._listed: Mapping[str, Listed] = {}
-        """The list that `containers` belongs to."""
+        """The engine's latest list of running containers, by id; `containers` has their details."""
         self._stale: set[str] = set()
         """The ids of listed containers whose details must be read again."""
         self._awaited: dict[str, int] = {}
-        """The containers that run according to an event, by id, and how many lists lacked each."""
+        """The containers that have started according to an event, by id. Each value counts the
+        engine's lists that have lacked the container since."""
         self._signals = Signals()
         self._polls = Polls()
         self._looks: dict[str, list[float]] = {}
@@ -83,32 +91,39 @@ class Follower:
         self._pause: Deferred[bool] = succeed(result=False)
 
     def resume(self, containers: Iterable[str], since: float) -> None:
-        """Find out what has become of these containers since a time, in seconds since 1970."""
+        """Plan to find out what has happened to these containers while the plugin was not running.
+
+        `containers` are ids, and `since` is the time of the last news of them, in seconds since
+        1970.
+        """
         self.ended.urgent.update(containers)
         self._recall_since = since
 
     def follow(self, engine: Engine, interval: float) -> None:
-        """Follow this engine from now on, and compare at least every `interval` seconds."""
+        """Follow this engine's events, and read its container list at least every `interval` s."""
         self._task.cancel()
         self._task = Deferred.fromCoroutine(self._stay_connected(engine, interval))
         _ = self._task.addErrback(lambda failure: failure.trap(CancelledError))
 
     def stop(self) -> None:
-        """Close all connections."""
+        """Close the connections to the engine, and stop watching the containers' processes."""
         self._task.cancel()
         self._exits.watch({})
 
     def attend_to(self, containers: Iterable[Container]) -> None:
-        """Follow the health and the processes of these containers closely."""
+        """Watch only these containers for health checks and for the exit of their process."""
         self._attended = {each.id: each.pid for each in containers}
         self._exits.watch(self._attended)
 
     def stopping(self) -> Mapping[str, float]:
-        """Return the ids of the `containers` whose stop has begun, and until when that holds."""
+        """Return the ids of the running containers that have been sent their stop signal.
+
+        Each id maps to the reactor time until which the container counts as stopping.
+        """
         return self._signals.stopping(self.containers or {}, self._now)
 
     def unreadable(self) -> dict[str, str]:
-        """Return by name why the engine does not describe containers that it lists."""
+        """Return why the engine gives no details of some containers in its list, by their names."""
         return {
             self._listed[container].name: f"the engine does not describe it: {why}"
             for container, why in self._unreadable.items()
@@ -141,7 +156,7 @@ class Follower:
             self._changed()
 
     async def _follow_events(self, engine: Engine, interval: float) -> None:
-        """Return when the engine ends its stream of events."""
+        """Keep the containers up to date with the engine, until it ends its stream of events."""
         ended: list[Failure | None] = []
 
         def end(outcome: Failure | None) -> None:
@@ -198,7 +213,7 @@ class Follower:
             recall.cancel()
 
     async def _recall_stops(self, engine: Engine) -> None:
-        """Learn of the stops that have begun while serfd was down, or not connected."""
+        """Ask the engine for the stops of containers that began while serfd was not connected."""
         now, wall_time = self._now, self._agent.wall_clock()
         events: list[Event] = []
         self.signs.is_recalling = True
@@ -254,7 +269,10 @@ class Follower:
         return self._polls.due_at if engine.is_podman and self._attended else inf
 
     async def _stays_quiet(self, poll_at: float) -> bool:
-        """Wait until something is due or happens; return True if nothing did for a long time."""
+        """Wait for the next event or planned request; return True if the engine is due for a ping.
+
+        That is the case after `PING_INTERVAL` seconds in which nothing has happened.
+        """
         compare_at = self._compare_at
         if compare_at <= self._now:
             compare_at = self._now + 1 / COMPARISONS_MAX
@@ -317,7 +335,7 @@ class Follower:
         return listed
 
     async def _await_list(self, engine: Engine, awaited: Mapping[str, int]) -> None:
-        """Compare again while the list lacks a container that runs.
+        """Plan to read the engine's list again if it lacks a container that is known to run.
 
         Docker sends its event first, then stores the container, and only then lists it. A request
         for the details waits for all that.

@@ -1,4 +1,4 @@
-"""From containers to the instances that they offer."""
+"""Works out which service instances the containers of this host offer."""
 
 from collections.abc import Collection, Mapping
 from functools import partial
@@ -16,7 +16,7 @@ from .values import LabelError
 
 
 class Offer(NamedTuple):
-    """An instance of a container."""
+    """A service instance that a container declares, with the container's crash, if any."""
 
     container: Container
     endpoint: Endpoint
@@ -24,7 +24,7 @@ class Offer(NamedTuple):
     crash: Crash | None
 
     def provided(self, *, check_port: bool) -> ProvidedInstance:
-        """Return the instance as the registry takes it.
+        """Return this service instance in the form that `registry.provide` takes.
 
         With `check_port`, an instance without a check gets one of its TCP port. That is needed
         while the engine does not answer, because its containers may have ended with it.
@@ -61,7 +61,7 @@ def offers_of(
     crashes: Mapping[str, Crash],
     registrator: bool,
 ) -> tuple[dict[str, Offer], dict[str, str]]:
-    """Return the instances by id, and by name what is wrong with the containers that have none.
+    """Return the containers' service instances by id, and their faults by container name.
 
     `node` is this node's IP address. Only the containers with an id in `serving` or `crashes` have
     instances or faults. Of two containers that declare the same id, the one that comes first in

@@ -17,23 +17,24 @@ from serfd.hooks import BoundedMap
 from .engine import Container, Event
 
 SURVIVAL = 60.0
-"""Seconds beyond its stop timeout after which a container that has got its stop signal and still
-runs is served again. The event does not tell `docker stop`, which ends in SIGKILL, from
-`docker kill --signal`, which does not."""
+"""Seconds that a container may outlive its stop signal and stop timeout before it counts as serving
+again. The engine's event is the same for `docker stop`, which ends in SIGKILL, and for `docker kill
+--signal`, which the container may survive."""
 SIGNALLED_MAX = 1024
-"""Containers whose starts and signals are remembered."""
+"""The most containers whose starts and signals are remembered."""
 POLL_PAUSE_MIN = 0.5
-"""The shortest pause, in seconds, between two requests for Podman's list."""
+"""The shortest pause, in seconds, between two requests for Podman's list of containers."""
 POLL_SHARE = 0.02
-"""The share of its time that Podman may spend on those requests, which spaces them out if the list
-is long."""
+"""The fraction of its time that Podman may spend on listing containers for the plugin. The slower
+it answers, the less often it is asked."""
 
 
 class _Received(NamedTuple):
     pid: int | None = None
-    """None if the container was not known to run, for example because it was paused."""
+    """The process that got the signals; None if the container was not known to run, as when
+    paused."""
     times: Mapping[int, float] = {}
-    """When each signal was last sent."""
+    """By signal number, the reactor time at which that signal was last sent to the container."""
     started_at: float = -inf
 
 
@@ -47,21 +48,24 @@ class Signals:
         self._received: BoundedMap[str, _Received] = BoundedMap(SIGNALLED_MAX)
 
     def sent(self, container: str, known: Container | None, signal: int, at: float) -> None:
-        """Note a signal; `known` are the container's details, if there are any."""
+        """Note that a container was sent a signal; `known` holds its details, if it has any yet."""
         pid, times, started_at = self._received.get(container, _Received())
         if at >= max(started_at, times.get(signal, -inf)):
             pid = known.pid if known else pid
             self._received.renew(container, _Received(pid, {**times, signal: at}, started_at))
 
     def started(self, container: str, at: float) -> None:
-        """Forget the signals of a container's earlier runs."""
+        """Note that a container started at the time `at`, and forget the signals sent before."""
         pid, times, started_at = self._received.get(container, _Received())
         later = {signal: sent_at for signal, sent_at in times.items() if sent_at > at}
         received = _Received(pid if later else None, later, max(at, started_at))
         self._received.renew(container, received)
 
     def stopping(self, running: Mapping[str, Container], now: float) -> dict[str, float]:
-        """Return by id until when each container with a pending stop signal counts as stopping."""
+        """Return the ids of the running containers that were sent their stop signal or SIGKILL.
+
+        Each id maps to the reactor time until which the container counts as stopping.
+        """
         found = {}
         for identity in self._received.keys() & running.keys():
             container, (pid, times, _) = running[identity], self._received[identity]
@@ -72,7 +76,9 @@ class Signals:
 
 
 class StopSigns:
-    """The events that show that a container was stopped. They may be noted in any order, or twice.
+    """Remembers the engine's events that tell a deliberate stop of a container from a crash.
+
+    Events may be noted in any order, or twice.
 
     Podman 4.3 sends no event `stop` if the container's own cleanup comes first, which is usual. Its
     `podman stop` then cleans up once more, so a second event `cleanup` stands for a stop.
@@ -86,7 +92,7 @@ class StopSigns:
         """By container, action and signal, the times of the last two events, oldest first."""
 
     def note(self, event: Event) -> None:
-        """Remember an event if it may be a sign of a stop."""
+        """Remember an engine's event if it may show that somebody has stopped the container."""
         if event.action in ("kill", "stop", "cleanup"):
             times, key = self._times.get(event.container, {}), (event.action, event.signal)
             times[key] = sorted({*times.get(key, ()), event.time})[-2:]
@@ -114,7 +120,7 @@ class StopSigns:
 
 
 class Polls:
-    """Decides when to ask Podman for its list again."""
+    """Decides when to ask Podman for its list of containers again."""
 
     def __init__(self) -> None:
         self.due_at = 0.0

@@ -65,21 +65,22 @@ from .successes import Successes
 from .view_wait import ViewWait
 
 ANSWER_MAX: Final = 800
-"""Bytes of an answer to a query, so that it fits into a packet with its envelope."""
+"""The most bytes of an answer to a query, so that it fits into a packet with its envelope."""
 BEFORE_DEADLINE: Final = 1.0
 """Seconds before the end of a query at which a job that is still running is reported as such."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 HANDOVER_WAIT: Final = 5.0
-"""Seconds that a request waits for a job with `once` to be handed over."""
+"""Seconds that a request to run a job with `once` waits for the job's lease to reach this
+member."""
 LOG_PAUSE: Final = 10.0
-"""Seconds until the next refused request is logged."""
+"""Seconds after a refused request is logged during which further refusals are only counted."""
 
 _RESULT = re.compile(r"/v1/[^/]+/runs/([0-9a-f]{16})")
 _REQUESTS = re.compile(r"/v1/[^/]+/run")
 
 
 class Plugin:
-    """Runs jobs; each at most once at a time on this node."""
+    """Runs the configured jobs on request or on schedule, one run of each job at a time."""
 
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The table [plugins.runner]."""
@@ -103,7 +104,10 @@ class Plugin:
         run: Callable[..., Deferred[ProcessResult]] | None = None,
         now: Callable[[], float] | None = None,
     ) -> None:
-        """`run` runs programs as `agent.run` does; `now` returns the seconds since 1970."""
+        """Set up the plugin; tests may pass replacements for `agent.run` and the wall clock.
+
+        `run` starts a job's program, and `now` returns the seconds since 1970.
+        """
         self._agent = agent
         self._settings = settings
         self._run = run
@@ -113,14 +117,15 @@ class Plugin:
         self._once: dict[str, OnceJob] = {}
         self._selections = {name: Selection(tags=job.tags) for name, job in settings.jobs.items()}
         self._running: dict[str, str] = {}
-        """The id of the current run of each job that runs or waits for its slot."""
+        """By job name, the id of the run that is in progress or waiting for this member's turn."""
         self._awaited: set[str] = set()
-        """The jobs for which a request waits until they are handed over to this member."""
+        """The names of the jobs with `once` for which a request waits until this member gets the
+        lease."""
         self._refused = 0
-        """Refused requests since the last log line about them."""
+        """How many requests have been refused since the last log line about refusals."""
         self._files: list[StateFile] = []
         self._deploys: Deploys | None = None
-        """Only if a job has `drain`."""
+        """Carries out rolling deploys; None unless some job has the setting `drain`."""
         self._ledger: Ledger | None = None
         self._view_wait: ViewWait
         self._gate: Gate
@@ -130,13 +135,13 @@ class Plugin:
     @staticmethod
     @hookimpl
     def needed_permissions(needs: Needs, settings: Settings) -> None:
-        """Run the jobs."""
+        """Declare that the plugin needs permission to run each job's command."""
         for name, job in settings.jobs.items():
             needs.run(job.words, f"runs the job {name!r}", arguments=job.arguments)
 
     @hookimpl
     def start(self) -> None:
-        """Read which requests came before a restart, and start the timers."""
+        """Read the state from before a restart, and start the timers of scheduled jobs."""
         directory = self._agent.state_dir
         try:
             self._gate = Gate(
@@ -189,7 +194,7 @@ class Plugin:
 
     @hookimpl
     def user_event(self, event: UserEvent) -> None:
-        """Run a job that an event asks for, or take note of a report."""
+        """Run the job that a user event asks for, or note another member's progress in a run."""
         if event.name == RUN:
             self._asked(event.payload, f"event {event.ltime}", "", lambda outcome: None)
         elif event.name == DONE:
@@ -240,14 +245,14 @@ class Plugin:
 
     @hookimpl
     def member_failed(self, members: Sequence[Member]) -> None:
-        """Let the members after them start."""
+        """Count members that are gone as failed in current runs, so that nobody waits for them."""
         self._slots.gone(members)
 
     member_leave = member_reap = member_failed
 
     @hookimpl
     async def http_request(self, request: HttpRequest) -> HttpAnswer | None:
-        """Send a request to all members, or return the result of a run on this node."""
+        """Pass an HTTP request to run a job on to all members, or return the result of a run."""
         if request.method == "POST" and _REQUESTS.fullmatch(request.path):
             return await self._pass_on(request.body, request.user)
         if request.method in ("GET", "HEAD") and (found := _RESULT.fullmatch(request.path)):
@@ -256,7 +261,10 @@ class Plugin:
 
     @hookimpl
     async def stop(self) -> None:
-        """Give up jobs that wait for their slot, and finish writing. Programs are left running."""
+        """Give up runs that wait for their turn, and finish writing the plugin's state files.
+
+        Programs that have started are left running.
+        """
         if self._deploys is not None:
             self._deploys.stop()
         self._slots.stop()
@@ -267,7 +275,7 @@ class Plugin:
     # Requests.
 
     def _asked(self, payload: bytes, occasion: str, author: str, answer: Answer) -> str:
-        """Start what a request asks for; return the run's id, or an empty string if refused.
+        """Start the job that a request names; return the run's id, or "" if the request is refused.
 
         `occasion` is the same on all members, and different for each event and query. `author` is
         the member that has sent the request, if that is known.
@@ -311,7 +319,11 @@ class Plugin:
     def _begin_if_here(
         self, identity: str, name: str, argv: Sequence[str], answer: Answer, deadline: float
     ) -> None:
-        """Run a job that was asked for, unless another member should; wait for its handover."""
+        """Run a requested job, unless its tags or its lease assign it to another member.
+
+        If the job's lease is on its way to this member, wait for it until the reactor time
+        `deadline`.
+        """
         agent, once = self._agent, self._once.get(name)
         owner = once.owners.owner(name) if once else None
         if not self._selections[name](agent.me):
@@ -336,7 +348,10 @@ class Plugin:
             answer({"id": identity, "skipped": why})
 
     def _checked(self, payload: bytes) -> tuple[Start, Job, bool]:
-        """Return a request, its job, and whether it is signed. Raises Refused."""
+        """Decode and verify a request to run a job; return it, its job, and whether it is signed.
+
+        Raises Refused.
+        """
         start, is_signed = self._gate.open(payload, Start)
         job = self._settings.jobs.get(start.job)
         if not is_signed and not (job and job.unsigned):
@@ -401,7 +416,7 @@ class Plugin:
         self._refused = 0
 
     def _watch(self, work: Deferred[None], what: str) -> None:
-        """Log it if the work fails."""
+        """If `work` fails, log the error after the words `what`, and count a plugin failure."""
 
         def failed(failure: Failure) -> None:
             self._agent.logger.error("%s: %s", what, failure.value)
@@ -412,7 +427,7 @@ class Plugin:
     # Timers.
 
     def _plan(self, name: str, job: Job, at: float, last: float | None = None) -> None:
-        """Run a job at a time, in seconds since 1970, and at all following ones.
+        """Schedule a job for the time `at`, in seconds since 1970, and for its later runs.
 
         The clock may be set meanwhile. If it is set forward, one run makes up for all that were
         skipped. If it is set back, the job follows it, but does not repeat its `last` occurrence:
@@ -475,7 +490,7 @@ class Plugin:
         self._agent.metrics.count("missed", len(times))
 
     def _keep(self, file: StateFile) -> None:
-        """Report it while the file cannot be written, and finish writing it at the stop."""
+        """List a state file's write errors as problems, and flush it when the plugin stops."""
         file.problem.connect(self._agent.report_problem)
         self._files.append(file)
 
@@ -490,7 +505,10 @@ class Plugin:
     def _begin(
         self, identity: str, name: str, argv: Sequence[str], answer: Answer, *, at: float = 0.0
     ) -> None:
-        """Run a job on this node; `at` is the date of the occurrence, if a timer asks for it."""
+        """Run a job on this node, unless it is running already.
+
+        For a scheduled run, `at` is the time when it was due, in seconds since 1970.
+        """
         job, date = self._settings.jobs[name], at or self._now()
 
         def note_and_answer(outcome: Mapping[str, Any]) -> None:
@@ -512,7 +530,10 @@ class Plugin:
             self._watch(Deferred.fromCoroutine(part), f"Job {name!r}")
 
     def _note_late_end(self, name: str, date: float, record: Record | None) -> None:
-        """Take the result of a run from before this start; `record` is None if that is lost."""
+        """Record the result of a run that began before the plugin's last start.
+
+        `record` is None if the result is lost.
+        """
         job, outcome = self._settings.jobs[name], self._outcomes[name]
         is_latest = outcome.succeeded_at <= date
         if not (job.runs_by_itself and not job.drain and is_latest):
@@ -535,7 +556,10 @@ class Plugin:
     async def _take_part(
         self, identity: str, name: str, job: Job, argv: Sequence[str], answer: Answer, date: float
     ) -> None:
-        """Run a job, with `at_once` when this node's slot has come; `date` is the run's date."""
+        """Run a job on this node; with `at_once` or `drain`, first wait for this node's turn.
+
+        `date` is when the run was due or requested, in seconds since 1970.
+        """
         try:
             if self._deploys is not None and job.drain:
                 program = partial(self._carry_out, identity, name, job, argv)
@@ -596,7 +620,10 @@ class Plugin:
         return is_good
 
     async def _execute(self, identity: str, name: str, job: Job, argv: Sequence[str]) -> Record:
-        """Raises BlockingIOError if a run from before a restart or reload has not ended."""
+        """Run a job's program, and return the record of its exit status and output.
+
+        Raises BlockingIOError if a run from before a restart or reload has not ended.
+        """
         run = self._run or partial(self._agent.run, pid_file=str(self._file(name, "pid")))
         try:
             result = await run(argv, timeout=job.timeout, output_max=OUTPUT_MAX)
@@ -622,7 +649,7 @@ class Plugin:
         )
 
     def _report(self, identity: str, job: Job, *, ok: bool) -> None:
-        """Report the end of this member's part to those who wait for it."""
+        """For a job with `at_once`, tell the other members that this member's run has ended."""
         if job.at_once:
             done = self._gate.seal(Done(id=identity, node=self._agent.name, ok=ok))
             sent = self._agent.user_event(DONE, done, coalesce=False)
@@ -630,7 +657,7 @@ class Plugin:
 
 
 def _digest(payload: bytes, start: Start, occasion: str) -> str:
-    """Return the id of an unsigned request. It cannot be chosen: it must not be another run's."""
+    """Return the run id for an unsigned request: a hash, so no sender can pick another run's id."""
     return sha256(payload + (b"" if start.id else occasion.encode())).hexdigest()[:16]
 
 
@@ -645,7 +672,7 @@ def _text(output: bytes) -> str:
 
 
 def _short(outcome: Mapping[str, Any]) -> bytes:
-    """Return the outcome as JSON that fits into an answer, with as much of the tail as possible."""
+    """Return a run's outcome as JSON that fits a query answer, with only the end of its output."""
     tail = str(outcome.get("tail", ""))[-ANSWER_MAX:]
     while True:
         answer = msgspec.json.encode({**outcome, "tail": tail} if "tail" in outcome else outcome)

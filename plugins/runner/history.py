@@ -1,4 +1,4 @@
-"""The whole output of past runs, in one file for each run."""
+"""Stores the results and output of past runs of jobs, in one file for each run."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -10,11 +10,11 @@ import msgspec
 from serfd.hooks import Agent, DiskDeadline, NodeProblem, ProblemSlot, Struct, write_atomically
 
 RUNS_MAX: Final = 100
-"""Runs whose records are kept."""
+"""The most past runs whose result and output are kept on disk."""
 DAYS_MAX: Final = 7
 """Days for which the record of a run is kept."""
 OUTPUT_MAX: Final = 262_144
-"""Bytes that are kept of the end of a program's stdout, and of its stderr."""
+"""The most bytes that are kept from the end of a program's stdout, and likewise of its stderr."""
 
 
 class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -28,7 +28,7 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
     stdout: str
     stderr: str
     is_lost: bool = False
-    """Whether serfd has stopped during the run, so that `exit` is None whatever has happened."""
+    """Whether serfd stopped during the run, so that the result is unknown and `exit` is None."""
 
 
 class KeptRuns:
@@ -65,7 +65,10 @@ class History:
         self._writing = Lock()
 
     def write(self, record: Record) -> None:
-        """Keep a record, and delete those that are too old or too many. Raises OSError."""
+        """Write a run's record to its file, and delete the oldest records beyond the limits.
+
+        Raises OSError.
+        """
         with self._writing:
             self._directory.mkdir(mode=0o700, exist_ok=True)
             write_atomically(file := self._file(record.id), msgspec.json.encode(record))
@@ -73,7 +76,7 @@ class History:
                 self._delete_old(now=file.stat().st_mtime)
 
     def read(self, run: str) -> bytes | None:
-        """Return the JSON of a record, or None if there is none. `run` is a valid id."""
+        """Return the stored JSON record of the run with the valid id `run`, or None."""
         try:
             return self._file(run).read_bytes()
         except FileNotFoundError:

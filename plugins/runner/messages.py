@@ -17,25 +17,26 @@ from serfd.hooks import Meta, StateFile, Struct
 RUN: Final = "run"
 """The name of the queries and user events that ask for a run."""
 DONE: Final = "run-done"
-"""The name of the user events that report the end of a member's part, for `at_once` and `drain`."""
+"""The name of the user events by which a member reports that it has finished a run of a job with
+`at_once` or `drain`."""
 PROGRESS: Final = "run-progress"
 """The name of the user events that tell how far a rolling deploy has come."""
 AGE_MAX: Final = 60
 """Seconds by which the time of a signed request and this node's clock may differ."""
 REMEMBERED: Final = 2 * AGE_MAX
-"""Seconds for which the id of a request is kept at least. A request from a clock that is `AGE_MAX`
-ahead stays valid for this long."""
+"""Seconds for which the id of a signed request is kept at least, to refuse a replay. A request from
+a clock that is `AGE_MAX` ahead stays valid for this long."""
 LATEST_KEPT: Final = 256
-"""The number of latest ids that are kept however old they are, because setting the clock back makes
-their requests valid again."""
+"""How many ids of the latest signed requests are kept however old they are, because setting the
+clock back would let those requests be replayed."""
 IDS_MAX: Final = 4096
-"""The most ids that are kept. Further requests are refused, because a request whose id was
-forgotten early could be replayed."""
+"""The most ids of signed requests that are kept. Further requests are refused, because a request
+whose id was forgotten early could be replayed."""
 _SIGNATURE_SIZE: Final = 64
 
 Id = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
 Answer = Callable[[Mapping[str, Any]], None]
-"""Sends the outcome of a request to the one who asked."""
+"""A function that sends the outcome of a request to run a job to whoever made the request."""
 
 
 class Refused(Exception):
@@ -52,9 +53,10 @@ class Start(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     job: str
     args: Mapping[str, str] = {}
     id: Id | None = None
-    """Names the run on all members; a signed request must have one, and it can be used once."""
+    """The id of the run on all members. A signed request must have one, and each is accepted
+    once."""
     time: Annotated[int, Meta(ge=0, lt=2**40)] = 0
-    """When it was signed, in seconds since 1970."""
+    """When the request was signed, in seconds since 1970."""
 
 
 class Done(Struct, frozen=True, kw_only=True):
@@ -75,14 +77,14 @@ class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
     id: Id
     node: str = ""
     step: int = 0
-    """Counts the messages of one member, because gossip may deliver them out of order."""
+    """The sequence number of this message among the member's, as gossip may reorder them."""
     state: Literal["working", "done", "skipped", "failed"] = "working"
     text: str = ""
     is_drained: bool = False
     members: tuple[str, ...] = ()
     total: int | None = None
     at: str = ""
-    """The member's `Step`. Releases before 0.6.0 send only `state`."""
+    """The `Step` of the deploy that the member is at. Releases before 0.6.0 send only `state`."""
     author: str = ""
 
 
@@ -90,7 +92,7 @@ T = TypeVar("T", bound=Struct)
 
 
 class Gate:
-    """Decides which messages are genuine, and lets each signed request in once."""
+    """Signs and verifies the messages about jobs, and accepts each signed request only once."""
 
     def __init__(
         self,
@@ -101,7 +103,7 @@ class Gate:
         in_thread: Callable[..., Deferred[str]],
         clock: Any,
     ) -> None:
-        """`file` keeps the ids of requests, so that a restart does not forget them.
+        """Read the ids of earlier requests from `file`, so that a restart allows no replay.
 
         `now` returns the seconds since 1970. `in_thread` and `clock` are the agent's.
         Raises OSError if the file cannot be read.
@@ -110,7 +112,8 @@ class Gate:
         self._clock = clock
         self._now = now
         self._ids: dict[str, int] = {}
-        """The time of each request that was let in, in the order of their arrival."""
+        """By id, when each accepted request was signed, in seconds since 1970; in order of
+        arrival."""
         self.file = StateFile(
             file, lambda: self._ids, in_thread, self._clock, encode=msgspec.json.encode
         )
@@ -119,7 +122,8 @@ class Gate:
         except ValueError as error:
             raise OSError(f"{file} is damaged, delete it: {error}") from None
         self._arrivals = dict.fromkeys(self._ids, self._clock.seconds())
-        """When each of them arrived or was read, on the reactor's clock."""
+        """By id, the reactor time at which each accepted request arrived or was read from the
+        file."""
 
     def seal(self, message: Struct) -> bytes:
         """Return the message as it is sent, signed if there is a secret."""
@@ -127,7 +131,10 @@ class Gate:
         return self._sign(body, self._key) + b" " + body if self._key else body
 
     def open(self, payload: bytes, kind: type[T]) -> tuple[T, bool]:
-        """Return a message, and whether it is signed. Raises Refused if it is not genuine."""
+        """Decode a message as `kind`; return it, and whether it is signed.
+
+        Raises Refused if its signature is wrong or its JSON is invalid.
+        """
         is_signed = not payload.startswith(b"{")
         if is_signed:
             signature, payload = payload[:_SIGNATURE_SIZE], payload[_SIGNATURE_SIZE + 1 :]
@@ -143,7 +150,11 @@ class Gate:
             raise Refused(f"it is not valid: {error}") from None
 
     def open_report(self, payload: bytes, kind: type[T]) -> T:
-        """Return another member's report. Raises Refused unless it is signed as this node's are."""
+        """Decode another member's report on a run as `kind`.
+
+        Raises Refused if it is invalid, or lacks the right signature although this node has a
+        secret.
+        """
         report, is_signed = self.open(payload, kind)
         if self._key and not is_signed:
             raise Refused("it is not signed")
@@ -161,9 +172,10 @@ class Gate:
         return start.id
 
     def admit(self, start: Start) -> Deferred[str]:
-        """Let a signed request in, this once. Raises Refused.
+        """Accept a signed request and remember its id, so that it is never accepted again.
 
-        Fires with "" when its id is stored, or with why that failed.
+        Raises Refused. The result fires with "" when the id is on disk, or with why writing it
+        failed.
         """
         identity = self.check(start)
         self._forget_expired()
@@ -174,7 +186,7 @@ class Gate:
         return self.file.save()
 
     def _forget_expired(self) -> None:
-        """Forget the ids that have expired by both the wall clock and the reactor's clock.
+        """Forget the ids of requests that have expired by both the wall clock and the reactor's.
 
         The wall clock alone is not enough: it may be ahead now, and be corrected in a moment.
         """

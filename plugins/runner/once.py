@@ -17,26 +17,29 @@ from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct, Timer
 from .jobs import Job
 
 CLOCK_CHECK: Final = 60.0
-"""The longest time, in seconds, until a timer looks at the clock again."""
+"""The most seconds that a job's timer sleeps before it checks whether the wall clock was set."""
 PUNCTUAL: Final = 2.0
-"""Seconds by which an occurrence may be late even without `catch_up`."""
+"""Seconds by which a scheduled run of a job may start late even without `catch_up`."""
 SLACK: Final = 0.1
-"""Seconds that a standby adds to `PUNCTUAL` before it checks whether an occurrence was missed."""
+"""Seconds that a member without the job's lease waits beyond `PUNCTUAL` before it checks whether a
+scheduled run was missed."""
 UNHEARD_MAX: Final = 2 * PUNCTUAL
-"""Seconds after which a holder that no voter answers leaves the job to another member. The holder
-repeats its request after `PUNCTUAL`, so it gives up after two attempts."""
+"""Seconds after which the holder of a job's lease leaves the job to another member if no voter
+answers. The holder repeats its request after `PUNCTUAL`, so it gives up after two attempts."""
 SKEW_MAX: Final = 300
-"""Seconds by which a watermark may lie in the future; a later one comes from a wrong clock."""
+"""Seconds by which a job's watermark (the time up to which its scheduled runs are dealt with) may
+lie in the future. A later one comes from a wrong clock, and is discarded."""
 SAVED_MEMBERS_MAX: Final = 32
-"""The names of a job's members are saved with its watermark if there are at most this many."""
+"""The names of the members that may run a job are saved to disk if there are at most this many."""
 UNSEEN_TIME: Final = 600.0
-"""Seconds after a start from which a saved member that is still unknown counts as gone."""
+"""Seconds after serfd's start at which a member that is named in a job's file, but has not been
+seen since, counts as gone."""
 COUNTED_MAX: Final = 1000
-"""Missed occurrences that are counted and logged at a time."""
+"""The most missed runs of a scheduled job that are counted and logged at a time."""
 
 
 class _Saved(Struct):
-    """The watermark on disk, for the case that all members restart."""
+    """A job's file: the time up to which its runs are dealt with, in case all members restart."""
 
     version: Literal[1]
     schedule: str
@@ -50,7 +53,7 @@ class _Missed(Protocol):
 
 
 class OnceJob:
-    """The lease of a job with `once`, and its timer."""
+    """Schedules a job with `once`, and runs it only while this member holds the job's lease."""
 
     def __init__(
         self,
@@ -64,7 +67,11 @@ class OnceJob:
         missed: _Missed,
         pid_file: str = "",
     ) -> None:
-        """`begin(time)` runs an occurrence; `missed(times, why)` reports those that do not run."""
+        """Join the election for the job's lease, and start its timer.
+
+        `begin(time)` starts the run that is due at `time`. `missed(times, why)` reports runs that
+        were due and did not take place.
+        """
         self._agent, self._name, self._job = agent, name, job
         self._now, self._begin, self._missed = now, begin, missed
         self._pid_file = pid_file
@@ -72,22 +79,26 @@ class OnceJob:
         self._running_since: float | None = None
         """When the current run began, on the reactor's clock."""
         self._asked_at = -math.inf
-        """When the voters were last asked whether an occurrence may begin."""
+        """When this member last asked the lease's voters whether a scheduled run may begin."""
         self._unheard_since = math.inf
-        """Since when this member has been waiting for votes on an occurrence."""
+        """The reactor time since which this member has waited for the voters to confirm a run."""
         self._is_unfit = agent.tags.get(f"unfit-{name}") == "1"
-        """Whether this member leaves the job to others; a tags file keeps that over a crash."""
+        """Whether this member leaves the job to others because it gets no votes. This is announced
+        in a tag, so with a tags file it outlasts a crash."""
         self._seen_mark = 0
         self._saved_next = 0.0
-        """The first occurrence after the watermark on disk."""
+        """When the first run that the job's file does not yet cover is due, in seconds since
+        1970."""
         self._saved_members: set[str] | None = None
-        """The members that may have gone on with the job after this one saved its watermark."""
+        """The members named in the job's file, which may have run the job since that file was
+        saved."""
         self._unseen: set[str] = set()
-        """The saved members that this node has not listed since its start."""
+        """The members named in the job's file that this node has not seen since it started."""
         self._served_at = now()
         """The last time at which some member was able to run the job, in seconds since 1970."""
         self._unsure_until = -math.inf
-        """Until when a living member may have run the job without this one hearing of it."""
+        """Until when, in seconds since 1970, another member may have run the job unheard by this
+        one."""
         self._unleased_since = -math.inf
         """When the job was last left to a member of 0.2.0, on the reactor's clock."""
         self._timer = Timer.in_plugin(agent, self._check)
@@ -136,7 +147,10 @@ class OnceJob:
         self._save_mark()
 
     def _serve(self, now: float) -> float:
-        """As the holder, deal with the next occurrence; return the seconds until the next step."""
+        """As the lease's holder, start or skip the next run if it is due.
+
+        Returns the seconds until this should be called again.
+        """
         job, lease = self._job, self._lease
         due = job.next_time(lease.mark or now)
         if due > now:
@@ -166,7 +180,10 @@ class OnceJob:
         return 0.0
 
     def _running_for(self) -> float | None:
-        """Return the age of this member's run, also of one from before a restart or reload."""
+        """Return for how many seconds the job has been running on this member; None if it is not.
+
+        A program that was started before a restart or reload counts too.
+        """
         if self._running_since is not None:
             return float(self._agent.reactor.seconds()) - self._running_since
         seconds = self._agent.running_for(self._pid_file) if self._pid_file else None
@@ -174,7 +191,9 @@ class OnceJob:
         return seconds if seconds is not None and seconds <= self._job.timeout else None
 
     def _pass_unleased(self, now: float) -> None:
-        """Move the watermark past the time in which a member of 0.2.0, which leaves none, ran it.
+        """Mark as dealt with the runs that were due while a member of release 0.2.0 had the job.
+
+        Such a member leaves no watermark that says how far it has got.
 
         n3 runs 0.2.0, is elected at 10:00:00, and answers for the last time at 10:05:00. It makes
         up nothing, so what was due before 10:00:00 is missed. What was due in between has run. For
@@ -197,7 +216,7 @@ class OnceJob:
             lease.unleased = None
 
     def _report_unserved(self, now: float) -> None:
-        """Report the occurrences that expire while nobody seems able to run them."""
+        """Report as missed the scheduled runs that expire while no member can run them."""
         lease = self._lease
         is_voter = lease.voting_since < math.inf
         has_owner = lease.holder if is_voter else self.owners.owner(self._name) is not None
@@ -217,7 +236,7 @@ class OnceJob:
             self._skip(due, oldest, self._agent.trust.reason or why)
 
     def _may_run_unheard(self) -> bool:
-        """Whether a member that could hold is listed as alive, but does not answer this one."""
+        """Whether another member may be running the job, being alive but not answering."""
         lease, view = self._lease, self._lease.view
         living = [name for name in view.voters if name not in view.failed]
         silent = set(view.order) - {self._agent.name, *lease.uptimes}
@@ -267,7 +286,10 @@ class OnceJob:
         return is_confirmed
 
     def _known_since(self, now: float) -> float:
-        """Return the time from which every occurrence that has begun is in the watermark."""
+        """Return the time, in seconds since 1970, after which every run of the job is known.
+
+        An earlier run may have been started by a member that is away now.
+        """
         uptimes, old = self._lease.uptimes, self._saved_members
         if old is not None and old.union(self._members.by_name) <= uptimes.keys():
             return -math.inf
@@ -277,7 +299,7 @@ class OnceJob:
         return now - max(self._job.catch_up, PUNCTUAL)
 
     def _date_of(self, at: float, now: float) -> float:
-        """Return a time on the reactor's clock in seconds since 1970."""
+        """Convert the reactor time `at` to seconds since 1970; `now` is the wall clock's time."""
         return now - max(0.0, float(self._agent.reactor.seconds()) - at)
 
     def _skip_up_to(self, until: float, why: str) -> None:

@@ -25,7 +25,7 @@ from .withdrawals import Withdrawals, at_step, named
 RETURN_TIME: Final = 5.0
 """Seconds that gossip may need to tell this member that another one has returned its instances."""
 QUIET_TIME: Final = 2.0
-"""The least time, in seconds, between two events that say what a step is waiting for."""
+"""The least time, in seconds, between two events that say what this member's deploy waits for."""
 ERROR_MAX: Final = 400
 """The most bytes that an answer spends on the reason why a deploy has failed."""
 
@@ -34,7 +34,10 @@ RunProgram = Callable[[Answer], Awaitable[bool]]
 
 
 class Part:
-    """Waits for this member's turn, drains the service, runs the job, and returns the service."""
+    """One member's share of a rolling deploy.
+
+    It waits for the member's turn, drains the service, runs the job, and puts the service back.
+    """
 
     def __init__(
         self, agent: Agent, job: Job, answer: Answer,
@@ -61,28 +64,31 @@ class Part:
         needs_job = bool(self._left_before) or job.everywhere
         self._is_repair = needs_job and not any(each.is_healthy for each in own)
         self._result: dict[str, Any] = {}
-        """The outcome of the program."""
+        """The outcome of the job's program, such as its exit status; empty until the program has
+        ended."""
         self._work: Deferred[None] | None = None
-        """The waiting before or after the job's program, which `abort` cancels."""
+        """The wait in progress before or after the job's program, which `abort` cancels; else
+        None."""
         self._awaited = ""
-        """What the step waits for, in words."""
+        """What the current step of the deploy waits for, in words for progress reports and
+        errors."""
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._notice = Timer.in_plugin(agent, lambda: self._say(self._awaited))
 
     @property
     def is_catch_up(self) -> bool:
-        """Whether this member runs the job by itself, for `converge`."""
+        """Whether this member is making up for a deploy that it has missed, as `converge` asks."""
         return self._reporter.is_catch_up
 
     @property
     def has_run(self) -> bool:
-        """Whether the job's program has started, or the part has ended."""
+        """Whether the job's program has started here, or this member's deploy is over."""
         return self._step not in (Step.WAITING, Step.DRAINING)
 
     @property
     def state(self) -> DeployState:
-        """The state that this member gives when another one asks for it in a roll call."""
+        """How far this member is in the deploy, as it answers when another member asks."""
         if self._step.is_final:
             return DeployState.DONE if self._step is Step.DONE else DeployState.FAILED
         if self._is_repair:
@@ -90,7 +96,7 @@ class Part:
         return DeployState.WAITING if self._step is Step.WAITING else DeployState.WORKING
 
     async def carry_out(self, program: RunProgram) -> None:
-        """Go through the steps, and report the end whatever happens."""
+        """Take this member through the deploy's steps, and report the result even on an error."""
         self._set_deadline()
         self._reporter.write(self._step)
         try:
@@ -117,7 +123,7 @@ class Part:
             raise
 
     def abort(self, why: str) -> None:
-        """Fail this part now, for the reason `why`. The job's program is left running."""
+        """Fail the deploy on this member for the reason `why`; a started program keeps running."""
         self._end(Step.FAILED, why)
         if self._work is not None:
             self._work.cancel()
@@ -153,7 +159,7 @@ class Part:
     # Before the program.
 
     async def _wait_and_drain(self) -> None:
-        """Wait for the turn, and drain as soon as enough other instances are healthy."""
+        """Wait for this member's turn, and drain the service once enough others are healthy."""
         agent, job, turn = self._agent, self._job, self._turn
         await turn.wait(is_repair=self._is_repair)
         self._say(f"draining {self._what()}")
@@ -189,7 +195,7 @@ class Part:
         return True
 
     def _take_over(self) -> None:
-        """Replace the withdrawals that earlier deploys of the service have left with this run's."""
+        """Replace the maintenance that earlier deploys left on the service with this deploy's."""
         self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
         for earlier in self._left_before:
             if earlier.scope != self._withdrawal.scope:
@@ -257,7 +263,7 @@ class Part:
             withdrawals.put(at_step(self._withdrawal, Step.FAILED))
 
     def _current(self) -> Withdrawal | None:
-        """Return this run's withdrawal as the registry has it now; None if it has ended."""
+        """Return this deploy's withdrawal of the service from the registry; None once ended."""
         return next((it for it in self._withdrawals.of(self._service) if it.run == self.run), None)
 
     def _passes_checks(self) -> bool:
@@ -272,7 +278,7 @@ class Part:
         return named(self._withdrawals.instances(self._service) or [self._job.drain])
 
     def _show(self, state: DrainState) -> None:
-        """Note the progress of a drain or a return, and announce what it keeps waiting for."""
+        """Note the progress of draining or restoring the service, and announce any wait."""
         if self._step.is_final:
             return
         if self._step is Step.CHECKING and state.stage in ("readers", "delay"):

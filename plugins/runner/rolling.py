@@ -1,4 +1,4 @@
-"""`Deploys`: decides which members a job with `drain` is for, and starts this member's parts."""
+"""`Deploys`: chooses the members of a rolling deploy, and starts this member's share, its part."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -27,7 +27,7 @@ from .turn import OwnTurn, Turn
 from .withdrawals import HELD, NODE, Withdrawals, is_left_without_instance, named
 
 AUTHOR_MAX: Final = 64
-"""Characters of an author's name that an event carries."""
+"""The most characters that an event carries of the name of whoever has asked for a deploy."""
 
 
 class CarryOut(Protocol):
@@ -46,7 +46,10 @@ class Deploys:
         *, slots: Slots, gate: Gate, outcomes: Outcomes, ledger: Ledger,
         carry_out: CarryOut, is_running: Callable[[str], bool],
     ) -> None:  # fmt: skip
-        """`is_running(job)` returns whether a job's program runs, whoever has started it."""
+        """Set up the deploys, and fail those that a crash has interrupted on this member.
+
+        `is_running(job)` returns whether a job's program runs, even one from before a restart.
+        """
         self._agent, self._slots, self._gate, self._outcomes = agent, slots, gate, outcomes
         self._jobs, self._ledger = jobs, ledger
         self._carry_out, self._is_running = carry_out, is_running
@@ -56,12 +59,14 @@ class Deploys:
         self._exchange = Exchange(agent, ledger, gate, self._review)
         self._loose_ends = LooseEnds(agent, ledger, self._exchange, self._roll_call)
         self._parts: dict[str, Part] = {}
-        """The parts that are under way, by the name of their service in lower case."""
+        """This member's parts in the deploys that are under way, by service name in lower case."""
         self._authors: BoundedMap[str, str] = BoundedMap(REPORTS_MAX)
-        """The authors of the latest runs by their ids, which may arrive before the requests."""
+        """Who has asked for each recent deploy, by run id. That news may arrive before the
+        request."""
         self._interrupted: dict[str, tuple[Entry, bool]] = {}
-        """For each run that a crash has ended, until the others have been told: this member's
-        entry, and whether the service stays withdrawn."""
+        """By run id, the deploys that a crash has interrupted here and that the other members have
+        yet to be told of: this member's entry in the record, and whether the service stays
+        withdrawn."""
         self._showing = Timer.in_plugin(agent, Showing(agent, ledger, self._has_service).update)
         self._end_interrupted()
         catch_up = partial(
@@ -96,7 +101,7 @@ class Deploys:
             ledger.put(record.with_author(author).with_author(self._authors.get(run, "")))
 
     def heard(self, report: Progress | Done) -> None:
-        """Add what an event says to the record of its deploy."""
+        """Add a member's progress report, or the name of a deploy's author, to its record."""
         record = self._ledger.get(report.id)
         if isinstance(report, Done):
             self._loose_ends.reported(report.id, report.node, ok=report.ok)
@@ -112,11 +117,11 @@ class Deploys:
         self._announcer.progress(Progress(id=run, author=author[:AUTHOR_MAX]))
 
     def joined(self, members: Sequence[Member]) -> None:
-        """Fetch the records of members that have joined, since they may have deployed meanwhile."""
+        """Fetch the deploy records of members that have joined, which may know newer deploys."""
         self._exchange.hurry(each.name for each in members)
 
     def announce(self, run: str, job: Job) -> None:
-        """If this member is the first of a run, tell `serfctl run` whose results to wait for."""
+        """If this member goes first in a deploy, tell `serfctl run` whose results to wait for."""
         me, roster = self._agent.me, self._roster(job)
         if not roster or roster[0] == me.name:
             self._announcer.roster(run, roster)
@@ -128,7 +133,9 @@ class Deploys:
             self._announcer.roster(run, roster)  # the first member may not know of this one
 
     def refuse_if_busy(self, run: str, name: str, answer: Answer, *, running: str = "") -> bool:
-        """Refuse a deploy, which stops it, if another is under way here; return whether one is.
+        """Refuse a deploy if another is under way on this member; return whether it was refused.
+
+        A refusal stops the deploy on the remaining members too.
 
         `running` is the id of a run of the same job that has not ended.
         """
@@ -152,7 +159,10 @@ class Deploys:
         return True
 
     def stop(self) -> None:
-        """Fail all parts. A job's program keeps running, and its service stays withdrawn."""
+        """Fail the deploys under way on this member, because the plugin stops.
+
+        A job's program keeps running, and its service stays withdrawn.
+        """
         for part in list(self._parts.values()):
             part.abort("serfd or the plugin has stopped")
         self._roll_call.close()
@@ -161,7 +171,7 @@ class Deploys:
         self._agent.hand_over(value=True)
 
     async def take_part(self, run: str, name: str, program: RunProgram, answer: Answer) -> None:
-        """Do this member's part of a run."""
+        """Carry out a deploy on this member, or answer why this member skips or refuses it."""
         job = self._jobs[name]
         record = self._ledger.get(run)
         if not self._is_target(self._agent.me, job):
@@ -183,12 +193,12 @@ class Deploys:
         return Selection(tags=job.tags)(me) and self._is_target(me, job)
 
     def is_busy(self, service: str) -> bool:
-        """Whether a part, or a program that has outlived its part, is in the way of a deploy."""
+        """Whether a deploy under way here, or a program left by one, blocks `service`'s deploy."""
         names = (name for name, job in self._jobs.items() if job.drain.lower() == service)
         return self._rival(service) is not None or any(map(self._is_running, names))
 
     async def run_alone(self, record: Record, argv: list[str]) -> str:
-        """Take this member through the steps of a deploy; return why that has failed, or ""."""
+        """Catch up with a deploy that this member has missed; return why that has failed, or ""."""
         agent, job = self._agent, self._jobs[record.job]
         outcome: dict[str, Any] = {}
         agent.logger.info("Catching up with deploy %s (job %r)", record.id, record.job)
@@ -226,7 +236,7 @@ class Deploys:
         return any(self.is_target(it) for it in self._jobs.values() if it.drain.lower() == service)
 
     def _is_over_for_me(self, record: Record) -> bool:
-        """Whether a deploy has ended without this member, which a partition has kept from it."""
+        """Whether a deploy has ended, or no longer waits for this member, as after a partition."""
         return record.result != "running" and self._agent.name not in record.unfinished
 
     def _reporter(self, run: str, name: str) -> Reporter:
@@ -236,7 +246,7 @@ class Deploys:
         return Reporter(self._agent, self._ledger, record, self._announcer)
 
     def _roster(self, job: Job, status: Status = Status.ALIVE) -> list[str]:
-        """Return the members that a job is for, in their order."""
+        """Return the sorted names of the members with this status that `job` deploys to."""
         members = self._agent.members(status=status, tags=job.tags)
         return sorted(each.name for each in members if self._is_target(each, job))
 
@@ -290,7 +300,7 @@ class Deploys:
         return DeployState.UNAWARE if has_part else DeployState.ABSENT
 
     def _end_interrupted(self) -> None:
-        """At the plugin's start, fail the parts that a crash has left unfinished."""
+        """At the plugin's start, mark as failed the deploys that a crash has interrupted here."""
         agent, ledger = self._agent, self._ledger
         texts = {
             run: f"serfd has restarted; {named(instances)} stays in maintenance"

@@ -15,7 +15,8 @@ from .jobs import Job
 from .steps import MARGIN
 
 REPORTS_MAX = 64
-"""The most runs for which reports are kept. A report may arrive before the run's request does."""
+"""The most runs for which other members' reports are kept. A report that a member has finished may
+arrive before the request for the run does."""
 
 
 class Slot:
@@ -24,30 +25,36 @@ class Slot:
     def __init__(
         self, agent: Agent, job: Job, before: Collection[str], after: Iterable[str]
     ) -> None:
-        """`before` names the members that go before this one, `after` those that follow it."""
+        """Begin to wait for this member's turn to run the job.
+
+        `before` names the members that go before this one, and `after` those that follow it.
+        """
         self._job = job
         self.at_once = job.at_once
         self._is_timed = True
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._before = set(before)
         self.unfinished = {*before, *after}
-        """The other members that have neither reported their end nor gone."""
+        """The other members that have neither reported the end of their run, nor failed or left."""
         self.taking_part: set[str] = set()
         """The members that have said that they have a part in this rolling deploy."""
         self.failure = ""
-        """Why this member must not start, even if `verdict` has allowed it; empty if it may."""
+        """Why this member must not start the job, even if `verdict` has allowed it; empty if it
+        may."""
         self.is_overdue = False
         """Whether no member has reported anything for longer than the job may take."""
         self.verdict: Deferred[str] = Deferred()
-        """Fires with an empty string when this node may start, else with the reason why not."""
+        """Fires with an empty string when this node may start the job, else with the reason why
+        not."""
         self.over: Deferred[None] = Deferred()
-        """Fires when all other members have finished, or this member has stopped waiting."""
+        """Fires when all other members have finished the job, or this member has stopped
+        waiting."""
         self.changes = Wakeup(agent.reactor)
         """Wakes those who wait for a change of `unfinished` or `failure`."""
         self.advanced()
 
     def ended(self, node: str, *, ok: bool) -> None:
-        """Take note that a member has finished, or is gone."""
+        """Note that a member has finished the job or is gone; `ok` says if it has succeeded."""
         if node in self.unfinished:
             self.unfinished.remove(node)
             self.changes.wake()
@@ -57,7 +64,7 @@ class Slot:
             self.advanced()
 
     def advanced(self) -> None:
-        """Let this member start if its turn has come, and restart the wait for the next report."""
+        """Let this member start the job if it is its turn, and renew the others' timeout."""
         if len(self._before & self.unfinished) < self.at_once:
             self._decide("")
         if not self.unfinished:
@@ -74,7 +81,7 @@ class Slot:
         self._deadline.cancel()
 
     def stop(self, why: str) -> None:
-        """Stop waiting for other members. A reason `why` also forbids this member to start."""
+        """Stop waiting for other members. A non-empty `why` also forbids this member to start."""
         self._deadline.cancel()
         self.failure = self.failure or why
         self.changes.wake()
@@ -92,7 +99,10 @@ class Slot:
 
 
 class Slots:
-    """Holds this member's `Slot` for each run, and passes the reports of other members to it."""
+    """Holds this member's place in line, a `Slot`, for each run that members take in turns.
+
+    It passes the other members' reports that they have finished the job on to that slot.
+    """
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
@@ -102,7 +112,7 @@ class Slots:
         """By the id of a run, whether the job has succeeded on each member that has reported."""
 
     def take(self, run: str, job: Job, members: Collection[str]) -> Slot:
-        """Return this member's slot in a run that starts now, in which `members` take part."""
+        """Return this member's place in line for a new run of a job among `members`."""
         me = self._agent.name
         before = [name for name in members if name < me]
         after = [name for name in members if name > me]
@@ -112,12 +122,12 @@ class Slots:
         return slot
 
     def forget(self, run: str) -> None:
-        """Forget a run that is over."""
+        """Drop this member's slot in a finished run, and the other members' reports on it."""
         del self._slots[run]
         self._reports.pop(run, None)  # a clock that is set back brings the same id again
 
     def reported(self, run: str, node: str, *, ok: bool) -> None:
-        """Take note that a member has finished its part."""
+        """Note that a member has finished a run of a job; `ok` says whether it has succeeded."""
         if self._agent.member(node) is None:
             return
         self._reports.setdefault(run, {})[node] = ok
@@ -130,7 +140,7 @@ class Slots:
             slot.taking_part.add(node)
 
     def gone(self, members: Iterable[Member]) -> None:
-        """Take note that members are gone: if they had not finished, they have failed."""
+        """Note that members have failed or left; their unfinished runs count as failed."""
         for slot in list(self._slots.values()):
             for member in members:
                 slot.ended(member.name, ok=False)

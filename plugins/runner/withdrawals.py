@@ -1,4 +1,4 @@
-"""`Withdrawals`: what rolling deploys have withdrawn on this member, and how that is made known.
+"""`Withdrawals`: the services that rolling deploys have taken out of use on this member.
 
 serfd stores each withdrawal with its run and its step, so no crash can leave an instance withdrawn
 without saying why.
@@ -17,9 +17,11 @@ from .steps import Step
 NODE: Final = ""
 """Stands for the whole member where the id of an instance is expected."""
 INTERRUPTED: Final = "interrupted"
-"""The step of a withdrawal whose run has ended with serfd."""
+"""The `step` that a service's withdrawal gets when serfd has stopped in the middle of its
+deploy."""
 HELD: Final = "held"
-"""The step of a withdrawal that keeps a service back while its version may be an old one."""
+"""The `step` of a withdrawal that keeps a service out of use because this member may have missed a
+deploy, and so may run an old version."""
 
 _TAG_PREFIX: Final = "deploy~"
 _ENDINGS: Final[Mapping[str, str]] = {Step.FAILED: "has failed", INTERRUPTED: "was interrupted"}
@@ -31,7 +33,10 @@ def is_left_without_instance(member: Member, service: str) -> bool:
 
 
 def at_step(withdrawal: Withdrawal, step: str) -> Withdrawal:
-    """Return the withdrawal at another step, with the reason that docs/spec/draining.md defines."""
+    """Return a copy of a deploy's withdrawal with a new `step`, and a `reason` that matches it.
+
+    docs/spec/draining.md defines the wording of the reason.
+    """
     how = _ENDINGS.get(step, "is under way")
     return replace(
         withdrawal, step=str(step), reason=f"deploy {withdrawal.run} {how} (job {withdrawal.job})"
@@ -44,7 +49,10 @@ def named(instances: Iterable[str]) -> str:
 
 
 class Withdrawals:
-    """Finds the withdrawals of deploys, and shows those that stay as problems and tags."""
+    """Manages the withdrawals with which deploys take this member's services out of use.
+
+    A withdrawal that a failed deploy leaves behind is listed as a problem.
+    """
 
     def __init__(self, agent: Agent, jobs: Mapping[str, Job]) -> None:
         self._agent = agent
@@ -56,19 +64,22 @@ class Withdrawals:
         self._make_known()
 
     def instances(self, service: str) -> list[str]:
-        """Return the ids of this member's instances of a service; `[NODE]` if tags imply it."""
+        """Return the ids of this member's instances of a service.
+
+        Returns `[NODE]` if the member offers the service only through its tags.
+        """
         me = self._agent.me
         found = self._agent.catalog.services_of(me, service)
         return [each.id for each in found if each in me.services] or ([NODE] if found else [])
 
     def new(self, run: str, job: str) -> Withdrawal:
-        """Return the withdrawal with which a run begins to drain this member."""
+        """Build, but do not apply, the withdrawal that takes a job's service out of use."""
         service = self._services[job]
         scope = "" if NODE in self.instances(service) else service
         return at_step(Withdrawal(author="deploy", service=scope, run=run, job=job), Step.DRAINING)
 
     def of(self, service: str) -> list[Withdrawal]:
-        """Return the withdrawals that deploys of a service have made; its name is in lower case."""
+        """Return the withdrawals that deploys have made here of `service`, a name in lower case."""
         instances = self.instances(service)
         return [
             each
@@ -88,7 +99,7 @@ class Withdrawals:
         return [service] if self.of(service) else []
 
     def put(self, withdrawal: Withdrawal) -> None:
-        """Begin a withdrawal, or replace that of an earlier step or run."""
+        """Take a service out of use with this withdrawal, replacing an earlier one of a deploy."""
         stored = self._agent.registry.withdraw(withdrawal)
         _ = stored.addErrback(lambda _: None)  # the registry reports a file that fails
 
@@ -97,17 +108,20 @@ class Withdrawals:
         _ = self._agent.registry.release(withdrawal).addErrback(lambda _: None)
 
     def hold(self, job: str) -> None:
-        """Keep a job's service back until `end_hold`, unless a deploy has withdrawn it already."""
+        """Keep a job's service out of use until `end_hold`, in case a deploy was missed here.
+
+        Does nothing if a deploy has withdrawn the service already.
+        """
         if not self.of(self._services[job]):
             reason = "it may have missed a deploy, and returns when it has the right version"
             self.put(replace(self.new("", job), step=HELD, reason=reason))
 
     def is_held(self, service: str) -> bool:
-        """Whether `hold` keeps a service back."""
+        """Whether a service is kept out of use because this member may have missed a deploy."""
         return any(each.step == HELD for each in self.of(service))
 
     def end_hold(self, service: str) -> None:
-        """End the withdrawal that `hold` has made, if a deploy has not replaced it."""
+        """Put a service that `hold` has withdrawn back into use, unless a deploy now has it."""
         for each in self.of(service):
             if each.step == HELD:
                 self.release(each)
@@ -155,7 +169,10 @@ class Withdrawals:
         self._problems.replace(problems)
 
     def _set_tags(self, wanted: Mapping[str, str]) -> None:
-        """Set the tags that make the next deploy include this member, which has no instance now."""
+        """Set the tags that name the services which a deploy has left here without an instance.
+
+        The tags make the next deploy of such a service include this member.
+        """
         agent = self._agent
         current = {tag: it for tag, it in agent.me.tags.items() if tag.startswith(_TAG_PREFIX)}
         if wanted != current:

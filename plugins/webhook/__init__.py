@@ -49,7 +49,7 @@ _OWN_HEADERS = re.compile(
 
 
 class Plugin:
-    """Posts one event at a time, in the order of events."""
+    """Posts the cluster's events and problems to a web address; events one at a time, in order."""
 
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The table [plugins.webhook]."""
@@ -58,20 +58,20 @@ class Plugin:
         """The address, `https://` or `http://`, to post to; it may contain a user and password."""
 
         events: tuple[str, ...] = MEMBER_EVENTS
-        """What is posted: `problems`; `member-join` and so on, `user`, `user:NAME`, `*` for these
-        events; `service-changed`."""
+        """What is posted: `problems`; member events such as `member-join`; `user` or `user:NAME`
+        for user events; `*` for all member and user events; `service-changed`."""
 
         format: Literal["json", "slack", "alertmanager"] = "json"
         """What the receiver expects: serfd's own `"json"`, `"slack"` or `"alertmanager"`."""
 
         body: str = ""
-        """A template for the body, instead of a `format`."""
+        """A template for the body of each post, instead of a `format`."""
 
         content_type: ContentType = "application/json"
         """The type of `body`; also `application/x-www-form-urlencoded` or `text/plain`."""
 
         text_max: Annotated[int, Meta(ge=100)] = TEXT_MAX
-        """`$summary` and `$markdown` keep their text in `body` within this many characters."""
+        """The most characters of a text in `body` that contains `$summary` or `$markdown`."""
 
         labels: Mapping[str, str] = {}
         """For Alertmanager: more labels of each alert, the same on all members."""
@@ -86,10 +86,10 @@ class Plugin:
         """The key that signs each post; empty: posts are not signed."""
 
         timeout: Seconds = Seconds(10.0)
-        """An attempt that takes longer has failed."""
+        """Seconds after which an attempt to post counts as failed."""
 
         rate: Annotated[float, Meta(ge=0.1, le=1000)] = 10.0
-        """Requests per second; after a pause, those of one second may be sent together."""
+        """The most requests per second; after a pause, one second's worth may be sent together."""
 
         verify: bool = True
         """Check the receiver's certificate."""
@@ -101,7 +101,7 @@ class Plugin:
         """One member reports each event, instead of every member with this plugin."""
 
         once_tags: Mapping[str, str] = {}
-        """With `once`, members with these tags report: a regular expression for the whole value."""
+        """With `once`, only members with these tags post; each pattern must match a whole value."""
 
         def __post_init__(self) -> None:
             """Check the values that types cannot describe."""
@@ -139,9 +139,11 @@ class Plugin:
         )
         self._once: Once | None = None
         self._postponed: Report | None = None
-        """The report whose event has gone back into the mailbox."""
+        """The report whose post was put off, to be reused when the mailbox delivers its event
+        again."""
         self._posted: dict[tuple[str, str], Subject] = {}
-        """The subjects of that event that have had their own posts, by event and name."""
+        """When an event takes one post for each member or instance in it: those that have been
+        posted so far, by the event's name and their own."""
         self._rounds: Rounds | None = None
         if SERVICE_CHANGED not in settings.events or self._alerts is not None:
             vars(self)["service_changed"] = None  # so that serfd need not look for changes
@@ -178,7 +180,7 @@ class Plugin:
 
     @hookimpl
     async def stop(self) -> None:
-        """Leave what may still have to be posted to a successor."""
+        """Stop, and hand unfinished posts and open alerts to the plugin's next instance."""
         ledger = None if self._once is None else self._once.close()
         raised = None if self._alerts is None else self._alerts.kept()
         told = None if self._rounds is None else self._rounds.told.kept()
@@ -190,32 +192,32 @@ class Plugin:
 
     @hookimpl
     async def member_join(self, members: Sequence[Member]) -> None:
-        """Post joins."""
+        """Post that these members have joined."""
         await self._happened("member-join", members)
 
     @hookimpl
     async def member_leave(self, members: Sequence[Member]) -> None:
-        """Post leaves."""
+        """Post that these members have left."""
         await self._happened("member-leave", members)
 
     @hookimpl
     async def member_failed(self, members: Sequence[Member]) -> None:
-        """Post failures."""
+        """Post that these members have failed."""
         await self._happened("member-failed", members)
 
     @hookimpl
     async def member_update(self, members: Sequence[Member]) -> None:
-        """Post updates."""
+        """Post that these members have changed, for example their tags."""
         await self._happened("member-update", members)
 
     @hookimpl
     async def member_reap(self, members: Sequence[Member]) -> None:
-        """Post reaped members."""
+        """Post that these members, failed or left, have been removed from the member list."""
         await self._happened("member-reap", members)
 
     @hookimpl
     async def service_changed(self, changes: Sequence[ServiceChange]) -> None:
-        """Post changes of instances."""
+        """Post that these service instances have appeared, changed their health or gone."""
         await self._happened(SERVICE_CHANGED, changes)
 
     @hookimpl
@@ -225,7 +227,7 @@ class Plugin:
 
     @hookimpl
     def events_lost(self, count: int) -> None:
-        """Log the loss: nothing else reports it."""
+        """Log that `count` user events were dropped before this plugin could post them."""
         self._agent.logger.warning("%d user events were dropped and will not be posted", count)
 
     async def _happened(self, event: str, subjects: Sequence[Subject]) -> None:
@@ -239,7 +241,10 @@ class Plugin:
             await self._post(event, subjects)
 
     async def _post_each(self, event: str, subjects: Sequence[Subject]) -> None:
-        """Post the next subject, and ask for the event again, so that each gets `hook_timeout`."""
+        """Post about the next member or instance of an event that takes one post for each.
+
+        Raises RetryLater while more remain, so that each post gets a whole `hook_timeout`.
+        """
         left = [each for each in subjects if self._posted.get((event, name_of(each))) != each]
         if left:
             await self._post(event, left[:1])
@@ -276,7 +281,7 @@ class Plugin:
 
 
 def format_of(agent: Agent, settings: Plugin.Settings) -> Format:
-    """Return what makes the bodies."""
+    """Return the `Format` that builds the bodies of posts as the settings ask."""
     match settings.format:
         case "slack":
             return Slack(agent.name)
@@ -292,7 +297,7 @@ def format_of(agent: Agent, settings: Plugin.Settings) -> Format:
 
 
 def check_format(settings: Plugin.Settings) -> None:
-    """Raise ValueError unless the settings for the bodies are valid, and fit together."""
+    """Raise ValueError unless `format`, `body` and related settings are valid and fit together."""
     if settings.body:
         if settings.format != "json":
             raise ValueError(f'body and format = "{settings.format}" exclude each other')

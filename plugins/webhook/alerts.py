@@ -38,21 +38,23 @@ from .reports import PROBLEMS, SERVICE_CHANGED, Report
 from .sentences import lines_of, names_of, plain, tags_of
 
 EVENTS = ("member-failed", "member-join", "member-leave", "member-reap")
-"""The first of these events raises the alert about a member, and the others resolve it."""
+"""The member events that concern alerts. `member-failed` raises the alert about a member, and the
+others resolve it."""
 REPEAT_INTERVAL = 60.0
-"""Seconds between two repetitions of this node's alerts."""
+"""Seconds after which this node posts its alerts again, since Alertmanager may have lost them."""
 LIFETIME = 5 * REPEAT_INTERVAL
-"""Seconds after which the alert of a notice ends unless it is repeated. `alert_timeout` must be at
-least as long: an alert must outlast some lost repetitions."""
+"""Seconds after which Alertmanager ends an alert about a problem unless it is posted again.
+`alert_timeout` must be at least as long, so that an alert outlasts some lost posts."""
 CHANGE_DELAY = RETURN_TIME
-"""Seconds until the next repetition after the start, or after a member with an alert has changed.
-By then, a node whose network has returned has met the other members."""
+"""Seconds until this node posts its alerts again after the plugin's start, or after a change of a
+member that has an alert. By then, a node whose network has returned has met the other members."""
 RESOLVED_TIME = LIFETIME
-"""Seconds for which a resolved alert is repeated, as Prometheus does."""
+"""Seconds for which this node keeps posting that an alert is resolved, as Prometheus does."""
 BACKDATING = 5.0
-"""Seconds by which times are set back: an end in Alertmanager's future does not resolve."""
+"""Seconds that are subtracted from an alert's start and end. Alertmanager's clock may be behind,
+and it does not resolve an alert whose end lies in its future."""
 ALERTS_MAX = 4096
-"""Alerts that a node repeats; further ones are posted only when they begin and end."""
+"""The most alerts that a node repeats; further ones are posted only when they begin and end."""
 TIMEOUT_MAX = 365 * 86_400.0
 """The longest `alert_timeout`, in seconds."""
 
@@ -70,16 +72,17 @@ class Raised(Struct, kw_only=True):
     expires: float
     ended: float | None = None
     is_listed: bool = False
-    """Whether this node has known the member since its start; if so, an unknown one is gone."""
+    """Whether the alert's member has been in this node's member list since the node started. If so,
+    and the member is no longer listed, it is gone for good and the alert is resolved."""
 
 
 class Alerts(Format):
-    """The bodies for `/api/v2/alerts`."""
+    """Builds posts for Alertmanager's `/api/v2/alerts`, and repeats alerts about failed members."""
 
     def __init__(
         self, agent: Agent, labels: Mapping[str, str], timeout: float, *, spares_drained: bool
     ) -> None:
-        """An alert that nobody repeats or resolves ends after `timeout` seconds.
+        """Set up the alerts; one that nobody repeats or resolves ends after `timeout` seconds.
 
         With `spares_drained`, a member that fails while it is in maintenance raises none.
         """
@@ -93,13 +96,14 @@ class Alerts(Format):
         self._failed: set[str] = set()
         """The members whose failure this node knows of, whoever has reported it."""
         self._ends: BoundedMap[tuple[str, float | None], None] = BoundedMap(2 * ALERTS_MAX)
-        """The name and `since` of the members that have returned or left after such a failure."""
+        """The members that have recently returned, left or been reaped after a failure, as pairs of
+        name and `since`. Only such a change resolves an alert."""
         self._file = StateFile(None, self._stored, agent.in_thread, agent.reactor)
         self._timer = Timer.in_plugin(agent, self._repeat)
         self._is_posting = False
 
     def start(self, post: Callable[[bytes], Awaitable[bool]], kept: object) -> None:
-        """Begin to repeat.
+        """Restore the alerts that this node has raised, and begin to post them periodically.
 
         Args:
             post: makes one attempt, and returns whether it was accepted.
@@ -125,12 +129,12 @@ class Alerts(Format):
         return self._stored()
 
     async def stop(self) -> None:
-        """Finish writing the file."""
+        """Finish writing `alerts.json`, which keeps this node's alerts across a restart."""
         await self._file.stop()
         self._file.problem.set(None)
 
     def is_news(self, event: str, member: Member) -> bool:
-        """Whether a change raises an alert, or resolves one that this node or another has raised.
+        """Whether a member event raises an alert, or resolves one that any node has raised.
 
         Alertmanager notifies of each resolved alert that is new to it, even one that never fired.
         """
@@ -153,7 +157,7 @@ class Alerts(Format):
         return encode(alerts)
 
     def of_notices(self, notices: Sequence[Notice], *, with_remedies: bool) -> bytes:
-        """Return the alerts of notices that have begun, go on or have ended."""
+        """Return the body of a post with one alert for each notice of a problem, open or ended."""
         now, alerts = self._agent.wall_clock(), []
         for notice in notices:
             annotations = {"summary": notice.cause, **notice.details, "reporter": self.node}
@@ -233,7 +237,10 @@ class Alerts(Format):
             self._timer.set_within(CHANGE_DELAY)
 
     async def _repeat(self) -> None:
-        """Post each alert as the list of members has it now, so that no lost post has an effect."""
+        """Post this node's alerts again, each firing or resolved as its member's status is now.
+
+        This makes up for any post that was lost.
+        """
         self._timer.set(REPEAT_INTERVAL)
         if self._is_posting or not self._raised:
             return
@@ -274,7 +281,10 @@ class Alerts(Format):
             return None
 
     def _stored(self) -> dict[str, Any]:
-        """Return the file's content. Names are hexadecimal there, as they need not be UTF-8."""
+        """Return the content of `alerts.json`: the raised alerts by member name.
+
+        The names are written in hexadecimal, because they need not be UTF-8.
+        """
         return {
             name.encode("utf-8", "surrogateescape").hex(): to_builtins(alert)
             for name, alert in self._raised.items()
@@ -292,7 +302,7 @@ def annotations_of(name: str, member: Member | None, verb: str) -> dict[str, str
 
 
 def is_stale(agent: Agent) -> bool:
-    """Whether this process has just woken from a pause, and still has the view of before it."""
+    """Whether serfd has just woken from a suspension, so that its member list may be outdated."""
     return bool(agent.trust) and agent.outages() is None
 
 

@@ -1,4 +1,4 @@
-"""`Ledger`: the events that this node knows, and how far each has got."""
+"""`Ledger`: the events that this node has seen, and whether some member has posted each."""
 
 import math
 from enum import Enum, auto
@@ -15,35 +15,42 @@ DIGEST_SIZE = 12
 
 
 class Stage(Enum):
-    """What this node knows about the post of an event."""
+    """Who is to post an event to the webhook, and whether that is done, as this node sees it."""
 
     WAITING = auto()
-    """Another member may post it, and is asked until it has."""
+    """Another member may post the event, and this node keeps asking that member until it has."""
     CLAIMING = auto()
-    """No member before this node will post it, so this node asks whether a later one has."""
+    """No member ranked before this node will post the event. Before this node posts, it asks
+    whether a member ranked after it is already doing so."""
     OWN = auto()
-    """This node will post it, or is posting it."""
+    """This node will post the event, or is posting it."""
     DONE = auto()
-    """It was posted, or its reporter has given it up."""
+    """The event was posted, or the member that had to post it has given up."""
     IGNORED = auto()
-    """It is no news, or not this node's business. Other members are told nothing of it."""
+    """This node will not post the event, which is no news or for others to post. Members that ask
+    are told that this node does not know the event."""
 
 
 class Entry(Struct, eq=False, kw_only=True):
-    """A user event, or the change of one member or instance. Times are those of the reactor."""
+    """An event to be posted: a user event, or the change of one member or service instance.
+
+    Times are seconds on the reactor's clock, except `date`.
+    """
 
     event: str
     subject: Subject
     date: float
-    """When it arrived, in seconds since 1970."""
+    """When the event arrived at this node, in seconds since 1970."""
     arrived: float
     place: tuple[int, int]
-    """Sorts the entries in the order of the mailbox."""
+    """A sort key that puts the entries in the order of their events in the plugin's mailbox."""
     stage: Stage = Stage.WAITING
     not_before: float = -math.inf
-    """If a reporter got an event with this digest before this time, that was an earlier event."""
+    """Tells this event from an earlier one that looks the same, such as a member's previous
+    failure: if another member has posted one that it got before this time, this event is still to
+    be posted."""
     posted: float = -math.inf
-    """When the post of this event ended, on this node or on its reporter."""
+    """When the post of this event ended, whether this node or another member made it."""
     overtaken: float = -math.inf
     """When this node finished posting an older change of the same member.
 
@@ -53,9 +60,9 @@ class Entry(Struct, eq=False, kw_only=True):
     is_replayed: bool = False
     """Whether this node did not see the event arrive, as with one stored before a restart."""
     is_doubtful: bool = False
-    """Whether it is a failure that may only mean that this node was cut off."""
+    """Whether the event is a member's failure that may only mean that this node was cut off."""
     has_yielded: bool = False
-    """Whether this node has left the event to another member, because it could not connect."""
+    """Whether this node has left the event to another member, as it cannot reach the receiver."""
 
     @property
     def about(self) -> str:
@@ -64,7 +71,7 @@ class Entry(Struct, eq=False, kw_only=True):
 
     @property
     def is_open(self) -> bool:
-        """Whether it may still have to be posted."""
+        """Whether the event may still have to be posted."""
         return self.stage not in (Stage.DONE, Stage.IGNORED)
 
     def plain(self) -> dict[str, Any]:
@@ -74,12 +81,15 @@ class Entry(Struct, eq=False, kw_only=True):
 
     @classmethod
     def from_plain(cls, fields: dict[str, Any]) -> "Entry":
-        """Undo `plain`."""
+        """Return the entry whose fields `plain` has turned into these simple values."""
         return cls(**fields | {"stage": Stage[fields["stage"]]})
 
 
 def key_of(event: str, subject: Subject) -> bytes:
-    """Return the key that ranks the members for an event; all releases must agree on it."""
+    """Return the hash key that decides in which order members are responsible for posting an event.
+
+    All releases must compute the same key.
+    """
     if isinstance(subject, UserEvent):
         return _bytes(f"user\0{subject.ltime}\0{subject.name}\0") + subject.payload
     if isinstance(subject, ServiceChange | Round):
@@ -88,7 +98,7 @@ def key_of(event: str, subject: Subject) -> bytes:
 
 
 def digest_of(event: str, subject: Subject) -> bytes:
-    """Return the name by which all members know an event."""
+    """Return a short hash that identifies an event, and is the same on all members."""
     text = key_of(event, subject)
     if isinstance(subject, Member) and event == "member-update":
         text += ascii((subject.address, sorted(subject.tags.items()))).encode()
@@ -99,7 +109,7 @@ def digest_of(event: str, subject: Subject) -> bytes:
 
 
 class Ledger:
-    """Finds the latest entry of a digest, and of a member."""
+    """Holds recent events, and finds the latest one with a given hash or about a given member."""
 
     def __init__(self) -> None:
         # Joins are kept apart: a node that starts asks about those of all members, however old.
@@ -108,19 +118,19 @@ class Ledger:
         self._by_member: BoundedMap[str, Entry] = BoundedMap(ENTRIES_MAX)
 
     def entries(self) -> list[Entry]:
-        """Return all entries."""
+        """Return the entries of all events that the ledger remembers."""
         return [*self._joins.values(), *self._others.values()]
 
     def get(self, digest: bytes) -> Entry | None:
-        """Return the latest entry with this digest."""
+        """Return the entry of the latest event with this digest (see `digest_of`), or None."""
         return self._joins.get(digest) or self._others.get(digest)
 
     def latest_about(self, member: str) -> Entry | None:
-        """Return the latest change of a member."""
+        """Return the entry of the latest event about this member, or None."""
         return self._by_member.get(member)
 
     def add(self, entry: Entry) -> None:
-        """Remember an entry."""
+        """Remember an event's entry, in place of any earlier one with the same digest."""
         table = self._joins if entry.event == "member-join" else self._others
         table.renew(digest_of(entry.event, entry.subject), entry)
         latest = self.latest_about(entry.about)

@@ -1,4 +1,6 @@
-"""`Once`: posts the events for which this node turns out to be the reporter, in their order.
+"""`Once`: with the setting `once`, posts the events that fall to this node, in their order.
+
+The one member that posts an event is called its reporter.
 
 An event is entered in the ledger when it arrives, so that other members can ask about it while it
 waits in the mailbox. It is posted when the mailbox has got to it, or later if it is taken over.
@@ -44,13 +46,16 @@ LAG = 30.0
 MEMBERS_MAX = 64
 """One post reports the changes of at most this many members."""
 CHANGES_MAX = 1024
-"""One post reports at most this many changes of instances."""
+"""One post reports at most this many changes of service instances."""
 BEFORE_START = (0, 0)
 """The `Entry.place` of the join of each member that was there when the plugin started."""
 
 
 class Once:
-    """Create it in the plugin's `start`."""
+    """Posts each event only if the members agree that this node is the one to post it.
+
+    Create it in the plugin's `start`.
+    """
 
     def __init__(
         self,
@@ -60,7 +65,11 @@ class Once:
         is_wanted: Callable[[str, Subject], bool],
         kept: object,
     ) -> None:
-        """`tags` select the reporters, `is_wanted` the events. `kept` is from `close`, or None."""
+        """Begin to follow events.
+
+        `tags` select the members that may post, and `is_wanted` the events to post. `kept` is what
+        `close` returned before a reload, or None.
+        """
         self._agent = agent
         self._poster = poster
         self._is_wanted = is_wanted
@@ -72,18 +81,19 @@ class Once:
         self._false_alarms = FalseAlarms(agent, self._backlog)
         self._numbers = count(1)
         self._reached = 0
-        """The number of the last arrival that has come out of the mailbox."""
+        """Events are numbered as they arrive. This is the number of the last one that the plugin's
+        mailbox has delivered; later ones are not posted yet."""
         self._own: list[Entry] = []
-        """What this node has to post, in order."""
+        """The events that this node has to post, in the order of their arrival."""
         self._unfinished: tuple[list[Entry], Report] | None = None
-        """The post that is under way, or was interrupted."""
+        """The events and the report of the post that is under way or was interrupted; else None."""
         self._posting = DeferredLock()
         self._timer = Timer.in_plugin(agent, self._post_on_time)
         self._resume(kept)
         agent.follow(self._arrived)
 
     def follow_services(self) -> None:
-        """Share the changes of instances with the other reporters too."""
+        """Have changes of service instances posted by only one member too, like other events."""
         self._agent.follow_services(self._arrived)
 
     def close(self) -> object:
@@ -95,7 +105,7 @@ class Once:
         return self._reached, kept
 
     async def delivered(self, event: str, subjects: Sequence[Subject]) -> None:
-        """Post an event that the mailbox delivers, if this node is its reporter.
+        """Post an event that the mailbox delivers, if this node is the member that must post it.
 
         Raises RetryLater for as long as the mailbox must keep the event.
         """
@@ -123,7 +133,7 @@ class Once:
     # Entries.
 
     def _resume(self, kept: Any) -> None:
-        """Restore the ledger after a reload, and enter the joins of present members as done."""
+        """Restore the known events after a reload, and treat present members' joins as posted."""
         self._reached, entries = kept or (0, [])
         for entry in map(Entry.from_plain, entries):
             self._numbers = count(max(next(self._numbers), max(entry.place) + 1))
@@ -155,7 +165,7 @@ class Once:
                 self._enter(entry)
 
     def _entry_of(self, event: str, subject: Subject) -> Entry:
-        """Return the entry of an event in the mailbox; a new one if it came before the start."""
+        """Return the ledger's entry for a delivered event, adding one if it has none yet."""
         entry = self._ledger.get(digest_of(event, subject))
         if entry is None or _is_other_change(entry, subject):
             entry = self._new_entry(event, subject, place=(self._reached, next(self._numbers)))
@@ -187,7 +197,7 @@ class Once:
         self._ledger.add(entry)
 
     def _repeats_latest(self, entry: Entry) -> bool:
-        """Whether an update would post the same as the last change of its member.
+        """Whether a `member-update` shows the same address and tags as the member's last event.
 
         Only some members get such an update, for example when a member's services arrive late.
         """
@@ -197,7 +207,7 @@ class Once:
         return digest_of(entry.event, latest.subject) == digest_of(entry.event, entry.subject)
 
     def _is_undecided(self, entry: Entry) -> bool:
-        """Whether the mailbox must keep an event because it may be this node's alone."""
+        """Whether the mailbox must keep an event, because perhaps no other member will post it."""
         if entry.stage is Stage.WAITING:
             return self.reporters.is_unexplored(entry)
         return entry.stage is Stage.CLAIMING
@@ -207,7 +217,11 @@ class Once:
         self._false_alarms.backlog_answered(member, intact)
 
     def _decided(self, entry: Entry) -> None:
-        """Queue an entry if this node must post it, or post it again after an older change."""
+        """Queue an event for posting if the search for its reporter has chosen this node.
+
+        An event that was posted is queued again if an older change of its member was posted after
+        it.
+        """
         if entry.stage is Stage.DONE and entry.posted < entry.overtaken:
             entry.stage = Stage.OWN
         if entry.stage is Stage.OWN:
@@ -272,7 +286,10 @@ class Once:
                 raise Yielded(member)
 
     def _next_report(self) -> tuple[list[Entry], Report]:
-        """Return the first entry, with those after it that are the same change of other members."""
+        """Return the events for this node's next post, and the report that describes them.
+
+        These are the first queued event and, up to a limit, those right after it of the same kind.
+        """
         first = self._own[0]
         report = Report(new_id(self._agent), first.date, first.event, ())
         if isinstance(first.subject, UserEvent):
@@ -326,7 +343,7 @@ class Once:
 
 
 def _is_other_change(entry: Entry, subject: Subject) -> bool:
-    """Whether a change in the mailbox is another one than the entry with the same digest."""
+    """Whether a delivered change is a different event from `entry`, which only looks the same."""
     time, entered = _time_of(subject), _time_of(entry.subject)
     if not time:
         return False

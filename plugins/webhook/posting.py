@@ -26,36 +26,39 @@ from .reports import Report, new_id
 from .sentences import NAMED_MAX
 
 RETRY = Backoff(first=1.0, longest=60.0)
-"""Seconds to wait after failed attempts."""
+"""The pauses, in seconds, between failed attempts to post; they grow with each failure."""
 HOOK_SHARE = 0.95
-"""A post is given up after this share of `hook_timeout`, while the hook can still log that."""
+"""The fraction of `hook_timeout` after which a post is given up, so that the hook can still log
+it."""
 FAILURES_MAX = 3
-"""When this many attempts in a row have failed, `serfctl status` lists a problem."""
+"""When this many attempts to post have failed in a row, `serfctl status` lists a problem."""
 CONNECT_TIME = 2.0
 """Seconds after which a member that only tests its connection to the receiver gives up."""
 
 T = TypeVar("T")
 Check: TypeAlias = Callable[[Report], Awaitable[Report | None]]
-"""Returns the part of a report that is still true, if any."""
+"""A function that is called before an attempt to post a report. It returns the part of the report
+that is still true, or None if nothing is left to post."""
 
 
 class Yielded(Exception):
-    """This node no longer posts a report, and its reporter must be searched for again."""
+    """This node gives up posting a report, and the members must decide again who posts it."""
 
     def __init__(self, member: str = "") -> None:
         super().__init__(member)
         self.member = member
-        """The member that takes over; empty if this node was paused and does not know."""
+        """The member that takes over the post; empty if this node was suspended and does not
+        know."""
 
 
 class Review(Protocol):
-    """Is called between two attempts, and raises Yielded to end them."""
+    """A callback after a failed attempt to post; it raises Yielded to leave the post to others."""
 
     def __call__(self, *, has_connected: bool) -> Awaitable[None]: ...
 
 
 class Poster:
-    """Posts one report at a time."""
+    """Posts reports to the webhook's receiver, one at a time, and retries failed attempts."""
 
     def __init__(
         self,
@@ -77,17 +80,19 @@ class Poster:
         self._not_before = -math.inf
         """The receiver has asked for no request before this time on the reactor's clock."""
         self._postponed = ""
-        """The id of the last report that was postponed after an attempt."""
+        """The id of the last report that was put off because the receiver asked for a long
+        pause."""
         self._failures = 0
-        """Attempts that have failed since the last that was accepted."""
+        """How many attempts to post have failed since the receiver last accepted one."""
         self._refusal: HttpReply | None = None
-        """Why the last attempt or test of the connection has failed; None if it has not."""
+        """Why the last attempt to post or to connect has failed; None after a success."""
         self._round_failed_at = -math.inf
-        """When the last attempt failed, if it was one of a round and not of an event."""
+        """The reactor time of the last attempt if that was a failed post of problems or repeated
+        alerts; minus infinity if it succeeded or was for an event."""
         self._problem = ProblemSlot(agent.report_problem)
 
     def deadline(self) -> float:
-        """Return the time by which a hook that begins now must have ended its attempts."""
+        """Return the reactor time by which a hook that begins now must stop trying to post."""
         return float(self._agent.reactor.seconds() + HOOK_SHARE * self._agent.hook_timeout)
 
     async def post(
@@ -143,16 +148,16 @@ class Poster:
                 raise Yielded
 
     async def post_once(self, report: Report) -> bool:
-        """Make one attempt, beside the events; return whether it was accepted."""
+        """Try once to post a report, bypassing the event queue; return if it was accepted."""
         return await self._attempt_once(self.format.body(report), report.id, "posted")
 
     async def repeat(self, body: bytes) -> bool:
-        """Make one attempt to post alerts, beside the events; return whether it was accepted."""
+        """Try once to post alerts again, bypassing the event queue; return whether it worked."""
         return await self._attempt_once(body, new_id(self._agent), "repeated")
 
     @property
     def is_refused(self) -> bool:
-        """Whether the receiver has lately not accepted several posts of this node's rounds."""
+        """Whether the receiver keeps failing posts, most recently one of problems or alerts."""
         is_recent = self._agent.reactor.seconds() < self._round_failed_at + RETRY.longest
         return is_recent and self._failures >= FAILURES_MAX
 
@@ -165,12 +170,12 @@ class Poster:
         return reply is None
 
     def report_unreachable(self) -> None:
-        """List the failure as a problem at once, because this node makes no further attempts."""
+        """List the last failure to reach the receiver in `status` now, as no retry will follow."""
         if self._refusal is not None:
             self._report_problem(self._refusal)
 
     async def review_problem(self, *, is_standing_by: bool) -> None:
-        """End the problem of a node that has stopped its attempts, if it can connect again.
+        """Clear the problem "does not accept posts" if this node can connect to the receiver again.
 
         A refusal such as 401 does not pass by itself, so only an accepted post ends its problem.
         A node that stands by makes no post, so it drops a refusal that it has met in a round.
@@ -199,7 +204,10 @@ class Poster:
         return False
 
     async def _with_outputs(self, report: Report) -> Report:
-        """Ask the members of the first few instances that do not pass for the cause."""
+        """Return the report with the check output of its first few unhealthy service instances.
+
+        Each output is fetched from the member that runs the instance.
+        """
         unwell = [it.after for it in report.changes if it.after and it.after.health != "passing"]
         timeout = min(1.0, self._agent.hook_timeout / 4)
         asked = {it.key: self._agent.check_output(it, timeout=timeout) for it in unwell[:NAMED_MAX]}
@@ -219,7 +227,10 @@ class Poster:
             self._report_problem(reply)
 
     def _report_problem(self, reply: HttpReply) -> None:
-        """List the failure in `status`, with only the host: the rest of the URL may be a secret."""
+        """List a failed post as a problem in `status`.
+
+        The text names only the receiver's host, because the rest of the URL may be a secret.
+        """
         plugin = self._agent.plugin
         cause = f"{plugin}: {self._target.name} does not accept posts ({reply.problem})"
         if reply.is_retryable:
@@ -248,7 +259,7 @@ class Poster:
     async def _request(
         self, deadline: float, begin: Callable[[HttpPost], Deferred[T]]
     ) -> T | HttpReply:
-        """Carry out a new request under a time limit."""
+        """Run `begin` on a new HTTP request; return its result, or a failed reply on a timeout."""
         clock = self._agent.reactor
         limit = min(deadline - clock.seconds(), self._timeout)
         if limit <= 0:

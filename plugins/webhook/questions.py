@@ -1,4 +1,4 @@
-"""`Questions`: members ask each other how far the post of an event has got."""
+"""`Questions`: members ask each other whether they have posted an event, or are going to."""
 
 from collections.abc import Callable, Sequence
 from enum import IntEnum
@@ -15,32 +15,34 @@ from .reports import ROUND, Round
 DIGESTS_MAX = 20
 """One question asks about at most this many events, so that its answer fits into a packet."""
 NAMES_SIZE_MAX = 400
-"""Bytes of the members' names in one answer."""
+"""The most bytes that members' names may take in one answer to a question about events."""
 AGE_MAX = 1e6
 """The greatest age, in seconds, that an answer gives for an event."""
 
 
 class State(IntEnum):
-    """What a member says about an event."""
+    """What a member answers when another one asks whether it posts an event."""
 
     UNKNOWN = 0
-    """It will not post the event: it has not seen it, has restarted since, or has yielded."""
+    """The answering member will not post the event: it has not seen it, has restarted since, or has
+    left it to another member."""
     WAITING = 1
-    """It will post the event unless another member does."""
+    """The answering member will post the event unless another member does."""
     POSTING = 2
     DONE = 3
 
 
 class Answer(NamedTuple):
-    """An answer about one event."""
+    """A member's answer to the question of whether it has posted one event, or is going to."""
 
     state: State
     arrived: int = 0
-    """If the event is done: milliseconds since its reporter got it."""
+    """If the event was posted: milliseconds since it arrived at the member that posted it."""
     posted: int = 0
-    """If the event is done: milliseconds since its post ended."""
+    """If the event was posted: milliseconds since that post ended."""
     asker: bytes = b""
-    """If the event is unknown: the member that asked about it first, and so may have posted it."""
+    """If the answering member does not know the event: the name of the member that first asked
+    about it, and so may have posted it."""
 
 
 _STATES = {
@@ -60,7 +62,10 @@ _TOPIC = Topic("", Encoding[Sequence[bytes]](b"".join, _digests), list[Answer])
 
 
 class Questions:
-    """Asks other members, and answers them from the ledger."""
+    """Asks other members whether they have posted an event, and answers their same questions.
+
+    The answers come from the ledger, this node's record of recent events.
+    """
 
     def __init__(
         self,
@@ -76,20 +81,23 @@ class Questions:
         self._ledger = ledger
         self._report = answered
         self._askers: BoundedMap[bytes, str] = BoundedMap(ENTRIES_MAX)
-        """Who has asked first about each event that this node did not know."""
+        """For each event that this node did not know, by digest: the first member to ask about
+        it."""
         self.stage_of_round: Callable[[], Stage] = lambda: Stage.IGNORED
-        """Returns this node's stage in a `Round`, which is not in the ledger."""
+        """Returns whether this node is posting the cluster's problems, as a `Stage`. Members ask
+        about that duty, a `Round`, as they ask about an event, but the ledger has no entry for
+        it."""
         self._end_answers = agent.answer(_TOPIC, self._answers)
         self._open: set[Deferred[None]] = set()
 
     def close(self) -> None:
-        """Ask and answer no more."""
+        """Stop answering other members' questions about events, and cancel this node's own."""
         self._end_answers()
         while self._open:
             self._open.pop().addErrback(lambda failure: failure.trap(CancelledError)).cancel()
 
     def ask(self, member: str, digests: Sequence[bytes], *, timeout: float, times: int) -> None:
-        """Ask a member about events, at most `times` times in `timeout` seconds.
+        """Ask a member whether it posts these events, at most `times` times in `timeout` seconds.
 
         If the member stays silent, `answered` is not called.
         """
@@ -100,7 +108,10 @@ class Questions:
             _ = question.addCallback(lambda _, ended: self._open.discard(ended), question)
 
     def take_asker(self, digest: bytes) -> str:
-        """Return the member that was told that this node does not know an event; empty if none."""
+        """Return and forget the first member that asked about an event before this node knew it.
+
+        Returns an empty string if no member did.
+        """
         return self._askers.pop(digest, "")
 
     def _answers(self, asker: str, digests: Sequence[bytes]) -> list[Answer]:

@@ -28,39 +28,46 @@ from .questions import Answer, Questions, State
 from .reports import ROUND, SERVICE_CHANGED, Round, Subject
 
 INTERVAL = 2.0
-"""Seconds after an event at which the second member asks the first, and between two questions."""
+"""Seconds that a member waits after an event before it asks the member ranked first whether that
+one has posted it, and between repetitions of the question."""
 ANSWER_TIME = 5 * INTERVAL
-"""Seconds for which the answer to one of these questions still counts."""
+"""Seconds for which a node waits for a member to answer whether it has posted an event."""
 QUESTIONS_RATE = 100
-"""At most this many members begin to ask a reporter each second: later ones wait longer."""
+"""The most members per second that begin to ask one member whether it has posted an event. The
+further back a member is ranked, the longer it waits."""
 CLAIM_TIME = INTERVAL / 4
-"""Seconds for which a member that is about to post waits for answers."""
+"""Seconds for which a member that is about to post an event waits to hear whether another member is
+posting it already."""
 CLAIM_QUESTIONS = 3
-"""How often that member asks a silent one in that time. A question may be lost, or ignored by a
-member that does not yet list the asker as alive again."""
+"""How many times within `CLAIM_TIME` a member that is about to post asks one that does not answer.
+A question may be lost, or ignored by a member that does not yet list the asker as alive again."""
 NEXT_MAX = 3
-"""Before a node posts, it asks this many of the members that follow it in the order."""
+"""Before a node posts an event, it asks this many members ranked after it whether they already
+do."""
 UNAWARE_MAX = 8
-"""When this many members have not known an event, a node asks no further ones before itself."""
+"""When this many members have turned out not to know an event, a node stops asking those ranked
+before it, and prepares to post the event itself."""
 SILENCES_MAX = 60
-"""A node stops relying on a living member that has left this many questions unanswered."""
+"""A node stops expecting a living member to post an event after this many unanswered questions."""
 STEPS_MAX = 20
-"""The most events that one call of the timer works on: each may need all members sorted."""
+"""The most events whose search for a reporter advances in one call of the timer. Each may need all
+members sorted, which holds up the reactor."""
 STEP_PAUSE = 0.02
-"""Seconds between two such calls, in which the reactor can do other work."""
+"""Seconds between two batches of `STEPS_MAX` events, in which the reactor can do other work."""
 
 
 class _Inquiry(Struct, eq=False):
-    """The search for the reporter of one event."""
+    """The state of this node's search for the member that posts one event, its reporter."""
 
     entry: Entry
     digest: bytes
     asked: dict[str, bool] = field(default_factory=dict)
-    """The members that may post it, in order; for each, whether it comes before this node."""
+    """The members that may post the event, in order; each maps to whether it ranks before this
+    node."""
     unaware: set[str] = field(default_factory=set)
-    """The members that will not post it."""
+    """The members that are not expected to post the event, mostly because they do not know it."""
     silent: set[str] = field(default_factory=set)
-    """Those of `unaware` that have not answered at all."""
+    """The members that are no longer expected to post the event because they did not answer."""
     askers: set[str] = field(default_factory=set)
     """The members that searched for the event's reporter before this node did."""
     interval: float = INTERVAL
@@ -70,11 +77,12 @@ class _Inquiry(Struct, eq=False):
     is_shared: bool = False
     """Whether another member has said that it knows the event."""
     reporter: str = ""
-    """For a round, the member that has said that it reports."""
+    """In a search for the member that posts the cluster's problems: the one that says that it
+    does."""
 
 
 class Reporters:
-    """Decides for each waiting entry whether this node must post it, or another member has."""
+    """Decides for each event whether this node must post it, or another member has posted it."""
 
     def __init__(
         self,
@@ -84,7 +92,7 @@ class Reporters:
         backlog: Backlog,
         decided: Callable[[Entry], None],
     ) -> None:
-        """`decided` gets each entry when the search for its reporter has ended."""
+        """Set up the searches; `decided` gets an event's entry once its poster is known."""
         self._agent = agent
         self._backlog = backlog
         self._decided = decided
@@ -94,19 +102,23 @@ class Reporters:
         self._inquiries: dict[Entry, _Inquiry] = {}
         self._by_digest: dict[bytes, list[_Inquiry]] = {}
         self._guessed: dict[str, dict[_Inquiry, None]] = {}
-        """The inquiries that wait for the backlog of each member of an older release."""
+        """By the name of a member before 0.4.0, which cannot be asked about single events: the
+        searches that wait for it to say whether it still has events to post."""
         self._agenda: list[tuple[float, int, _Inquiry]] = []
-        """The next steps, as a heap by time. An item whose time is not its inquiry's is skipped."""
+        """When each search takes its next step, as a heap by time. An item is outdated, and
+        skipped, if its time differs from the search's `due`."""
         self._numbers = count()
         # The reactor's own timer, because those of the agent end before the mailbox is empty.
         self._timer = Timer(agent.reactor, self._work)
         self.changes = Wakeup(agent.reactor)
-        """Is woken when the stage of an entry, or what `is_unexplored` says, may have changed."""
+        """Wakes its waiters when an event's `stage`, or `is_unexplored` for it, may have
+        changed."""
         self._informants: list[str] = []
-        """The two members that this node asks whether the joins that it meets are news."""
+        """The two members that this node asks whether the joins that it sees as a newcomer have
+        been posted already."""
 
     def close(self) -> None:
-        """Ask and answer no more."""
+        """Stop all searches for reporters, and stop answering the questions of other members."""
         self._questions.close()
         for entry in [each for each in self._inquiries if each.event == ROUND]:
             self.abandon(entry)
@@ -114,22 +126,25 @@ class Reporters:
         self._timer.cancel()
 
     def entries(self) -> list[Entry]:
-        """Return the entries that are undecided."""
+        """Return the entries of the events for which it is still undecided who posts them."""
         return [each for each in self._inquiries if each.event != ROUND]
 
     def order(self, subject: Subject, event: str = ROUND, *, besides: str = "") -> list[str]:
-        """Return the members that may report an event or a round, the first in line first."""
+        """Return the members that may post an event or the cluster's problems, in rank order."""
         ranked = self.ranking.of(key_of(event, subject), besides=besides)
         if isinstance(subject, Round) and subject.among is not None:
             return [name for name in ranked if name in subject.among]
         return ranked
 
     def answer_rounds(self, stage: Callable[[], Stage]) -> None:
-        """Tell the members that search for the reporter of a round what `stage` returns."""
+        """Have `stage()` answer members that ask if this node posts the cluster's problems."""
         self._questions.stage_of_round = stage
 
     async def search(self, entry: Entry) -> tuple[str, set[str]]:
-        """Return the reporter of a round, which may be this node, and the silent members."""
+        """Find the member that is to post the cluster's problems, which may be this node.
+
+        Returns its name, and the names of the members that did not answer during the search.
+        """
         self.inquire(entry)
         inquiry = self._inquiries[entry]
         try:
@@ -139,13 +154,13 @@ class Reporters:
         return self._agent.name if entry.stage is Stage.OWN else inquiry.reporter, inquiry.silent
 
     def leave_to(self, member: str, entry: Entry) -> None:
-        """Rely on a member for an entry that was this node's. It returns if that member fails."""
+        """Let `member` post an event instead of this node; search again if that member fails."""
         entry.has_yielded = True
         self.inquire(entry, delay=INTERVAL)
         self._inquiries[entry].asked = {member: True}
 
     def is_unexplored(self, entry: Entry) -> bool:
-        """Whether there is no reason yet to think that another member will post a waiting entry.
+        """Whether there is no reason yet to think that another member will post a waiting event.
 
         A member that comes first will have got a new event too, but perhaps not a replayed one.
         """
@@ -153,12 +168,12 @@ class Reporters:
         return not (inquiry.is_shared or (inquiry.asked and not entry.is_replayed))
 
     def abandon(self, entry: Entry) -> None:
-        """End the search for an entry's reporter, if there is one."""
+        """End the search for the member that posts an event, if one is under way."""
         if entry in self._inquiries:
             self._decide(self._inquiries[entry], Stage.IGNORED)
 
     def inquire(self, entry: Entry, *, delay: float = 0.0) -> None:
-        """Begin to search for the reporter of an entry."""
+        """Begin to search, after `delay` seconds, for the member that posts an event."""
         if len(self._inquiries) >= ENTRIES_MAX:
             self._decide(next(iter(self._inquiries.values())), Stage.OWN)
         entry.stage = Stage.WAITING
@@ -212,7 +227,7 @@ class Reporters:
                 self._questions.ask(member, digests, timeout=ANSWER_TIME, times=1)
 
     def _step(self, inquiry: _Inquiry) -> list[str]:
-        """Take the next step for an event; return the members to ask about it."""
+        """Advance the search for the member that posts an event; return the members to ask now."""
         if inquiry.entry.stage is Stage.CLAIMING:
             self._decide(inquiry, Stage.OWN)
             return []
@@ -238,7 +253,10 @@ class Reporters:
         return list(islice(inquiry.asked, min(inquiry.silences, NEXT_MAX)))
 
     def _choose(self, inquiry: _Inquiry) -> None:
-        """Choose the members before this node to rely on; without any, claim the event."""
+        """Choose the members ranked before this node that are expected to post the event.
+
+        If there are none, prepare to post it from this node.
+        """
         entry, me = inquiry.entry, self._agent.name
         ranked = self.order(entry.subject, entry.event, besides=entry.about)
         if inquiry.unaware:
@@ -334,7 +352,7 @@ class Reporters:
                 self._plan(inquiry, 0)
 
     def _pass(self, inquiry: _Inquiry, member: str) -> None:
-        """Never rely on this member for this event again."""
+        """Stop expecting `member` to post the event of this search, and do not choose it again."""
         inquiry.unaware.add(member)
         self._drop(inquiry, member)
 

@@ -1,4 +1,4 @@
-"""Events in words, for people."""
+"""Turns events and problems into the sentences that chat messages and alerts show."""
 
 import sys
 from collections.abc import Sequence
@@ -20,13 +20,13 @@ from .notices import INSTANCE, PROBLEM, Notice
 from .reports import Report
 
 NAMED_MAX = 15
-"""Members that a message names; the others are counted."""
+"""The most lines of a message, each about a member, problem or change; the rest are counted."""
 PLACES_MAX = 5
-"""Instances that one line names; the others are counted."""
+"""The most instances or members that one line of a message names; the others are counted."""
 VALUE_MAX = 200
-"""Characters of a name, of a member's tags or of a payload in a message."""
+"""The most characters that a message shows of a name, of a member's tags or of a payload."""
 SENTENCE_MAX = 512
-"""Characters of a cause or a remedy in a message."""
+"""The most characters that a message shows of a problem's cause, or of its remedy."""
 
 HEALTH_WORDS = {
     "passing": "passing",
@@ -44,7 +44,7 @@ _VERBS = {
 
 
 class Quote(Protocol):
-    """Prepares a string that the members have chosen, so that it stays text."""
+    """Shortens and escapes a name, tag or payload from the cluster, to show it as plain text."""
 
     def __call__(self, value: str, length_max: int = VALUE_MAX, /) -> str: ...
 
@@ -70,7 +70,10 @@ def length_of(text: str) -> int:
 
 
 def shortened(line: str, length_max: int, *, has_code: bool = False) -> str:
-    """Return the beginning of a line that is too long. A span of code in it is closed."""
+    """Return a line cut to `length_max` characters, with an ellipsis if it was too long.
+
+    With `has_code`, a Markdown code span that the cut leaves open is closed.
+    """
     if length_of(line) <= length_max:
         return line
     units = line.encode("utf-16-le", "surrogatepass")[: 2 * max(0, length_max - 2)]
@@ -79,7 +82,7 @@ def shortened(line: str, length_max: int, *, has_code: bool = False) -> str:
 
 
 def names_of(names: Sequence[str]) -> str:
-    """Return `n1, n2, n3, n4, n5 and 7 more`."""
+    """Return names as a list for people, such as `n1, n2, n3, n4, n5 and 7 more`."""
     more = f" and {len(names) - PLACES_MAX} more" if len(names) > PLACES_MAX else ""
     return ", ".join(map(plain, names[:PLACES_MAX])) + more
 
@@ -100,7 +103,7 @@ def _all_lines(report: Report, quote: Quote) -> list[str]:
 
 
 def tags_of(member: Member) -> str:
-    """Return `dc=east, role=web`, without the tags that would mean nothing, or mislead.
+    """Return a member's tags as text, such as `dc=east, role=web`, without any that would mislead.
 
     The tag `health` covers only the checks of the whole node, and is stale once the node is gone.
     """
@@ -111,7 +114,7 @@ def tags_of(member: Member) -> str:
 
 
 def plain(value: str, length_max: int = VALUE_MAX) -> str:
-    """Return a string that is short, and cannot begin another line."""
+    """Return `value` as one line of printable text, cut to `length_max` characters."""
     if len(value) > length_max:
         value = value[: length_max - 1] + "…"
     spaced = value.replace("\t", " ").replace("\r\n", " ").replace("\n", " ")
@@ -119,18 +122,18 @@ def plain(value: str, length_max: int = VALUE_MAX) -> str:
 
 
 def escaped(value: str, length_max: int = VALUE_MAX) -> str:
-    """Like `plain`, but without the three characters of which Slack makes links and mentions."""
+    """Return `value` as one short line with `&`, `<` and `>` escaped, against Slack's links."""
     return plain(value, length_max).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
 
 
 def as_code(value: str, length_max: int = VALUE_MAX) -> str:
-    """Like `escaped`, as a span of code: there Markdown knows no emphasis, links or mentions."""
+    """Return `value` as a short Markdown code span, in which no emphasis, link or mention works."""
     text = escaped(value, length_max).replace("`", "'")
     return f"`{text or ' '}`"
 
 
 def _lines_of_notices(notices: Sequence[Notice], quote: Quote) -> list[str]:
-    """Return a line for each notice; the instances of one service share a line."""
+    """Return a line of text for each notice of a problem; a service's instances share one line."""
     alike: dict[object, list[Notice]] = {}
     for each in notices:
         service = each.labels.get("service") if each.name == INSTANCE else None
@@ -152,7 +155,10 @@ def _lines_of_notices(notices: Sequence[Notice], quote: Quote) -> list[str]:
 
 
 def _lines_of_changes(report: Report, quote: Quote) -> list[str]:
-    """Return `shop on n2, n3 is critical: 503; 1 of 3 healthy` for all that have changed alike."""
+    """Return a line for each group of a service's instances that have changed in the same way.
+
+    For example: `shop on n2, n3 is critical: 503; 1 of 3 healthy`.
+    """
     alike: dict[tuple[str, str], list[Instance]] = {}
     latest: dict[str, ServiceChange] = {}
     for change in report.changes:
@@ -195,7 +201,7 @@ def _line(event: str, member: Member, quote: Quote) -> str:
 
 
 def _services_of(member: Member) -> str:
-    """Return `shop is critical`: the instances that do not pass, or else all."""
+    """Describe a member's unhealthy instances, as in `shop is critical`, or else all of them."""
     instances = [Instance(member, each) for each in _unwell(member) or member.services]
     return ", ".join(f"{each.service.id} is {HEALTH_WORDS[each.health]}" for each in instances)
 

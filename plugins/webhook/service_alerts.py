@@ -19,7 +19,10 @@ power cut, the plugins of the other members may not have started yet."""
 
 
 class UnheldResources:
-    """Remembers the candidates of each resource, because failed members answer no survey."""
+    """Finds the resources that no member holds, such as a virtual IP, by asking all members.
+
+    It remembers which members could hold each resource, because failed members do not answer.
+    """
 
     def __init__(self, agent: Agent, findings: Findings) -> None:
         self._agent = agent

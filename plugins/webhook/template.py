@@ -28,7 +28,8 @@ LISTS = ("members", "changes", "problems")
 OF_ANY_POST = ("id", "time", "node", "event", "summary", "markdown", *LISTS)
 OF_A_USER_EVENT = ("ltime", "payload", "text")
 OF_ONE_MEMBER = ("name", "ip", "port", "status", "tags")
-"""A user event has a `name` too. `${tags.role}` is one tag."""
+"""The template variables that describe one member. A user event has a `name` too, and
+`${tags.role}` gives a single tag."""
 
 OF_ONE_CHANGE = ("service", "instance", "health", "output")
 OF_ONE_PROBLEM = ("key", "state", "severity", "kind", "subject", "cause", "remedy")
@@ -43,12 +44,15 @@ class _Text(string.Template):
 
 
 class Template(Format):
-    """Fills in the variables; one that an event lacks is empty."""
+    """Builds a post's body from the user's template; a variable that an event lacks is empty."""
 
     def __init__(
         self, node: str, source: str, content_type: ContentType, text_max: int = TEXT_MAX
     ) -> None:
-        """Raise ValueError, which does not show the source: it may contain a secret."""
+        """Parse the template `source`, and raise ValueError if it is invalid.
+
+        The error does not quote the template, which may contain a secret.
+        """
         super().__init__(node)
         self._content_type = content_type
         self._text_max = text_max
@@ -89,7 +93,10 @@ class Template(Format):
                 self.is_per_problem = True
 
     def _in_words(self, report: Report, source: str, known: Mapping[str, Any]) -> dict[str, str]:
-        """Return `$summary` and `$markdown`, so short that the text `source` fits `text_max`."""
+        """Return the values of `$summary` and `$markdown` for the template string `source`.
+
+        They are shortened so that the filled-in string has at most `text_max` characters.
+        """
         found = (each["named"] or each["braced"] for each in _Text.pattern.finditer(source))
         names = [name for name in found if name in _IN_WORDS]
         if not names:
@@ -129,7 +136,7 @@ def _parse(source: str) -> Any:
 
 
 def _with_strings(value: Any, change: Callable[[str], object]) -> Any:
-    """Return a JSON value in which each string is changed, except the keys."""
+    """Return a copy of a JSON value with `change` applied to every string except object keys."""
     match value:
         case str():
             return change(value)
@@ -142,7 +149,10 @@ def _with_strings(value: Any, change: Callable[[str], object]) -> Any:
 
 
 def _json_value(source: str, values: Mapping[str, Any]) -> object:
-    """A string that is only `$tags` or one of the `LISTS` becomes that object or list."""
+    """Return a string of a JSON template with its variables filled in.
+
+    A string that is only `$tags` or one of the `LISTS` becomes that object or list instead.
+    """
     for name in (*LISTS, "tags"):
         if source in (f"${name}", f"${{{name}}}"):
             return values[name]

@@ -78,12 +78,12 @@ class _Phase(IntEnum):
 
 
 class Service:
-    """The process, from its start to its exit status."""
+    """Runs the serfd process: starts the daemon, handles signals and reloads, and stops it."""
 
     def __init__(
         self, config: Config, read_again: Callable[[], Config], *, files: Sequence[str] = ()
     ) -> None:
-        """Build nothing yet.
+        """Keep the configuration; the daemon's parts are built only by `run`.
 
         Args:
             config: the configuration.
@@ -122,7 +122,7 @@ class Service:
         self._closing: Deferred[None]
 
     def run(self, rpc: socket.socket, *, ignored: Sequence[str] = ()) -> int:
-        """Start, and serve until stopped. Returns the exit status; raises SerfdError.
+        """Start the daemon, and serve until it stops. Returns the exit status; raises SerfdError.
 
         Args:
             rpc: the socket that RPC clients connect to; the caller closes it.
@@ -152,7 +152,7 @@ class Service:
         return self._status
 
     def check(self) -> str:
-        """Check what a start would read, without opening sockets or changing files.
+        """Check the configuration and the plugins, without opening sockets or changing files.
 
         Returns a line for the user. Raises SerfdError.
         """
@@ -398,7 +398,7 @@ class Service:
         return outcome
 
     def _reload_failed(self, failure: Any) -> Reloaded:
-        """Report a reload that has raised, also to systemd, which would wait for its timeout."""
+        """Report an unexpected error in a reload, and tell systemd that the reload is over."""
         _log.error("Reload failed", extra={"details": failure})
         error = "internal error, see the log"
         self._refused_reload.failed(error)
@@ -406,7 +406,7 @@ class Service:
         return Reloaded(error=error)
 
     async def _read_again(self) -> Reloaded:
-        """Read the files again. If anything in them is invalid, nothing changes."""
+        """Read the configuration files again and apply them; if one is invalid, change nothing."""
         systemd.reloading()
         _log.info("Reloading configuration...")
         try:

@@ -22,7 +22,8 @@ from serfd.storage.state_file import StateFile, load_with_unknowns
 
 FILE = "votes.json"
 HANDOVER_MAX = 0.5
-"""Seconds for which a daemon that has given back a lease stays to vote on a successor."""
+"""Seconds that a stopping daemon stays after it has given back a lease, to vote for the next
+holder."""
 
 _POLL_INTERVAL = 0.01
 
@@ -34,15 +35,19 @@ class _Stored(msgspec.Struct):
     uptime: float
     """When the daemon stopped, in seconds since the machine had booted."""
     date: float
-    """The same in seconds since 1970."""
+    """When the daemon stopped, in seconds since 1970."""
     history: list[tuple[int, int]]
-    """The inodes and times of change of the history's files. Every release writes the history, so
-    they differ if 0.3.0, which ignores this file, has voted since; or if this is a backup."""
+    """The inode and change time of each file of the node's event history when the daemon stopped.
+    Every release writes those files, so a difference shows that the votes are outdated: 0.3.0,
+    which ignores the votes file, has run since, or the directory was restored from a backup."""
     memory: Memory
 
 
 class VoterFile:
-    """Without a `state_dir`, it stores nothing."""
+    """Saves this node's votes on leases at a stop, and restores them at the next start.
+
+    Without a `state_dir`, it stores nothing.
+    """
 
     def __init__(self, agent: Agent, state_dir: str) -> None:
         self._agent = agent
@@ -53,7 +58,7 @@ class VoterFile:
         self._file = StateFile(self._path, lambda: self._stored, agent.in_thread, agent.reactor)
 
     def resume(self) -> None:
-        """Read the file and delete it. Call it before the node and its history start."""
+        """Restore the saved votes, and delete their file. Call it before node and history start."""
         agent, path = self._agent, self._path
         self._file.problem.connect(agent.report_problem)
         found = load_with_unknowns(self._file, _parse)
@@ -76,7 +81,10 @@ class VoterFile:
             self._votes.voter.resume(now, stored.memory, downtime)
 
     async def see_off(self) -> None:
-        """After the plugins have stopped: wait until others hold what they have given back."""
+        """Wait briefly, so that this node can vote on who takes the leases that it has given back.
+
+        Call it after the plugins have stopped. It waits at most `HANDOVER_MAX` seconds.
+        """
         reactor: Any = self._agent.reactor
         while self._agent.table.anyone_else:
             if reactor.seconds() >= self._votes.voter.given_back_at + HANDOVER_MAX:
@@ -84,7 +92,7 @@ class VoterFile:
             await deferLater(reactor, _POLL_INTERVAL, lambda: None)
 
     async def store(self) -> None:
-        """Vote no more, and write the file. Call it after the history has stopped."""
+        """Stop voting on leases, and save the votes. Call it after the history has stopped."""
         agent, now = self._agent, self._agent.reactor.seconds()
         memory = self._votes.stop(now)
         await self._file.stop()  # so that a failure is not retried

@@ -31,14 +31,15 @@ from serfd.text import shown
 T = TypeVar("T")
 
 SAMPLE = 4
-"""The most members that one examination tests."""
+"""The most members that one examination of this node's network tests the connection with."""
 DRAWN = 32
-"""In a large cluster, an examination chooses its members among this many random ones."""
+"""In a large cluster, the members to test the network with are chosen among this many random
+ones."""
 SEEDS_MAX = 32
-"""The most addresses of seeds that one examination tries."""
+"""The most addresses of seeds (the nodes in the join list) that one network examination tries."""
 RESOLVE_TIMEOUT = 4.0
 RUNNING_MAX = 4
-"""The most examinations that clients may run at the same time."""
+"""The most examinations of the network that `serfctl doctor` may run on a node at the same time."""
 TICK, CALM_TICK = 5.0, 15.0
 """Seconds between two decisions on whether the node should examine itself: the first normally, the
 second after an examination that has found nothing."""
@@ -64,12 +65,15 @@ class Doctor:
         self._situation = (0, 0)
 
     def start(self) -> None:
-        """Examine this node soon after it has met others, and again from time to time."""
+        """Plan tests of this node's network: once it has met other members, then periodically."""
         self._agent.metrics.sources["agent.problems"] = lambda: len(self._agent.problems())
         self._tick_later()
 
     def examine(self, member: str, progress: Callable[[str], None]) -> Deferred[Diagnosis]:
-        """Test the seeds and some members, `member` among them. Raises CommandError."""
+        """Test the connections to the seeds and to some members, including `member` if given.
+
+        `progress` is called with a line of text as each test begins. Raises CommandError.
+        """
         if member and self._agent.member(member) is None:
             raise CommandError(f"there is no member {shown(member)}")
         if self._running >= RUNNING_MAX:
@@ -174,7 +178,7 @@ class Doctor:
         return list(findings(here, visits))
 
     def _listens_at(self, address: Address) -> bool:
-        """Whether this node is bound to all addresses of its host, and this is one of them."""
+        """Whether this node listens at `address` by being bound to all its host's addresses."""
         bound = self._agent.problem_list.bound
         if bound.host not in (ANYWHERE, "::") or bound.port != address.port:
             return False

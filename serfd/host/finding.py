@@ -35,37 +35,41 @@ _SERVED_BY = {
     "slack": "webhook", "alertmanager": "webhook", "consul": "http", "keepalived": "vip",
     "cron": "runner",
 }  # fmt: skip
-"""The bundled plugin that works with a program, or takes its place."""
+"""For well-known programs, the bundled plugin that works with each or replaces it. It is suggested
+when the configuration names a plugin after the program."""
 _PACKAGE_OF = {
     "yaml": "pyyaml", "dns": "dnspython", "dateutil": "python-dateutil", "jwt": "pyjwt",
     "OpenSSL": "pyopenssl", "paho": "paho-mqtt", "bs4": "beautifulsoup4", "grpc": "grpcio",
     "dotenv": "python-dotenv", "PIL": "pillow", "git": "gitpython", "serial": "pyserial",
 }  # fmt: skip
-"""Common modules whose package on PyPI has another name."""
+"""The PyPI package of common modules whose package has another name, for hints on what to
+install."""
 
 T = TypeVar("T")
 
 
 class UnsafeFile(ConfigError):
-    """Other users can change a file of `drop_in_dir`."""
+    """A plugin file in `drop_in_dir` is refused, because other users could change it."""
 
 
 class PluginFile(Struct, frozen=True):
     """A plugin's file, or the `__init__.py` of its folder, read but not run."""
 
     name: str
-    """The plugin's name in the configuration; several may use the same file."""
+    """The plugin's name in the configuration; several plugins may use the same file."""
     source: str
-    """The path and where it was found, for logs."""
+    """The plugin's path and the place where it was found, such as `plugin_dirs`, as text for
+    logs."""
     path: Path
-    """The file, or the folder."""
+    """The plugin's `.py` file, or its folder if it has several modules."""
     content: bytes
     others: tuple[tuple[str, bytes], ...] = ()
-    """Paths and contents of the other modules in the folder, which make up the digest too."""
+    """The paths and contents of the other modules in the plugin's folder, so that a change to any
+    of them changes `digest`."""
     is_bundled: bool = False
-    """Whether it comes with serfd."""
+    """Whether the plugin comes with serfd."""
     is_dropped: bool = False
-    """Whether it is in `drop_in_dir`."""
+    """Whether the plugin was found in `drop_in_dir`."""
 
     @property
     def file(self) -> Path:
@@ -74,13 +78,13 @@ class PluginFile(Struct, frozen=True):
 
     @property
     def digest(self) -> str:
-        """Identifies the path and the content within this process."""
+        """A hash of the plugin's path and source code, comparable only within this process."""
         # hash() instead of hashlib, which would load OpenSSL: 3 MB.
         return f"{hash((self.path, self.content, self.others)) & 0xFFFFFFFFFFFFFFFF:016x}"
 
     @property
     def module_name(self) -> str:
-        """The name of the module: different for each content, so that old and new never mix."""
+        """The plugin's name in `sys.modules`; it changes with the code, so versions never mix."""
         return f"serfd_plugin_{self.path.stem.replace('-', '_')}_{self.digest[:16]}"
 
     def load(self) -> tuple[Definition, ModuleType]:
@@ -118,7 +122,7 @@ class InstalledPlugin(Struct, frozen=True):
 
     @property
     def source(self) -> str:
-        """The package, its version, and the place in it."""
+        """The plugin's package, that package's version and the entry point, as text for logs."""
         package = self.entry_point.dist
         title = f"{package.name} {package.version}, " if package is not None else ""
         return f"{title}{self.entry_point.value} (installed package)"
@@ -139,10 +143,10 @@ Found: TypeAlias = PluginFile | InstalledPlugin
 
 
 class Places:
-    """The places where plugins are looked for."""
+    """Finds plugins in `plugin_dirs`, `drop_in_dir`, installed packages and serfd's own folder."""
 
     def __init__(self, plugin_dirs: Sequence[str], bundled: Path, drop_in_dir: str = "") -> None:
-        """`bundled` has the plugins that come with serfd. Raises ConfigError."""
+        """Raise ConfigError unless all `plugin_dirs` exist; `bundled` holds serfd's own plugins."""
         for text in plugin_dirs:
             _check_directory(text)
         self._folders = [Path(text) for text in plugin_dirs]
@@ -204,7 +208,7 @@ class Places:
         return list(entry_points(group=ENTRY_POINTS))
 
     def _hint(self, name: str) -> str:
-        """Return what may have been meant by the name of a plugin that does not exist."""
+        """Return a hint, such as "did you mean", for the error that a plugin was not found."""
         if name in OWN_TABLES:
             return f"; did you mean [{name}], which is no plugin?"
         near = _SERVED_BY.get(name.lower()) or nearest(name, self._names())
@@ -236,7 +240,10 @@ def _check_directory(path: str) -> None:
 
 
 def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
-    """Run code of a plugin. Raises ConfigError with `what`, the file, line and exception."""
+    """Return the result of `call`, which runs a plugin's code.
+
+    If it raises, raise ConfigError with the words `what`, the file, the line and the exception.
+    """
     try:
         return call()
     except ConfigError as error:
@@ -258,7 +265,7 @@ def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
 
 
 def _next_step(error: BaseException, path: Path | None) -> str:
-    """Return what to do about a module that the plugin at `path` cannot import; else nothing."""
+    """Return advice if `error` means that the plugin at `path` lacks a module; otherwise ""."""
     if not isinstance(error, ModuleNotFoundError) or not error.name:
         return ""
     module = error.name
@@ -306,7 +313,10 @@ def _unreadable(name: str, path: Path, error: OSError) -> ConfigError:
 
 
 def _source(path: Path) -> bytes:
-    """Read a module. Python decodes it, but for UTF-16 would only complain of null bytes."""
+    """Return the bytes of a plugin's source file; raise ConfigError if it is binary or UTF-16.
+
+    For such a file, Python itself would only complain of null bytes.
+    """
     content = path.read_bytes()
     if b"\0" in content[:4]:
         raise ConfigError(f"{path} is binary or in UTF-16; save the file as UTF-8")
@@ -327,7 +337,7 @@ def _definition(module: ModuleType, source: str) -> Definition:
 
 
 def _missing(module: ModuleType) -> str:
-    """Explain what a module without hooks may lack."""
+    """Return a hint for a plugin file without hooks: a missing `@hookimpl`, or a misnamed class."""
     own = {
         name: value
         for name, value in vars(module).items()

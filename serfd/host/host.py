@@ -40,7 +40,7 @@ QUERIES_MAX = 64
 """The most queries that plugins work on at the same time; further ones are left unanswered. The
 `query_heard` of each plugin has the same limit, and misses further ones."""
 QUERIES_SHARE = 48
-"""The most of these queries that one node may have asked."""
+"""The most queries from one node that plugins work on at the same time, out of `QUERIES_MAX`."""
 
 log = logging.getLogger("serfd.hooks.host")
 
@@ -60,7 +60,7 @@ class PluginHost:
         opener: Opener | None = None,
         loop: GuestLoop | None = None,
     ) -> None:
-        """Run no plugins yet.
+        """Set up a host without plugins; `attach` adds them.
 
         Args:
             agent: the node.
@@ -90,18 +90,19 @@ class PluginHost:
         """The number of queries that `query_heard` of each plugin is working on."""
         self._hearing_log = LimitedLog(log)
         self._asking = Shares(QUERIES_MAX, QUERIES_SHARE)
-        """The queries that plugins are working on."""
+        """Counts the queries that plugins are working on, in total and for each asking node."""
         self._overflow_logged = False
         self.unanswered = 0
         """The number of queries that no plugin got, because there were too many."""
         self._changing = DeferredLock()
         self._unsubscribe: Callable[[], None] | None = None
         self._unfollow_services: Callable[[], None] | None = None
-        """None unless a plugin has the hook `service_changed`."""
+        """Ends the subscription to changes of services; None unless a plugin has
+        `service_changed`."""
         self._has_started = self._stopped = False
 
     def attach(self, loaded: Sequence[LoadedPlugin]) -> None:
-        """Take the first plugins, before the node speaks to any other, and set their first tags.
+        """Take on the plugins at the daemon's start, and set their tags before the node gossips.
 
         From now on events wait for each plugin until it is started. Raises ConfigError or
         UnavailableError if a plugin's `first_tags` fails.
@@ -154,11 +155,11 @@ class PluginHost:
         return [runner.plugin for runner in self._runners.values() if not runner.has_failed]
 
     def stats(self) -> list[PluginStats]:
-        """Return each plugin's numbers, in the order of the configuration."""
+        """Return each plugin's state and counters, in the order of the configuration."""
         return [runner.stats() for runner in self._runners.values()]
 
     def busy(self) -> list[str]:
-        """Name the plugins with a hook under way or due. If the list is empty, nothing is due."""
+        """Return the names of the plugins with a hook running or due; empty if all are idle."""
         busy = [name for name, runner in self._runners.items() if runner.is_busy]
         if not busy and (self._asking.taken or self._hearing.total()):
             return ["a query"]
@@ -178,7 +179,10 @@ class PluginHost:
             runner.put(event)
 
     def _follow_services(self, *, is_wanted: bool) -> None:
-        """As with members, only the daemon's start reports all that are there."""
+        """Subscribe to changes of service instances for the plugins, or unsubscribe.
+
+        Instances that exist already are reported only at the daemon's start, as members are.
+        """
         if is_wanted and self._unfollow_services is None:
             self._unfollow_services = self._agent.service_changes.follow(
                 self._event_happened, reports_existing=not self._has_started
@@ -188,7 +192,7 @@ class PluginHost:
             self._unfollow_services = None
 
     def _call_query_heard(self, runner: PluginRunner, query: Query) -> None:
-        """Call `query_heard` in a later iteration, independently of the plugins that answer."""
+        """Pass a query to a plugin's `query_heard` hook soon, whether or not another answers it."""
         name, agent = runner.plugin.name, runner.plugin.agent
         if self._hearing[name] >= QUERIES_MAX:
             self._hearing_log(
@@ -220,7 +224,7 @@ class PluginHost:
         )
 
     async def _ask(self, query: Query, asker: str | None) -> None:
-        """Ask one plugin after the other, until one has an answer or the query's time is up.
+        """Offer a query to one plugin after another, until one answers or its time is up.
 
         serfd's own answer comes last.
         """
@@ -279,7 +283,10 @@ class PluginHost:
             self._clock.report_iterations(self.watchdog)
 
     def _runner(self, plugin: LoadedPlugin, old: PluginRunner | None = None) -> PluginRunner:
-        """Make a runner, with the events that wait for `old`. Raises ConfigError."""
+        """Return a runner for a plugin, which inherits the events that wait for the runner `old`.
+
+        Raises ConfigError if the journal of a durable plugin cannot be opened.
+        """
         if old is not None and old.plugin.durable == plugin.durable:
             mailbox = old.hand_over()
         else:
@@ -339,14 +346,14 @@ class PluginHost:
         self._opener.close_unused()
 
     def _to_start(self) -> list[PluginRunner]:
-        """Return the plugins that a reload has built; none if `stop` was called meanwhile."""
+        """Return the runners of the plugins that have yet to start; none once the host stops."""
         return [] if self._stopped else self._not_started()
 
     def _not_started(self) -> list[PluginRunner]:
         return [each for each in self._runners.values() if each.state is PluginState.LOADED]
 
     def _new_runner(self, plugin: LoadedPlugin, old: PluginRunner | None) -> PluginRunner:
-        """Make a runner; without a journal if that cannot be opened."""
+        """Return a runner for a plugin; if its journal cannot be opened, keep events in memory."""
         try:
             return self._runner(plugin, old)
         except ConfigError as error:
@@ -356,7 +363,7 @@ class PluginHost:
             return self._runner(replace(plugin, durable=False), old)
 
     async def _set_first_tags(self, runners: Sequence[PluginRunner]) -> None:
-        """Set the first tags of plugins that a reload has built or changed; log an error."""
+        """Apply the `first_tags` hook of plugins that a reload has built or changed; log errors."""
         try:
             await self.first_tags.set([each.plugin for each in runners], blocking=False)
         except SerfdError as error:
@@ -391,7 +398,7 @@ class PluginHost:
         self._opener.close_unused()
 
     async def _close(self, leaving: Sequence[PluginRunner], limit: float) -> None:
-        """Drain and stop these plugins within `limit` seconds, half of it at most for draining."""
+        """Stop these plugins within `limit` seconds, at most half of it for waiting events."""
         deadline = self._clock.seconds() + limit
         await _all(runner.drain(limit / 2) for runner in leaving)
         left = max(0.0, deadline - self._clock.seconds())

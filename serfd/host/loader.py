@@ -48,7 +48,7 @@ def load(
     watchdog: Watchdog | None = None,
     refused: Callable[[Refusal], None] | None = None,
 ) -> list[LoadedPlugin]:
-    """Return every plugin that the configuration enables, in its order, then those dropped in.
+    """Return the plugins that the configuration enables, in order, then those of `drop_in_dir`.
 
     A plugin of `held` is returned as it is if its file and settings are unchanged, and with its new
     settings if only those have changed and it has the hook `reload`. All other plugins are built.
@@ -81,7 +81,7 @@ async def load_again(
     watchdog: Watchdog | None = None,
     refused: Callable[[Refusal], None] | None = None,
 ) -> list[LoadedPlugin]:
-    """Like `load`, but the daemon keeps running while plugins start their own processes."""
+    """Load the plugins for a reload, as `load` does, but without blocking on their processes."""
     importlib.invalidate_caches()  # a library may have been installed since the start
     return await _Loader(config, agent, None, None, watchdog, refused, blocking=False).load(held)
 
@@ -103,7 +103,7 @@ def is_signal(error: Exception) -> bool:
 
 
 def without_waiting(steps: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a coroutine that awaits only what has ended."""
+    """Run a coroutine that never has to wait, and return its result; fail if it does wait."""
     try:
         steps.send(None)
     except StopIteration as ended:
@@ -122,7 +122,7 @@ class _Enabled:
         self.tables = named | {k: v for k, v in self.drop_ins.tables.items() if k not in named}
 
     def find(self, name: str, file: str) -> Found:
-        """Return the plugin that a table names. Raises ConfigError."""
+        """Find the code of the plugin `name`, whose file is named `file`. Raises ConfigError."""
         if file in self.drop_ins.files:
             if self._places.is_bundled(file):
                 log.warning("plugin %s: the file in drop_in_dir replaces the bundled plugin", name)
@@ -137,7 +137,7 @@ class _Enabled:
             raise
 
     def is_dropped(self, name: str) -> bool:
-        """Whether the plugin's file is in `drop_in_dir`, or may be because that is unreadable."""
+        """Whether a plugin's file is in `drop_in_dir`, or may be, as that folder is unreadable."""
         file = str(self.tables[name].get("plugin", name))
         if self.drop_ins.is_unreadable:
             try:
@@ -168,7 +168,8 @@ class _Loader:
         self._watchdog = watchdog
         self._blocking = blocking
         self._undo = {name: ExitStack() for name in self._enabled.tables}
-        """For each plugin, what ends its new process and forgets its new module."""
+        """For each plugin, the cleanup if loading fails: end its new process, forget its new
+        module."""
         self._held: dict[str, LoadedPlugin] = {}
 
     async def load(self, held: Sequence[LoadedPlugin]) -> list[LoadedPlugin]:
@@ -245,7 +246,7 @@ class _Loader:
     async def _kept(
         self, held: LoadedPlugin, found: Found, table: Mapping[str, Any], keys: HostKeys
     ) -> LoadedPlugin | None:
-        """Return the running plugin, with its new settings, if it need not be replaced."""
+        """Return the running plugin `held` with its new settings; None if it must be replaced."""
         if (held.source, held.digest) != (found.source, found.digest):
             return None
         in_daemon = HostKeys(

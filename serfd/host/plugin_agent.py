@@ -71,7 +71,7 @@ class PluginAgent(ClusterAgent):
     """
 
     def __init__(self, agent: Agent, plugin: str, state_root: Path | None) -> None:
-        """`plugin` is its name in the configuration; `state_root` is the parent of `state_dir`."""
+        """Wrap the node for the plugin named `plugin`, whose `state_dir` lies in `state_root`."""
         super().__init__(agent)
         self._state_root = state_root
         self._subscriptions = Subscriptions()
@@ -90,7 +90,7 @@ class PluginAgent(ClusterAgent):
         self.metrics = PluginMetrics(agent.metrics, plugin)
         """The plugin's own metrics, among those of the daemon."""
         self.hook_timeout = Seconds(0.0)
-        """How long a hook may take before it is cancelled; known from `start` on."""
+        """Seconds that a hook may take before it is cancelled; known from `start` on."""
 
     # The daemon.
 
@@ -101,7 +101,7 @@ class PluginAgent(ClusterAgent):
 
     @property
     def uptime(self) -> Seconds:
-        """How long the daemon has been running."""
+        """Seconds since the daemon started."""
         return Seconds(self._agent.reactor.seconds() - self._agent.started_at)
 
     def wall_clock(self) -> float:
@@ -118,7 +118,7 @@ class PluginAgent(ClusterAgent):
         return self._agent.stats()
 
     def plugins(self) -> Sequence[PluginStats]:
-        """Return the numbers of all plugins, which `serfctl plugins` shows."""
+        """Return each plugin's state and counters, as `serfctl plugins` shows them."""
         return self._agent.plugins()
 
     def problems(self) -> Sequence[NodeProblem]:
@@ -126,11 +126,14 @@ class PluginAgent(ClusterAgent):
         return self._agent.problems()
 
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]:
-        """Add to `problems` until the result is called or the plugin stops."""
+        """List a problem in `serfctl status`; return a function that removes it.
+
+        Stopping the plugin removes it too.
+        """
         return self._while_running(lambda: self._agent.report_problem(problem))
 
     def follow_problems(self, listener: Callable[[], object]) -> Callable[[], None]:
-        """Call `listener()` when any member's problems have changed, until the result is called.
+        """Call `listener()` when any member's problems change; return a function that ends this.
 
         Meanwhile, the members gossip whether they have problems; without any they send nothing.
         """
@@ -160,7 +163,7 @@ class PluginAgent(ClusterAgent):
         return self._agent.outages.current()
 
     def follow_outages(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Call `listener` after each change of `outages`, until the result is called.
+        """Call `listener` after each change of `outages`; return a function that ends this.
 
         Only while somebody follows them are new instances known as such, and marked as pending.
         """
@@ -175,14 +178,14 @@ class PluginAgent(ClusterAgent):
         return self._agent.outages.missing_members()
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
-        """List this node's step in a deploy in `cluster_status`, until the result is called.
+        """List this node's deploy step in `cluster_status`; return a function that removes it.
 
         Meanwhile, a `Withdrawal` with this `run` is not listed there as maintenance.
         """
         return self._while_running(lambda: self._agent.overview.report_deploy(run, job, step))
 
     def report_deploys(self, deploys: ServiceDeploys) -> Callable[[], None]:
-        """List a service's last deploys and this node's version, until the result is called."""
+        """Publish a service's last deploys and local version; return a function that ends this."""
         return self._while_running(lambda: self._agent.overview.report_deploys(deploys))
 
     def cluster_deploys(self) -> "Deferred[ClusterDeploys]":
@@ -204,7 +207,7 @@ class PluginAgent(ClusterAgent):
 
     @property
     def resources(self) -> "Resources":
-        """Lists and moves what the members hold, as `serfctl owner` does."""
+        """Lists and moves the resources that members hold, as `serfctl owner` does."""
         return self._agent.resources
 
     def follow_log(self, listener: Listener, level: str = "INFO") -> Callable[[], None]:
@@ -231,7 +234,7 @@ class PluginAgent(ClusterAgent):
         *,
         service: str = "",
     ) -> Callable[[], None]:
-        """Let drains wait for this plugin, until the result is called. Call it in `__init__`.
+        """Make drains wait for this plugin; return a function that ends this. Call in `__init__`.
 
         `apply(change)` is called when the members show a change that a drain waits for: of an
         instance of `service`, or of any. It returns when the plugin has acted on the members as
@@ -271,7 +274,7 @@ class PluginAgent(ClusterAgent):
         return self._topics.ask(member or "", topic, question, timeout=timeout, interval=interval)
 
     def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> Callable[[], None]:
-        """Answer a topic's questions, until the result is called or the plugin has stopped.
+        """Answer a topic's questions while the plugin runs; return a function that ends this.
 
         `reply(member, question)` is called as `later` calls a function, and replaces an earlier one
         for the topic. It returns the answer, of at most 1,024 bytes, or `NoAnswer.ABSENT` or
@@ -298,7 +301,7 @@ class PluginAgent(ClusterAgent):
         *,
         topic: str = "",
     ) -> Callable[[], None]:
-        """Get a topic's questions, and the answers to `ask_member`, until the result is called.
+        """Receive a topic's questions and `ask_member`'s answers; return a function that ends this.
 
         `asked(question)` gets those of other members, and `answered(question, answer)` this
         plugin's own. A question has the other `member`'s name and a `payload`. An answer is empty
@@ -419,7 +422,7 @@ class PluginAgent(ClusterAgent):
             caller.failed(why)
 
     def hand_over(self, value: object) -> None:
-        """In `stop`: leave built-in values and serfd's to the plugin that replaces this one."""
+        """In `stop`: pass a value, of built-in or serfd's types, to this plugin's replacement."""
         self._agent.hand_over(self.plugin, value)
 
     def take_over(self) -> Any:
@@ -497,7 +500,7 @@ class PluginAgent(ClusterAgent):
     def follow_services(
         self, listener: Callable[[ServiceEvent], None], *, updates: bool = False
     ) -> Callable[[], None]:
-        """Call `listener` at once with each change of instances, until the result is called.
+        """Call `listener` at once when service instances change; return a function that ends this.
 
         Unlike the hook `service_changed`, the listener bypasses the mailbox, so it must not wait.
         With `updates`, the listener instead gets the instances that have another address, port,
@@ -517,15 +520,18 @@ class PluginAgent(ClusterAgent):
         return self._while_running(lambda: self._agent.subscribe(listener))
 
     def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
-        """Send a ballot about a lease to members."""
+        """Send a ballot, a request for votes on a lease, to the members named in `voters`."""
         self._agent.ask_votes(voters, ballot)
 
     def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
-        """Call `listener` with a session's votes, also during `stop`; the result ends the calls."""
+        """Call `listener` with each vote on the lease ballots of `session`, even during `stop`.
+
+        Return a function that ends the calls.
+        """
         return self._agent.follow_votes(session, listener)
 
     def report_unfinished(self, work: Callable[[], str]) -> Callable[[], None]:
-        """Let the testing kit wait while `work()` names something, until the result is called."""
+        """Make the testing kit wait while `work()` returns text; return a function to end it."""
 
         def begin() -> Callable[[], None]:
             self._unfinished.append(work)
@@ -534,7 +540,7 @@ class PluginAgent(ClusterAgent):
         return self._while_running(begin)
 
     def unfinished(self) -> str:
-        """Name some work that goes on outside of hooks; empty if there is none."""
+        """Describe work that the plugin is still doing outside of hooks; empty if there is none."""
         return next(filter(None, (work() for work in self._unfinished)), "")
 
     def shared(self, kind: type[T]) -> T:
@@ -546,7 +552,7 @@ class PluginAgent(ClusterAgent):
         return instance
 
     def at_stop(self, function: Callable[[], None]) -> Callable[[], None]:
-        """Call a function when the running plugin's timers end, or the result is called."""
+        """Call `function` when the plugin stops; return a function that calls it earlier."""
         return self._while_running(lambda: function)
 
     def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
@@ -565,7 +571,7 @@ class PluginAgent(ClusterAgent):
         return call
 
     def use_ports(self, ports: PluginPorts) -> None:
-        """Listen through `ports` from now on."""
+        """Set the object through which `listen` and `listen_udp` open this plugin's ports."""
         self._ports = ports
 
     def serve(self, caller: Caller | None) -> None:
@@ -575,7 +581,7 @@ class PluginAgent(ClusterAgent):
             self._topics.serve(caller)
 
     def end_answers(self) -> None:
-        """Answer no more questions, because the plugin has stopped."""
+        """Stop answering other members' questions to this plugin, because it has stopped."""
         self._topics.serve(None)
 
 

@@ -1,5 +1,7 @@
 """`Watchdog`: measures how long code of a plugin blocks the process, and interrupts it.
 
+A step is one run of a plugin's code, and a stall is a step that blocks the reactor too long.
+
 Only a signal can interrupt a thread that does not return from C code, so the watchdog uses SIGALRM.
 Where that is not possible (outside the main thread, or if other code uses the signal), steps are
 measured but neither located nor interrupted.
@@ -35,23 +37,27 @@ from serfd.host.off_cpu import OffCpu, Reading
 BLOCKING_MAX = Seconds(0.1)
 """Seconds for which a plugin may hold the reactor before that counts as a stall."""
 STALL_SHOWN = Seconds(300.0)
-"""Seconds for which a stall counts as a present problem."""
+"""Seconds after a plugin has blocked the daemon for which that is still shown as a problem."""
 STARVED_STEPS = 3
-"""The machine counts as overloaded if it has held up this many steps within `STALL_SHOWN`."""
+"""The machine counts as overloaded if, within `STALL_SHOWN` seconds, plugin code was slow this many
+times only because the process got no CPU."""
 LOAD_TIME = Seconds(30.0)
 """The fewest seconds that a plugin gets for its import or `__init__`, without a `load_timeout`."""
 LOAD_ADVICE = "raise load_timeout if it needs longer"
 STUCK = Seconds(5.0)
-"""Seconds after which a step that is still running is logged, and again at growing intervals."""
+"""Seconds after which plugin code that still blocks the daemon is logged; the message is repeated
+at growing intervals."""
 LOOK_INTERVAL = Seconds(BLOCKING_MAX / 2)
-"""Seconds between two looks for an unannounced step; also the precision of its duration."""
+"""Seconds between two inspections of the stack for plugin code that serfd has not called itself,
+such as a Twisted callback. The duration of such code is known only this precisely."""
 FRAMES_MAX = 8
-"""The most calls of a stack that are reported, the innermost ones."""
+"""The most stack frames that are logged for a plugin that blocks; the innermost are kept."""
 _HOST = os.path.dirname(__file__) + os.sep
 
 _RETRY, _CLEANUP_TIME = 0.0005, 1.0
-"""Seconds until the watchdog tries again to interrupt a step: the first if it had to spare serfd's
-own code, the second if it has raised an exception, which the plugin may be handling."""
+"""Seconds until the watchdog tries again to interrupt a blocking plugin: the first if serfd's own
+code was running and had to be spared, the second after it has raised an exception, which the plugin
+may be handling."""
 _NOT_INTERRUPTED = ("serfd", "twisted", "logging", "bdb")
 """The packages whose code is never interrupted: the debugger, and those whose state serfd needs."""
 _CALLERS = frozenset(
@@ -61,7 +67,7 @@ _CALLERS = frozenset(
         "finding", "plugin_modules", "checking", "building",
     )
 )  # fmt: skip
-"""The modules that call plugins and expect `Interrupted`."""
+"""The modules of serfd that call plugins' code, and are prepared for it to raise `Interrupted`."""
 
 log = logging.getLogger("serfd.hooks.hook_caller")
 
@@ -75,50 +81,58 @@ def load_time(load_timeout: float, hook_timeout: float) -> float:
 
 
 class Interrupted(BaseException):
-    """Raised in a step that has blocked for too long. `except Exception` does not catch it."""
+    """Raised in plugin code that has blocked too long. `except Exception` does not catch it."""
 
 
 class Step:
     """One run of a plugin's code, during which the reactor does nothing else."""
 
     place = ""
-    """The stack at the moment when the step became a stall."""
+    """The stack, as text, when this plugin code was first found to block too long; else empty."""
     last_place = ""
-    """The stack when the step was interrupted; empty if it was not."""
+    """The stack, as text, when the watchdog interrupted this plugin code; empty if it did not."""
     reading: Reading | None = None
-    """The thread's counters when the step began, or when `excused` was last raised."""
+    """The thread's scheduling counters when this plugin code began, or when `excused` last grew.
+    They show how long the code has waited for a CPU since."""
     excused = 0.0
-    """Seconds for which the machine kept the step off the CPU before that reading."""
+    """Seconds that this plugin code had waited for a CPU before `reading` was taken. They do not
+    count as blocking."""
     next_report = 0.0
     report_level = logging.ERROR
     advice = "set own_process = true"
-    """What the user can do about it if the step is interrupted."""
+    """The advice that the error message gives if this plugin code is interrupted for blocking."""
 
     def __init__(self, plugin: str, call: HookCall, time_max: float, began: float) -> None:
         self.plugin = plugin
         self.call = call
         self.time_max = time_max
         self.fed_for = time_max
-        """Seconds for which the service manager is told that the daemon will recover."""
+        """Seconds for which serfd keeps feeding systemd's watchdog while this plugin code
+        blocks."""
         self.began = began
 
 
 class _Unannounced(Step):
-    """A plugin's code that serfd has not called itself, but has found by a look at the stack.
+    """A run of plugin code that serfd did not call itself, such as a Twisted callback.
 
-    The step counts as having begun halfway between that look and the one before.
+    The watchdog finds it by inspecting the stack periodically. Its start is estimated as halfway
+    between the inspection that found it and the one before.
     """
 
     def __init__(self, entry: FrameType, author: Author, now: float) -> None:
         super().__init__(author.name, call_of(entry), author.time_max, now - LOOK_INTERVAL / 2)
         self.entry = entry
-        """The outermost call of the plugin's code."""
+        """The outermost stack frame of the plugin's code, by which the same run is recognized
+        again."""
         self.author = author
         self.seen_at = now
 
 
 class Watchdog:
-    """Measures how long steps take. If one step runs inside another, the outer limit holds."""
+    """Measures how long each run of plugin code (a step) blocks the reactor, and interrupts it.
+
+    If one step runs inside another, the time limit of the outer one applies.
+    """
 
     _ringing: "ClassVar[Watchdog | None]" = None
     """The watchdog that has last set the process's timer, and that SIGALRM is therefore for."""
@@ -132,21 +146,25 @@ class Watchdog:
         stuck_after: float = STUCK,
         load_timeout: float = 0.0,
     ) -> None:
-        """`seconds` is the clock; `load_timeout` is the limit of `loading`, or 0 for none."""
+        """Set up the watchdog, with the function `seconds` as its clock.
+
+        `load_timeout` is the limit, in seconds, for importing or building a plugin; 0 for none.
+        """
         self._load_timeout = load_timeout
         self._authors = authors
         self._seconds = seconds
         self._blocking_max = blocking_max
         self._stuck_after = stuck_after
         self._step: Step | None = None
-        """The outermost step that was announced."""
+        """The outermost run of plugin code that `begin` has announced and that has not ended."""
         self._unannounced: _Unannounced | None = None
         self._to_report: list[_Unannounced] = []
         self._iteration_began: float | None = None
         """When the reactor's iteration began; None while it waits, or if it reports no
         iterations."""
         self._timer = math.inf
-        """The seconds to which the process's timer was set; infinite if it has rung or is off."""
+        """The delay, in seconds, to which the SIGALRM timer was set; infinite if it has rung or is
+        off."""
         self._feed: Callable[[], None] = lambda: None
         self._feed_interval = math.inf
         self._thread = threading.current_thread()
@@ -155,16 +173,16 @@ class Watchdog:
             signal.signal(signal.SIGALRM, _rung)
         self._off_cpu = OffCpu(blocking_max / 10) if is_main and seconds is time.monotonic else None
         self._starved_at: deque[float] = deque(maxlen=STARVED_STEPS)
-        """When the latest steps ended that took too long only because of the machine."""
+        """The end times of the latest runs of plugin code that were slow only for lack of a CPU."""
 
     @property
     def is_starved(self) -> bool:
-        """Whether the machine has lately kept steps off the CPU again and again."""
+        """Whether plugin code has lately often been slow because the process got no CPU."""
         times = self._starved_at
         return len(times) == STARVED_STEPS and self._seconds() - times[0] < STALL_SHOWN
 
     def begin(self, plugin: str, call: HookCall, time_max: float) -> Step:
-        """Begin a step, which is interrupted after `time_max` seconds."""
+        """Begin to time a run of plugin code, which is interrupted after `time_max` seconds."""
         step = Step(plugin, call, time_max, self._seconds())
         self._take_reading(step, step.began)
         if self._step is None:
@@ -174,7 +192,7 @@ class Watchdog:
         return step
 
     def end(self, step: Step) -> float:
-        """End a step, and return the seconds for which it has held up the daemon."""
+        """Stop timing a run of plugin code; return the seconds for which it held up the daemon."""
         took = self._seconds() - step.began
         if self._step is step:
             self._step = None
@@ -206,7 +224,7 @@ class Watchdog:
             self.end(step)
 
     def keep_fed(self, feed: Callable[[], None], interval: float) -> Callable[[], None]:
-        """Call `feed` at least every `interval` seconds while a step blocks within its limit.
+        """Call `feed` at least every `interval` seconds while plugin code blocks within its limit.
 
         The reactor cannot feed the service manager's watchdog then, though the daemon will recover.
         The signal's handler does it, and so does a thread: a library that waits in C runs no
@@ -228,12 +246,12 @@ class Watchdog:
     # For the reactor.
 
     def iteration_began(self) -> None:
-        """Look for unannounced steps from now on."""
+        """Note that a reactor iteration begins, and watch it for plugin code that blocks."""
         self._iteration_began = self._seconds()
         self._set_idle_timer()
 
     def iteration_ended(self, *, will_wait: bool) -> None:
-        """Report the unannounced steps of this iteration of the reactor that were stalls.
+        """Note that a reactor iteration has ended, and report plugin callbacks that blocked it.
 
         If the reactor `will_wait`, switch the timer off, so that it does not wake an idle process.
         """
@@ -255,13 +273,16 @@ class Watchdog:
             step.excused += max(0.0, step.reading.at - now)
 
     def _own_time(self, step: Step, took: float) -> float:
-        """Return how many of the seconds that a step has taken it spent computing or waiting."""
+        """Return the `took` seconds of a run of plugin code, less the time it waited for a CPU."""
         if self._off_cpu is None or step.reading is None:
             return took
         return max(0.0, took - step.excused - self._off_cpu.seconds_since(step.reading))
 
     def _charged(self, step: Step, took: float) -> float:
-        """Return the seconds to charge for a step: all if it was a stall, or else only its own."""
+        """Return how many of the `took` seconds of a run of plugin code to blame on the plugin.
+
+        Time spent waiting for a CPU is left out, unless the code was too slow even without it.
+        """
         if took <= self._blocking_max:
             return took
         own = self._own_time(step, took)
@@ -274,7 +295,7 @@ class Watchdog:
     # The timer.
 
     def _set_idle_timer(self) -> None:
-        """Set the timer for the next look at the stack; switch it off if the reactor waits."""
+        """Set SIGALRM for the next inspection of the stack, or off if the reactor is idle."""
         if self._iteration_began is None:
             self._set_timer(math.inf)
         elif self._timer > LOOK_INTERVAL:
@@ -287,7 +308,7 @@ class Watchdog:
             signal.setitimer(signal.ITIMER_REAL, 0 if seconds == math.inf else seconds)
 
     def _ring(self, frame: FrameType | None) -> None:
-        """Handle SIGALRM: note a stall, and raise an exception into a step that is out of time."""
+        """Handle SIGALRM: note plugin code that blocks, and interrupt it if its time is up."""
         self._timer = math.inf
         now = self._seconds()
         if self._step is None and self._iteration_began is not None:
@@ -387,7 +408,7 @@ def _rung(number: int, frame: FrameType | None) -> None:
 
 
 def _place(frame: FrameType | None) -> str:
-    """Return the innermost calls, without those of serfd that called the plugin."""
+    """Return the innermost frames of a stack as text, without serfd's own that call the plugin."""
     stack = traceback.extract_stack(frame)
     own = [n for n, call in enumerate(stack) if call.filename.startswith(_HOST)]
     return "".join(traceback.format_list(stack[own[-1] + 1 if own else 0 :][-FRAMES_MAX:]))

@@ -1,4 +1,7 @@
-"""Reads from a command what it needs: the units that it controls, and what cannot be granted."""
+"""Works out which permissions a configured command needs when serfd runs it without root.
+
+These are the systemd units that it controls, and anything that cannot be granted.
+"""
 
 import os
 import re
@@ -40,7 +43,9 @@ _PLACE = re.compile(r"\{(\w+)\}")
 def needed_to_run(
     command: str | Sequence[str], arguments: Mapping[str, str]
 ) -> Iterator[UnitVerb | Obstacle]:
-    """Yield what a program with its arguments, or a line for the shell, is known to need.
+    """Yield the systemd permissions that a command needs, and what keeps it from working.
+
+    `command` is a program with its arguments, or a line for the shell.
 
     `arguments` has the pattern of each `{NAME}` in it. Raises ValueError.
     """
@@ -50,7 +55,7 @@ def needed_to_run(
 def needs_of(
     command: str | Sequence[str], arguments: Mapping[str, str]
 ) -> Iterator[UnitVerb | Obstacle | Unknown]:
-    """Like `needed_to_run`, but also yield each program whose needs are not known."""
+    """Yield the permissions that a command needs, its obstacles, and its unknown programs."""
     commands, written = split_line(command) if isinstance(command, str) else ([list(command)], [])
     for words in commands:
         if words := unwrapped(words):

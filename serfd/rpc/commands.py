@@ -55,16 +55,16 @@ from serfd.user_files import trimmed
 log = logging.getLogger("serfd.agent.ipc")
 
 TAG_FILTERS_MAX: Final = 32
-"""Tags in one `members-filtered`."""
+"""The most tags that one `members-filtered` request may filter by."""
 AUTHOR_LENGTH_MAX: Final = 64
-"""Characters that are kept of the name of a user who withdraws something."""
+"""The most characters that are kept of the name of a user who begins a maintenance."""
 VALUES_KEPT: Final = 256
-"""Values of a tag whose match is cached during one request."""
+"""How many values of a tag have their match with a filter cached during one request."""
 MEMBERS_PER_ITERATION: Final = 1024
-"""Members that are filtered in a row before the reactor serves other clients and gossip."""
+"""How many members a request goes through before the reactor serves other clients and gossip."""
 
 Body: TypeAlias = Mapping[str, object] | bytes
-"""A reply's body: to be packed, or already packed."""
+"""The body of an RPC reply: a mapping to be encoded as MessagePack, or bytes that already are."""
 
 
 class LoginStage(Enum):
@@ -73,19 +73,19 @@ class LoginStage(Enum):
     NEW = 1
     """The client must send the handshake next."""
     HANDSHAKEN = 2
-    """The client has no right, unless it authenticates."""
+    """The client has sent the handshake, but may run no command until it authenticates."""
     TRUSTED = 3
-    """The client has some right."""
+    """The client has sent the handshake, and may run the commands that its rights allow."""
 
 
 class Session(Protocol):
-    """A command's view of its connection."""
+    """What the function of an RPC command can use of the client's connection."""
 
     agent: Agent
     auth: str
     """The key that clients must send; empty if none is required."""
     peer: str
-    """`127.0.0.1:5000`."""
+    """The client's address for the log, such as `127.0.0.1:5000`."""
     stage: LoginStage
     reload: "Callable[[], Deferred[Reloaded]]"
 
@@ -93,28 +93,28 @@ class Session(Protocol):
 
     @property
     def seq(self) -> int:
-        """The Seq of this request."""
+        """The sequence number, `Seq`, that the client gave the current request."""
 
     async def admit(self) -> None:
         """Complete the handshake, and give the client the right that it has without a token."""
 
     def right_key(self) -> None:
-        """Give all rights to a client that has shown the key, unless no key is set."""
+        """Give all rights to a client that has sent the correct RPC key, if a key is configured."""
 
     async def author(self, claimed: str) -> str:
         """Return the client's user as the kernel reports it, or else the name that it claims."""
 
     async def wait_to_authenticate(self) -> None:
-        """Wait until a key that the client shows may be checked."""
+        """Wait until this client's key may be checked; earlier wrong keys cause a delay."""
 
     def wrong_key(self) -> None:
-        """Log that the client showed a wrong key, and slow down its source."""
+        """Log that the client has sent a wrong RPC key, and delay its source's next attempts."""
 
     def all_members(self) -> PackedMembers:
         """Return all members; the same object as long as no member changes."""
 
     def after_reply(self, call: Callable[[], None]) -> None:
-        """Call `call` when the reply to this request was sent."""
+        """Call `call` once the reply to the current request has been sent."""
 
     def next_iteration(self) -> "Deferred[None]":
         """Return a Deferred that fires in the reactor's next iteration."""
@@ -185,7 +185,7 @@ async def query(
     payload: bytes,
     wait_all: bool,  # noqa: FBT001 -- a row's field
 ) -> None:
-    """Send a query to the whole cluster; records carry the answers and the end (spec/rpc 8).
+    """Send a query to the cluster, and stream its answers and its end to the client (spec/rpc 8).
 
     The query ends when all members it is meant for have answered, or at its timeout. With
     `wait_all`, which only serfd knows, it always waits for the timeout, as in Serf.
@@ -214,12 +214,12 @@ async def query(
 
 
 async def respond(session: Session, number: int, payload: bytes) -> None:
-    """Answer a query that a stream announced."""
+    """Answer the query that this client got under the id `number` in its stream of events."""
     await session.agent.respond(session.records.pending_query(number), payload)
 
 
 def members(session: Session) -> Body:
-    """List all members; `Remembered` names the missing ones that Serf's list no longer has."""
+    """List all members; the reply's `Remembered` names missing ones that are no longer listed."""
     agent, body = session.agent, session.all_members().body
     remembered = [it.name for it in agent.outages.missing_members() if not agent.member(it.name)]
     if not remembered:
@@ -252,12 +252,12 @@ async def tags(session: Session, changed: dict[str, str], deleted: list[str]) ->
 
 
 def stream(session: Session, wanted: str) -> None:
-    """Send events from now on."""
+    """Stream to the client all future events that match the filter `wanted`."""
     session.records.open_stream(session.seq, EventFilter(wanted))
 
 
 def monitor(session: Session, level: str) -> None:
-    """Send the log lines that are kept, then new ones."""
+    """Stream the daemon's log to the client, from `level` up: recent lines, then new ones."""
     number = LEVELS.get(level.upper())
     if number is None:
         raise CommandError(f"Unknown log level: {level.upper()}")
@@ -265,12 +265,12 @@ def monitor(session: Session, level: str) -> None:
 
 
 def stop(session: Session, seq: int) -> None:
-    """End a stream or the monitor; not an error if there is none."""
+    """End the stream of events or log lines that the request `seq` began, if there is one."""
     session.records.stop(seq)
 
 
 def stats(session: Session) -> Body:
-    """Return facts and counters, by section."""
+    """Return the node's facts and counters by section, as `serfctl info` shows them."""
     return session.agent.stats()
 
 
@@ -316,7 +316,7 @@ async def reload(session: Session) -> Body:
 
 
 def doctor(session: Session, member: str) -> None:
-    """Test the network; records carry the progress, the diagnosis and the end."""
+    """Test this node's network, and stream the progress and the diagnosis to the client."""
     records = session.records.open_query(session.seq)
 
     def send(kind: str, value: object) -> None:
@@ -331,7 +331,7 @@ def doctor(session: Session, member: str) -> None:
 
 
 async def history(session: Session, member: str, nanoseconds: int, limit: int) -> Body:
-    """List the latest entries of the history."""
+    """List the latest entries of this node's history of events, as `serfctl history` shows it."""
     with _argument_errors():
         entries = session.agent.history.read(
             member, nanoseconds / 1e9 or None, limit or READ_DEFAULT
@@ -340,7 +340,7 @@ async def history(session: Session, member: str, nanoseconds: int, limit: int) -
 
 
 async def services(session: Session, name: str, healthy: bool, stale: bool) -> Body:  # noqa: FBT001 -- a row's field
-    """List the instances of a service, or of all."""
+    """List the instances of the service `name`, or of all services if `name` is empty."""
     agent = session.agent
     if session.records.has_streams:  # probably a view, which asks after each change
         agent.readers.read_for_clients(name)
@@ -364,7 +364,10 @@ async def services(session: Session, name: str, healthy: bool, stale: bool) -> B
 
 
 async def register(session: Session, instance: str, table: bytes) -> None:
-    """Register an instance; its table is JSON, because it nests deeper than a request may."""
+    """Register a service instance with the settings in `table`.
+
+    `table` is JSON, because the settings nest deeper than an RPC request may.
+    """
     with _argument_errors():
         await session.agent.registry.register(instance, msgspec.json.decode(table, type=dict))
 
@@ -375,13 +378,13 @@ async def deregister(session: Session, instance: str) -> None:
 
 
 def report(session: Session, check: str, status: str, note: str) -> None:
-    """Report the status of a check with a `ttl`."""
+    """Set the status of a health check that has a `ttl`, and so relies on such reports."""
     with _argument_errors():
         session.agent.registry.report(check, status, note)
 
 
 async def maintenance(session: Session, instance: str, enable: bool, reason: str, by: str) -> None:  # noqa: FBT001 -- a row's field
-    """Withdraw an instance, a service or the whole node, or bring it back."""
+    """Begin or end maintenance of a service instance, a service or the whole node."""
     if enable:
         await _withdraw(session, instance, reason, by, until_restart=False)
         return
@@ -390,14 +393,14 @@ async def maintenance(session: Session, instance: str, enable: bool, reason: str
 
 
 async def maintenance_until_restart(session: Session, instance: str, reason: str, by: str) -> None:
-    """Withdraw an instance or the node until serfd has next started and the checks pass."""
+    """Put an instance or the node into maintenance until serfd restarts and the checks pass."""
     await _withdraw(session, instance, reason, by, until_restart=True)
 
 
 async def maintenance_until_gone(
     session: Session, instance: str, reason: str, until_restart: bool, by: str  # noqa: FBT001 -- a row's field
 ) -> None:  # fmt: skip
-    """Withdraw an instance until it goes or is replaced."""
+    """Put a service instance into maintenance until it is removed or replaced."""
     await _withdraw(session, instance, reason, by, until_restart=until_restart, until_gone=True)
 
 
@@ -414,7 +417,7 @@ async def _withdraw(
 
 
 async def _local_author(session: Session, claimed: str, *, until_restart: bool) -> str:
-    """Return who withdraws something on this node, such as `ada on n1`; empty if that is unknown.
+    """Return who begins a maintenance on this node, such as `ada on n1`; empty if unknown.
 
     It is also empty for root's withdrawal until the restart, which is shown as a shutdown's.
     """
@@ -428,7 +431,10 @@ async def drain(
     until_gone: bool, session: Session, instance: str, reason: str, keep: int, force: bool,  # noqa: FBT001 -- a row's fields
     until_restart: bool, timeout_ns: int, delay_ns: int, claimed: str,  # noqa: FBT001
 ) -> None:  # fmt: skip
-    """Begin maintenance and wait for the readers; records carry the progress and the result."""
+    """Begin maintenance, and wait until the load balancers and other readers have applied it.
+
+    The progress and the result are streamed to the client.
+    """
     from serfd.rpc.drain_commands import stream_wait
 
     by = await _local_author(session, claimed, until_restart=until_restart)
@@ -443,7 +449,10 @@ async def drain(
 
 
 def undrain(session: Session, instance: str, timeout_ns: int, delay_ns: int) -> None:
-    """End maintenance when the checks pass, and wait for the readers; records as for `drain`."""
+    """End maintenance once the checks pass, and wait until load balancers have applied that.
+
+    The progress and the result are streamed to the client.
+    """
     from serfd.rpc.drain_commands import stream_wait
 
     stream_wait(
@@ -460,7 +469,7 @@ async def member_maintenance(
     reason: str, by: str, keep: int, force: bool, until_restart: bool, timeout_ns: int,  # noqa: FBT001
     delay_ns: int,
 ) -> None:  # fmt: skip
-    """Let any member begin or end maintenance; records as for `drain`."""
+    """Have the named member begin or end maintenance, and stream the progress to the client."""
     from serfd.rpc.drain_commands import stream_wait
 
     by = await session.author(by)
@@ -474,7 +483,7 @@ async def member_maintenance(
 
 
 async def resources(session: Session) -> Body:
-    """List the resources of the whole cluster."""
+    """List the cluster's resources, such as virtual IPs, and which member holds each."""
     found = await session.agent.resources.survey()
     listed = msgspec.to_builtins(found.resources)
     return {"Resources": listed, "Silent": found.silent, "Older": found.older}
@@ -496,7 +505,7 @@ def _argument_errors() -> Iterator[None]:
 
 
 def get_coordinate(session: Session, name: str) -> Body:
-    """Return a member's coordinate."""
+    """Return a member's network coordinate, from which round-trip times are estimated."""
     return coordinate_body(session.agent.coordinate(name))
 
 
@@ -531,7 +540,7 @@ async def _change_keys(session: Session, query: str, key: str) -> Body:
 
 
 class RpcCommand(NamedTuple):
-    """A row of the table."""
+    """One RPC command in the table `COMMANDS`: its function, and the fields of its request."""
 
     function: Callable[Concatenate[Session, ...], Coroutine[Any, Any, Body | None] | Body | None]
     fields: Fields | None = None
@@ -539,7 +548,7 @@ class RpcCommand(NamedTuple):
 
 
 _LASTING, _UNTIL_GONE = False, True
-"""The argument `until_gone`, which the name of a command decides."""
+"""The values of `until_gone` that `COMMANDS` binds: whether maintenance ends with its instance."""
 _DRAIN: Final[Fields] = (
     ("ID", string), ("Reason", string), ("Keep", I32), ("Force", boolean),
     ("UntilRestart", boolean), ("Timeout", I64), ("Delay", I64), ("By", string),

@@ -51,7 +51,7 @@ class StateFile:
         *,
         encode: Callable[[Any], bytes] = _versioned,
     ) -> None:
-        """`current` returns the value to write. Without a `path`, nothing is stored.
+        """Set up the file at `path`, or none; `current()` returns the value to write.
 
         `encode` is for a file with a format of its own, without serfd's version around the value.
         `load` cannot read such a file; `read` can, if it is JSON.
@@ -64,13 +64,14 @@ class StateFile:
         self._writer = Writer(self._write_current, self._report, clock, retry=RETRY)
         self._unknown = Unknowns()
         self._unknown_around = Unknowns()
-        """The unknown keys beside `version` and `state`."""
+        """The file's top-level keys other than `version` and `state`, kept to be written back."""
         self._unwritable: NodeProblem | None = None
         self._set_aside: NodeProblem | None = None
         self._calls: list[Any] | None = []
-        """The delayed calls that `stop` cancels; None after it."""
+        """The pending timers, which `stop` cancels; None once `stop` has been called."""
         self.problem = ProblemSlot()
-        """Has a problem while the file is unwritable, set aside, or partly unknown."""
+        """Holds a problem while the file is unwritable, set aside as unreadable, or partly
+        unknown."""
 
     def read(self, kind: type[T], *, sets_aside: bool = True) -> T | None:
         """Return the stored value as a type that msgspec can convert to; None without a file.
@@ -93,14 +94,14 @@ class StateFile:
         return self._load(lambda value, _: parse(value))
 
     def expire_unknown(self, delay: float) -> None:
-        """Keep the unknown parts for only `delay` seconds, in a file whose content goes stale."""
+        """After `delay` seconds, discard the parts of the file that this release cannot read."""
         if delay <= 0:
             self._forget_unknown()
         elif self._unknown or self._unknown_around:
             self._later(delay, self._forget_unknown)
 
     def save(self) -> Deferred[str]:
-        """Write the current value; fires with why that failed, which is logged, or with "".
+        """Write the current value; fires with "" on success, else with the error, which is logged.
 
         A write counts as failed after 5 s, and continues all the same. After `stop`, the result
         waits for the disk however long that takes.
@@ -115,7 +116,7 @@ class StateFile:
             self._writer.write_now()
 
     def save_in_time(self) -> Deferred[str]:
-        """Like `save`, but a write counts as failed after 5 s even after `stop`."""
+        """Write the current value like `save`, but give up waiting after 5 s even after `stop`."""
         if self._path is None:
             return succeed("")
         return self._writer.answered().addCallback(self._with_path)
@@ -174,7 +175,7 @@ class StateFile:
         return found
 
     def _name_aside(self, aside: Path, is_there: object) -> None:
-        """List the file that was set aside as a problem, until somebody deletes it."""
+        """List the renamed, unreadable file `aside` as a problem, until somebody deletes it."""
         self._set_aside = None
         if is_there:
             cause = f"{self._path} could not be read, and was set aside as {aside.name}"
@@ -225,7 +226,9 @@ class StateFile:
 
 
 def load_with_unknowns(file: StateFile, parse: Callable[[Any, Unknowns], T]) -> T | None:
-    """Like `StateFile.load`, but `parse` also gets the object that keeps the unknown parts.
+    """Read a state file like `StateFile.load`, but also give `parse` the file's `Unknowns`.
+
+    That object keeps the parts of the file that this release cannot read, to write them back.
 
     It is no method, because `Unknowns` is not offered to plugins.
     """

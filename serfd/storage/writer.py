@@ -24,7 +24,7 @@ _log = logging.getLogger("serfd.agent")
 
 
 class Writer:
-    """Decides when to write, repeats what fails, and tells those who wait."""
+    """Schedules the writes of one file, retries failed ones, and tells callers the outcome."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class Writer:
         *,
         retry: float,
     ) -> None:
-        """Write nothing yet.
+        """Set up the writer; nothing is written until a method asks for it.
 
         Args:
             write: has a thread write all changes so far; returns why that failed, or "".
@@ -50,53 +50,63 @@ class Writer:
         self.is_stopped = False
         """Whether `stop` or `finish` has been called."""
         self._is_wanted = False
-        """Whether something has changed since the last write began."""
+        """Whether another write is needed, because the content has changed since the last one
+        began."""
         self._waiting: list[Deferred[str]] = []
-        """The results of `written` that the next write will fire."""
+        """The Deferreds that `written` has returned, which fire when the next write has ended."""
         self._deadline = DiskDeadline(clock, self._report_hanging)
         self._is_writing = False
         self.failure = ""
-        """Why the last write failed, or that the present one hangs; empty if neither is so."""
+        """Why the last write failed, or a message that the current one hangs; otherwise empty."""
 
     def write_soon(self) -> None:
-        """Write, but after a failure only when the next attempt is due."""
+        """Write the file now, unless a write has failed and its retry is already scheduled."""
         if self._retry is None:
             self.write_now()
 
     def write_now(self) -> None:
-        """Write as soon as the present write has ended."""
+        """Write the file now, or right after the write that is in progress."""
         self._cancel_retry()
         self._is_wanted = True
         if not self._is_writing:
             _ = Deferred.fromCoroutine(self._write_while_wanted())
 
     def written(self) -> Deferred[str]:
-        """Write, and return why that write failed, or "". Only a stop may wait as long as this."""
+        """Write the file; fires with "" on success, or else with the reason for the failure.
+
+        It waits for the disk without a time limit, so use it only while stopping.
+        """
         written: Deferred[str] = Deferred()
         self._waiting.append(written)
         self.write_now()
         return written
 
     def answered(self) -> Deferred[str]:
-        """Write, and return why that write failed, or "". A write that hangs counts as failed."""
+        """Write the file; fires with "" or with why it failed. A hanging write is a failure."""
         if self._deadline.hangs:
             self.write_now()
         return self._deadline.wait(self.written).addErrback(_why_it_hangs)
 
     def note(self, failure: str) -> None:
-        """Take the result of a write, or of another use of the file; repeat what has failed."""
+        """Report the outcome of a write or other use of the file; after a failure, plan a retry.
+
+        `failure` is the reason, or empty after a success.
+        """
         self.failure = failure
         self._report(failure)
         if failure and not (self._is_wanted or self.is_stopped):
             self._retry = self._clock.callLater(self._retry_after, self.write_now)
 
     def stop(self) -> None:
-        """Repeat no failed write from now on."""
+        """Stop retrying failed writes of the file."""
         self.is_stopped = True
         self._cancel_retry()
 
     def finish(self) -> Deferred[str]:
-        """Stop, after a last write if one is under way or has failed; fires with its result."""
+        """Stop retrying, and write the file once more if a write is under way or has failed.
+
+        Fires with "" on success, or else with the reason for the failure.
+        """
         self.stop()
         return self.written() if self._is_writing or self.failure else succeed("")
 
@@ -136,7 +146,7 @@ def _why_it_hangs(failure: Failure) -> str:
 
 
 def eagerly(in_thread: InThread) -> InThread:
-    """Return an `InThread` that briefly blocks the reactor, until quick work has ended.
+    """Wrap `in_thread` so that quick work has its result at once, by briefly blocking on it.
 
     `Patience` limits the blocking. The result of slower work arrives later, as usual.
     """

@@ -41,13 +41,13 @@ from serfd.toolkit.runs import USUAL_DISTRUST, WAIT, WAIT_MAX, Runs, watch_serve
 T = TypeVar("T")
 
 RENDER_TIME_MAX = Seconds(20.0)
-"""Rendering is given up after this long."""
+"""Seconds after which rendering a generated file's content is given up."""
 RETRY = Seconds(60.0)
-"""A file that could not be rendered, or that its check refused, is tried again after this long."""
+"""Seconds until a file that could not be rendered, or that its check refused, is tried again."""
 VERIFY_INTERVAL = Seconds(30.0)
-"""How often the file is compared with what was rendered."""
+"""Seconds between checks of whether another program has changed or deleted the generated file."""
 RELOAD_RETRY = Backoff(first=1.0, longest=60.0)
-"""The pauses after failed reloads."""
+"""The growing pauses, in seconds, before a file's failed `reload` command is run again."""
 OUTPUT_SHOWN_MAX = 350
 """Characters from the end of a failed check's or reload's output that `serfctl status` shows."""
 
@@ -57,7 +57,7 @@ class RenderError(Exception):
 
 
 class _ProgramError(RenderError):
-    """A check or a reload has failed."""
+    """The `check` or `reload` command of a generated file has failed."""
 
     def __init__(self, message: str, lines: Sequence[str]) -> None:
         super().__init__(message)
@@ -91,22 +91,22 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """Only members with one of these statuses: `alive`, `leaving`, `left`, `failed`."""
 
     wait: Seconds = WAIT
-    """After a change, wait until nothing has changed for this long."""
+    """After members change, wait until they have been quiet for this long before writing."""
 
     wait_max: Seconds = WAIT_MAX
-    """Never wait longer than this after the first change."""
+    """Write at most this long after the first change, even if changes continue."""
 
     check: Command = ()
     """A program to check a new file, `{}`; if it fails, the old file stays."""
 
     check_timeout: Seconds = Seconds(10.0)
-    """A check that takes longer has failed."""
+    """The `check` program fails if it takes longer than this."""
 
     reload: Command = ()
     """A program to run after the file has changed, and again until it succeeds."""
 
     reload_timeout: Seconds = Seconds(30.0)
-    """A reload that takes longer has failed."""
+    """The `reload` program fails if it takes longer than this."""
 
     allow_empty: bool = False
     """Write the file even if no member is selected, or no other member is alive."""
@@ -153,7 +153,7 @@ def _selection(settings: FileSettings) -> Selection:
 
 
 def _common(settings: FileSettings) -> FileSettings:
-    """Return the settings without those that are a plugin's own."""
+    """Return only the settings that all file-writing plugins share, without a subclass's own."""
     # The settings of 0.1.0. This list never grows.
     shared = [
         "target", "tags", "statuses", "wait", "wait_max", "check", "check_timeout", "reload",
@@ -171,14 +171,17 @@ def _common(settings: FileSettings) -> FileSettings:
 
 
 class _Edit(NamedTuple):
-    """What a reload command did to the file, such as moving it away: hashes of its content."""
+    """Hashes of the file's content before and after its `reload` command, which may change it.
+
+    A hash is None if the file could not be read.
+    """
 
     before: int | None
     after: int | None
 
 
 class GeneratedFile:
-    """A file that is brought up to date soon after each change."""
+    """A file rendered from the members, and rewritten soon after they change."""
 
     def __init__(self, agent: PluginAgent, settings: FileSettings, render: Render) -> None:
         self._agent = agent
@@ -189,9 +192,9 @@ class GeneratedFile:
         self._runs = Runs(agent, self._bring_up_to_date, self._inputs)
         self._progress = self._runs.progress
         self._is_rendering = False
-        """Whether the thread is busy, perhaps with a rendering that was given up."""
+        """Whether a thread is still rendering the file, even if that rendering has timed out."""
         self._refusal = ""
-        """The logged reason for leaving the file unchanged."""
+        """Why the file is being left unchanged, as last logged; empty if it may be written."""
         self._problem = ProblemSlot(agent.report_problem)
         self._outdated = ProblemSlot(agent.report_problem)
         self._hanging = ProblemSlot(agent.report_problem)
@@ -208,11 +211,13 @@ class GeneratedFile:
             agent.every(VERIFY_INTERVAL, self._verify),
         ]
         self._kept = self._new_kept_list()
-        """The last trusted members in the file, which restore it while none is selected."""
+        """The members that were last written to the file from a complete member list. If the file
+        is damaged while no member is selected, it is restored from them."""
         self._expected: int | None = None
         """The hash of the file's content as it was last rendered."""
         self._edit: _Edit | None = None
-        """What the last successful reload did to the file; None once the file is written again."""
+        """How the last successful `reload` command changed the file; None once the file is
+        rewritten."""
         self._configure_runs()
 
     def start(self) -> None:
@@ -224,7 +229,7 @@ class GeneratedFile:
         self._runs.changed()
 
     def take(self, settings: FileSettings, render: Render) -> None:
-        """Use new settings immediately."""
+        """Switch to new settings and a new `render` function, and update the file now."""
         old, new = self._settings, _common(settings)
         self._settings = new
         if (old.target, old.reload) != (new.target, new.reload):
@@ -238,7 +243,7 @@ class GeneratedFile:
         self._runs.start()
 
     async def stop(self) -> None:
-        """Wait for the work that is running and start no more; cancelling cancels that work."""
+        """Stop updating the file, and wait for a running update; cancelling aborts that update."""
         self._watch.close()
         self._kept.close()
         self._outdated.set(None)
@@ -276,7 +281,7 @@ class GeneratedFile:
         return self._watch.version, self._me.version, self._agent.trust, self._agent.catalog
 
     async def _verify(self, _: object = None) -> None:
-        """Bring the file back if another program has deleted or changed it."""
+        """Rewrite the generated file if another program has deleted or changed it."""
         self._runs.follow()
         if self._expected is not None and self._runs.is_idle:
             with suppress(OSError):  # the disk hangs, which is a problem already
@@ -295,7 +300,10 @@ class GeneratedFile:
         return found
 
     async def _bring_up_to_date(self) -> float | None:
-        """Write the file and reload it as necessary; return the seconds until a retry."""
+        """Write the file and run its `reload` command, as needed.
+
+        Returns the seconds until a retry, or None if none is needed.
+        """
         self._has_failed = False
         # A reload that is due is tried even if the content cannot be written.
         write = Deferred.fromCoroutine(self._write())
@@ -315,7 +323,7 @@ class GeneratedFile:
     # The content.
 
     async def _write(self) -> float | None:
-        """Render the content, write it if it differs, and return the seconds until a retry."""
+        """Render and write the file if it differs; return the seconds until a retry, or None."""
         settings, agent = self._settings, self._agent
         members: Sequence[Member] = self._watch.members
         self._runs.begin()
@@ -370,7 +378,10 @@ class GeneratedFile:
         return None
 
     def _refuses(self, members: Sequence[Member], trust: Trust, *, would_lose: bool) -> bool:
-        """Whether the file must stay; `would_lose`: it may have members that are out of sight."""
+        """Whether to leave the file unchanged, as no member is selected or the list is unreliable.
+
+        `would_lose` says that the file may name members that this node does not know at present.
+        """
         before, allow_empty = self._refusal, self._settings.allow_empty
         is_blind = trust in (Trust.JOINING, Trust.FETCHING) or not (trust or allow_empty)
         is_empty = not (members or allow_empty)
@@ -396,7 +407,10 @@ class GeneratedFile:
         self._outdated.set(problem)
 
     def _replacement(self, trust: Trust) -> Sequence[Member] | None:
-        """Return the members that replace a kept list with dead ones; None if the list stays."""
+        """Return the members to write if none is selected but the file still names dead ones.
+
+        Returns None if the file is to stay as it is.
+        """
         is_about_the_living = "alive" in self._settings.statuses
         if trust and is_about_the_living and not self._runs.is_stopping:
             return self._kept.replacement()
@@ -406,7 +420,10 @@ class GeneratedFile:
     async def _rendered(
         self, path: str, marker: str, members: Sequence[Member]
     ) -> tuple[bytes | None, bytes]:
-        """Return the current content and the rendered one. Raises RenderError."""
+        """Return the file's current content, or None, and its newly rendered content.
+
+        Raises RenderError.
+        """
         if self._is_rendering:
             raise RenderError("the last rendering was given up and is still running")
         render, me = self._render, self._agent.me
@@ -474,7 +491,7 @@ class GeneratedFile:
     # The programs.
 
     async def _reload(self) -> float | None:
-        """Run the reload command if it is due; return the seconds until a retry."""
+        """Run the file's `reload` command if due; return the seconds until a retry, or None."""
         settings, agent = self._settings, self._agent
         if not (self._reload_due and settings.reload):
             self._reload_due = False
@@ -500,7 +517,7 @@ class GeneratedFile:
         return None
 
     async def _run(self, what: str, command: Command, timeout: Seconds, path: str = "") -> None:
-        """Run a command. If it fails, log its output and raise RenderError."""
+        """Run the `check` or `reload` command; on failure, log its output and raise RenderError."""
         result = await self._agent.run(argv_of(command, path), timeout=timeout)
         if result.status == 0 and not result.timed_out:
             return
@@ -512,7 +529,7 @@ class GeneratedFile:
 
 
 class FilePlugin:
-    """The base of a plugin that only keeps a file; it adds `Settings` and `renderer`."""
+    """A base class for plugins that only generate a file; subclasses add `Settings`, `renderer`."""
 
     def __init__(self, agent: PluginAgent, settings: Any) -> None:
         self.agent = agent
@@ -555,16 +572,16 @@ class FollowedFile(GeneratedFile):
         super().__init__(agent, settings, make)
 
     def take(self, settings: FileSettings, make: Render) -> None:
-        """Use new settings immediately."""
+        """Switch to new settings and a new `make` function, and update the file now."""
         super().take(settings, make)
 
 
 CannotMake = RenderError
-"""The name in 0.1.0."""
+"""The name that `RenderError` had in 0.1.0."""
 
 
 def _beside(path: str, plugin: str, kind: str) -> str:
-    """Return a path in the same directory that patterns such as `*.conf` do not match."""
+    """Return the path of a hidden helper file beside `path`, which `*.conf` does not match."""
     folder, name = os.path.split(path)
     return os.path.join(folder, f".{name}.serfd-{plugin}.{kind}")
 
@@ -598,7 +615,7 @@ def _content(path: str) -> bytes | None:
 
 
 def _content_hash(path: str) -> int | None:
-    """Return the hash of `_content`; None if the file cannot be read."""
+    """Return a hash of the file's content (of None if it is missing); None on a read error."""
     try:
         return hash(_content(path))
     except OSError:

@@ -20,8 +20,8 @@ from serfd.host.watchdog import LOAD_ADVICE, STUCK
 from serfd.net.timer import Timer
 
 LOOK_INTERVAL, MEMORY_INTERVAL = 1.0, 0.25
-"""The most seconds between two looks at a plugin's process: the first without a `memory_limit`, the
-second with one."""
+"""The most seconds between two checks of whether a plugin's process is blocked or too large: the
+first for a plugin without a `memory_limit`, the second for one with it."""
 
 log = logging.getLogger("serfd.hooks.child")
 
@@ -40,7 +40,10 @@ class Child:
         *,
         load_max: float,
     ) -> None:
-        """`load_max` is the seconds for each of the import, `__init__` and `first_tags`."""
+        """Set up the supervision of a plugin's process; `prepare` starts that process.
+
+        `load_max` is the limit, in seconds, for each of the import, `__init__` and `first_tags`.
+        """
         self.found = found
         self.table = table
         self.host_keys = host_keys
@@ -50,16 +53,19 @@ class Child:
         self.process: Process
         self.is_alive = False
         self.may_end = False
-        """Whether the process is meant to end."""
+        """Whether serfd expects the plugin's process to end, so that its exit is no failure."""
         self.setting_names: frozenset[str] = frozenset()
         self.block_max = load_max
-        """Seconds for which the process may leave a ping unanswered, unless it is loading."""
+        """Seconds for which a loaded plugin's process may leave a ping unanswered before it is
+        killed."""
         self._load_max = load_max
         self._loading = ""
-        """The step of loading that is under way, if any."""
+        """What the process is doing to load the plugin, such as `__init__`; empty at other
+        times."""
         self.ended: Callable[[str], None] = lambda why: None
         self.doing: Callable[[], str] = str
-        """Returns the words ` during HOOK` for the log if a hook is running, and otherwise none."""
+        """Returns the words ` during HOOK` for the log while a hook runs, and otherwise an empty
+        string."""
         self._services: _Services
         self._silence: float | None = None
         self._next_look = Timer(node.reactor, self._look)
@@ -86,7 +92,7 @@ class Child:
         return self.process.pid if self.is_alive else 0
 
     def build(self, *, blocking: bool) -> "Deferred[Any]":
-        """Let the process make the instance; fires with the result of `PluginServer.build`."""
+        """Construct the plugin in its process; fires with the result of `PluginServer.build`."""
         return self._load("__init__", "build", self._state_root, blocking=blocking)
 
     def first_tags(self, *, blocking: bool) -> "Deferred[Any]":
@@ -94,7 +100,10 @@ class Child:
         return self._load("first_tags", "first_tags", blocking=blocking)
 
     def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
-        """Call a method of `PluginServer`. If `blocking`, the result has fired on return."""
+        """Call a method of `PluginServer` in the plugin's process; fires with its result.
+
+        With `blocking`, the daemon waits, so the Deferred has already fired when it is returned.
+        """
         process = self.process
         result = process.bridge.ask(process.bridge.other, method, *args)
         if blocking and not result.called:
@@ -109,7 +118,7 @@ class Child:
         return result
 
     def tell(self, method: str, *args: object, **kwargs: object) -> None:
-        """Call a method of `PluginServer`, if the process is alive."""
+        """Call a method of `PluginServer` in the plugin's process, without awaiting a result."""
         self.process.bridge.tell(self.process.bridge.other, method, *args, **kwargs)
 
     def heard(self, _: object = None) -> None:
@@ -117,7 +126,7 @@ class Child:
         self._silence = None
 
     def kill(self, why: str) -> None:
-        """End the process as a failure, with its stack in the log."""
+        """Kill the plugin's process for the reason `why`, and log that with its stack."""
         self.may_end = False
         if isinstance(self.process, ChildProcess):
             self.process.kill(why)
@@ -125,7 +134,7 @@ class Child:
             self.process.end()
 
     def discard(self) -> None:
-        """End the process without logging that as a failure."""
+        """End the plugin's process without logging that as a failure."""
         if self.is_alive:
             self.may_end = True
             self.process.end()
@@ -191,7 +200,7 @@ class Child:
 
 
 class _Services:
-    """What a plugin's own process can reach in the daemon, through the `Bridge`."""
+    """What a plugin in a separate process can use of the daemon: members, log and metrics."""
 
     def __init__(self, agent: Agent) -> None:
         self.agent = agent
