@@ -4,6 +4,7 @@ import json
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,7 +13,16 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_play
 from serfd.client import connect
 from tests.plugins.http_clients import TOKENS
 from tests.programs import require
-from tests.system.processes import LIMIT, LOCAL, AgentProcess, Agents, free_port, until
+from tests.system.processes import (
+    LIMIT,
+    LOCAL,
+    SERFCTL,
+    AgentProcess,
+    Agents,
+    free_port,
+    run,
+    until,
+)
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 
@@ -528,3 +538,26 @@ def test_the_page_reads_only_the_instances_that_have_changed(
         expect(names).to_have_text(["api", "lb", "shop"])
         client.deregister("api")
     expect(names).to_have_text(["lb", "shop"])
+
+
+def test_versions_and_deploys_are_shown_as_text(
+    dashboard: Dashboard, agents: Agents, tmp_path: Path
+) -> None:
+    job = {
+        "command": ["true", "{version}", "{password}"], "version": "{version}", "unsigned": True,
+        "arguments": {"version": ".*", "password": ".*"}, "drain": "shop", "healthy_min": 0,
+        "drain_delay": "0s", "healthy_for": "0s",
+    }  # fmt: skip
+    plugins = {"runner": {"jobs": {"deploy": job}}}
+    config = {"state_dir": str(tmp_path), "services": {"shop": {}}, "plugins": plugins}
+    web = agents.start("serfd", "web1", LOCAL, config=config)
+    dashboard.agent.join(web)
+    words = f"-rpc-addr={web.rpc_addr}", "deploy", f"version={HOSTILE}", "password=hunter2"
+    assert run("env", "SUDO_USER=ada", str(SERFCTL), "run", *words).returncode == 0
+    page = dashboard.open("deploys")
+    expect(page.get_by_label("Versions of shop")).to_contain_text(f"{HOSTILE} on web1")
+    expect(page.get_by_label("Deploys of shop")).to_contain_text(f"{HOSTILE} succeeded")
+    expect(page.get_by_label("Deploys of shop")).to_contain_text("by ada on ")
+    listed = run(str(SERFCTL), "deploys", f"-rpc-addr={dashboard.agent.rpc_addr}", "shop").stdout
+    assert listed.startswith(f"Versions of shop:\n  web1  {HOSTILE}  ")
+    assert ("ada on " in listed, "hunter2" in listed + page.content()) == (True, False)

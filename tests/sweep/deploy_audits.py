@@ -5,7 +5,7 @@ from itertools import pairwise
 from serfd.sim.faults import Kind
 from serfd.sim.truth import DOWN, SILENT
 from tests.sweep.audits import RECOVERY, Complaint
-from tests.sweep.deploys import DRAIN_TIMEOUT, TICK
+from tests.sweep.deploys import DRAIN_TIMEOUT, SERVICE, TICK
 
 
 def complaints(log, audit, healthy_min, forced=()):
@@ -14,6 +14,42 @@ def complaints(log, audit, healthy_min, forced=()):
     yield from _refused_versions(log, audit)
     yield from _minimum(log, audit, healthy_min, forced)
     yield from _holds(log, audit)
+    for at, key, version in log.installs:
+        if audit.shares.judges("only signed requests run", log.forged) and version in log.forged:
+            yield Complaint(at, f"forged request: {key} runs version {version}")
+
+
+def versions_in_the_end(fleet, audit):
+    """With `converge`, all machines agree on the last success, and have that version.
+
+    One may differ only if it says so, and either serves nothing or is needed for `healthy_min`.
+    """
+    plan, log, now = fleet.plan, fleet.deploys.log, fleet.now
+    up = [key for key in plan.deployed if plan.converges and fleet.machines[key].daemon]
+    agents = {key: fleet.machines[key].daemon.agent for key in up}
+    wanted = {key: _last_success(agent) for key, agent in agents.items()}
+    if not audit.shares.judges("all end on one version", set(wanted.values()) - {None}):
+        return
+    if len(set(wanted.values())) > 1:
+        yield Complaint(now, f"versions in the end: the last successes are {wanted}")
+    installed = {key: version for _, key, version in log.installs}
+    serving = {key for key, health in log.samples[-1].healths.items() if health == "passing"}
+    for key in filter(fleet.deploys.has_container, up):
+        is_told = any(it.subject == f"version of {SERVICE}" for it in agents[key].problems())
+        is_needed = len(serving - {key}) < plan.healthy_min
+        has_given_up = key not in serving and any(
+            "one attempt" in it.remedy for it in agents[key].problems()
+        )
+        if installed.get(key) != wanted[key] and not (is_told and (is_needed or has_given_up)):
+            has = f"{key} has {installed.get(key)}, not {wanted[key]}"
+            yield Complaint(now, f"version in the end: {has}")
+
+
+def _last_success(agent):
+    """Return the version that a daemon would tell others is the last success, or None."""
+    for service in agent.overview._past_deploys._reported.values():
+        return next((int(it.version) for it in service.deploys if it.result == "succeeded"), None)
+    return None
 
 
 def _listed_during_a_job(log, audit):

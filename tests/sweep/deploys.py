@@ -1,7 +1,9 @@
 """The service `app`, whose instances come and go like containers, and those who work on it."""
 
+import hmac
 import json
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from itertools import count
 from math import inf
 from pathlib import Path
@@ -17,6 +19,7 @@ SERVICE = "app"
 TICK = 0.25
 """Seconds in which a daemon learns of a container, and between two samples."""
 DRAIN_TIMEOUT = 8.0
+SECRET = "the secret of the sweep"
 GOOD, CRASHES, FAILS = "good", "crashes", "fails its test"
 """What a version does on one machine."""
 
@@ -31,6 +34,8 @@ def tables(plan, name, folder):
             "at_once": plan.at_once, "healthy_for": "1s", "healthy_timeout": "4s",
             "drain_delay": "0.5s", "drain_timeout": f"{DRAIN_TIMEOUT}s", "timeout": "10s",
         }  # fmt: skip
+        if plan.converges:
+            jobs["deploy"] |= {"unsigned": False, "converge": True, "version": "{version}"}
     if name in plan.balancers:
         plugins["balancer"] = {
             "plugin": "template", "template": str(Path(__file__).with_name("app.j2")),
@@ -71,10 +76,14 @@ class Log:
     """The times for which an operator was ending all withdrawals on a machine."""
     outages: list = field(default_factory=list)
     """The times for which a container was away, but not for a job."""
+    forged: set = field(default_factory=set)
+    """The versions that were requested without the right signature."""
+    installs: list = field(default_factory=list)
+    """For each job that has run: the time, the machine and the version."""
 
 
 class Deploys:
-    """`deploy`, `drain_service` and `restart_container` are actions of a plan."""
+    """`deploy`, `forge_deploy`, `drain_service` and `restart_container` are actions of a plan."""
 
     def __init__(self, fleet):
         self._fleet = fleet
@@ -91,9 +100,17 @@ class Deploys:
         fleet = self._fleet
         if fleet.machines[key].takes_orders:
             fleet.record.note(key, "deploys a version that", f"{effect} {' '.join(victims)}")
-            request = {"job": "deploy", "args": {"version": str(len(self._versions))}}
-            self._versions.append(dict.fromkeys(victims, effect))
-            fleet.user_event(key, "run", json.dumps(request).encode())
+            self._request(key, dict.fromkeys(victims, effect), fleet.plan.converges and SECRET)
+
+    def forge_deploy(self, key, secret):
+        """Somebody asks for a deploy with another secret, or with none."""
+        if self._fleet.machines[key].takes_orders:
+            self._fleet.record.note(key, "forges a request", secret)
+            self.log.forged.add(len(self._versions))
+            self._request(key, {}, secret)
+
+    def has_container(self, key):
+        return self._containers[key] is not None
 
     def drain_service(self, seconds, key):
         """An operator drains the service on a machine, and returns it later."""
@@ -150,12 +167,24 @@ class Deploys:
         ended = fleet.machines[key].run("deploy", pid_file, timeout)
         self.log.jobs.append(job := fleet.programs[-1])
         fleet.record.note(key, "runs", f"`deploy`: {effect}")
+        self.log.installs.append((fleet.now, key, int(version)))
         self._sample()
         self._containers[key] = None
         fleet.after(fleet.plan.takes["deploy"] / 2, start_container)
         return ended.addCallback(lambda it: replace(it, status=1) if effect == FAILS else it)
 
     # Steps.
+
+    def _request(self, key, effects, secret):
+        version = len(self._versions)
+        self._versions.append(effects)
+        request = {"job": "deploy", "args": {"version": str(version)}}
+        if secret:  # the runner checks a request's time against the real clock
+            request |= {"id": f"{version:016x}", "time": int(datetime.now(UTC).timestamp())}
+        body = json.dumps(request).encode()
+        if secret:
+            body = hmac.new(secret.encode(), body, "sha256").hexdigest().encode() + b" " + body
+        self._fleet.user_event(key, "run", body)
 
     def _new_container(self, *, is_refused=False):
         number = next(self._numbers)

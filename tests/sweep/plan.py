@@ -99,6 +99,8 @@ class Plan:
     at_once: int = 1
     renames: bool = False
     """Whether a deploy's new container has another id."""
+    converges: bool = False
+    """Whether deploys are signed, and machines that differ from the last success catch up."""
     requires: bool = False
     """Whether the resource requires that service, which some candidates may lack."""
     give_up_after: float = 0.0
@@ -156,6 +158,7 @@ class Plan:
         plan._add_deploys(Random(f"{seed} deploys"))
         plan._add_bad_timing(Random(f"{seed} timing"))
         plan._add_fitness(Random(f"{seed} fitness"))
+        plan._add_missed_deploys(Random(f"{seed} versions"))
         if plan.join != [NAME] and plan._has_start_without_a_way_in():
             plan.join = names
         return plan
@@ -258,6 +261,27 @@ class Plan:
                 arguments = rng.uniform(1, longest), rng.choice(self.deployed)
                 self.steps.append(Action(rng.uniform(0, self.seconds - 5), method, arguments))
 
+    def _add_missed_deploys(self, rng):
+        """After the story, add a deploy that a machine misses, or one on each of two sides."""
+        if not self.deployed or self.is_gentle or rng.random() >= 0.6:
+            return
+        self.converges, at = True, self.seconds + 5.0
+        keys = rng.sample(self.deployed, len(self.deployed))
+        others = [name for name in self.names if name not in keys[:2]]
+        self.healthy_min = min(self.healthy_min, len(keys) - 2)
+        if others[1:] and rng.random() < 0.7:
+            self.healthy_min = 0
+            self.steps.append(Fault(at, Kind.PARTITION, (keys[0], others[-1]), lasts=55.0))
+            for key, delay in zip(keys, rng.sample((30, 40), 2), strict=False):
+                self.steps.append(Action(at + delay, "deploy", (key, deploys.GOOD)))
+        else:
+            self.steps.append(Fault(at, Kind.BOUNCE, (keys[0],), lasts=rng.choice((35.0, 55.0))))
+            self.steps.append(Action(at + 30, "deploy", (keys[1], deploys.GOOD)))
+        self.seconds += 65
+        for secret in "", deploys.SECRET.upper():
+            arguments = rng.choice(self.names), secret
+            self.steps.append(Action(rng.uniform(0, self.seconds), "forge_deploy", arguments))
+
     def _draw_mishap(self, rng):
         at = rng.uniform(0, self.seconds * 0.7)
         rest = self.seconds - at
@@ -332,6 +356,7 @@ class Plan:
         plugins |= balancer
         if jobs:
             plugins.setdefault("runner", {"jobs": {}})["jobs"] |= jobs
+            plugins["runner"] |= {"secret": deploys.SECRET} if self.converges else {}
         if name == self.witness:
             del plugins["owner"]
         if name == self.checked:

@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 from serfd.events import UserEvent
 from serfd.logs.formats import details_of
 from serfd.ownership.rendezvous import hash_of, rank
+from serfd.serf.joins import PAST_WINDOW
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
@@ -172,6 +173,7 @@ class Run:
         full_disks = [one for one in fleet.mishaps.all if one.kind == DISK]
         quorum = self._quorum if plan.job_has_quorum else 0
         yield from audit.turns(*self._turns(), plan.candidates, full_disks, quorum)
+        yield from deploy_audits.versions_in_the_end(fleet, audit)
         heard = {process: _heard(process) for process in fleet.started}
         for check in self._posts, self._new_events, self._old_events:
             yield from check(audit, heard)
@@ -276,7 +278,9 @@ class Run:
                 one for one in fleet.started
                 if one is not process and one.started_at <= joined_at <= (one.ended_at or inf)
             ]  # fmt: skip
-            return all(knows(one, name, process.started_at) for one in others)
+            # A state has no digests of the events that its member has only just handled.
+            before = min(process.started_at, joined_at - PAST_WINDOW)
+            return all(knows(one, name, before) for one in others)
 
         def had_nobody_to_ask(name, process, *, rejoins):
             """Until it has joined, a node takes gossiped events for new ones, to lose none."""
