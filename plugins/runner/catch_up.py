@@ -37,7 +37,7 @@ class Deployer(Protocol):
         """Whether a deploy with this job would include this member."""
 
     def is_busy(self, service: str) -> bool:
-        """Whether a part, or a program that has outlived its part, is in the way of a deploy."""
+        """Whether a part, a program that has outlived its part, or the stop prevents a deploy."""
 
     async def run_alone(self, record: Record, argv: list[str]) -> str:
         """Take this member through the steps of a deploy; return why that has failed, or ""."""

@@ -68,6 +68,7 @@ class Deploys:
         yet to be told of: this member's entry in the record, and whether the service stays
         withdrawn."""
         self._showing = Timer.in_plugin(agent, Showing(agent, ledger, self._has_service).update)
+        self._is_stopped = False
         self._end_interrupted()
         catch_up = partial(
             CatchUp, agent, jobs=jobs, deployer=self, ledger=ledger, exchange=self._exchange,
@@ -163,6 +164,7 @@ class Deploys:
 
         A job's program keeps running, and its service stays withdrawn.
         """
+        self._is_stopped = True
         for part in list(self._parts.values()):
             part.abort("serfd or the plugin has stopped")
         self._roll_call.close()
@@ -193,7 +195,13 @@ class Deploys:
         return Selection(tags=job.tags)(me) and self._is_target(me, job)
 
     def is_busy(self, service: str) -> bool:
-        """Whether a deploy under way here, or a program left by one, blocks `service`'s deploy."""
+        """Whether this member cannot begin a deploy of a service now.
+
+        That is so during a conflicting deploy, while a program from before a restart still runs,
+        and once the plugin has stopped.
+        """
+        if self._is_stopped:
+            return True
         names = (name for name, job in self._jobs.items() if job.drain.lower() == service)
         return self._rival(service) is not None or any(map(self._is_running, names))
 
