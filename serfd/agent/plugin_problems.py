@@ -7,7 +7,7 @@ from serfd.problems import NodeProblem
 
 
 def problems_of(plugins: Iterable[PluginStats]) -> Iterator[NodeProblem]:
-    """Yield a problem for each plugin that does not run, keeps failing, or has blocked lately."""
+    """Yield a problem for each plugin that is down, fails, is held up or has blocked lately."""
     for plugin in plugins:
         name, is_failing = plugin.name, plugin.state == "failing"
         if is_failing or plugin.outage:
@@ -19,6 +19,14 @@ def problems_of(plugins: Iterable[PluginStats]) -> Iterator[NodeProblem]:
                 "error" if is_failing else "warning",
                 subject=name,
                 is_outage=bool(plugin.outage),
+            )
+        elif plugin.held_up_by:
+            yield NodeProblem(
+                "plugin",
+                f"plugin {name} is held up: {plugin.held_up_by} has postponed an event with "
+                "RetryLater for over a minute, and all later events wait",
+                "check what that hook waits for; serfd keeps trying",
+                subject=name,
             )
         if plugin.is_stalling:
             cause = f"plugin {name} blocked the daemon in {plugin.stalled_hook}"

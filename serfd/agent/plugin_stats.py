@@ -46,3 +46,5 @@ class PluginStats(Struct, frozen=True):
     """Whether the plugin comes with serfd."""
     outage: str = ""
     """Why the plugin does not run although it should; empty if it runs."""
+    held_up_by: str = ""
+    """The hook that has postponed an event with `RetryLater` for over a minute; empty if none."""

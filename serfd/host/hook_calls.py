@@ -63,7 +63,8 @@ class RetryLater(Exception):
     """Raised by the hook of an event to get that event again after `seconds`; it is no error.
 
     Meanwhile this event and all later ones wait in the mailbox, on disk if the plugin is durable.
-    So a plugin can wait for longer than `hook_timeout`.
+    So a plugin can wait for longer than `hook_timeout`. After a minute, `serfctl status` lists
+    that as a problem until the event is handled.
 
     The functions of `keep_in_step`, `watch` and `Owners.on_change` may raise it too, and are then
     called again after `seconds`. Anywhere else it is an ordinary error.

@@ -16,6 +16,7 @@ from serfd.agent.plugin_stats import PluginStats
 from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.host.building import LoadedPlugin
+from serfd.host.hold_up import HoldUp
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
     LEAVING,
@@ -181,6 +182,7 @@ class PluginRunner:
         """The events that were sent to the plugin's own process in advance, to be handled next."""
         self._postponed_until = 0.0
         """The reactor's time at which an event that was put back is due again."""
+        self._hold_up = HoldUp(plugin.name, runtime)
         self._advances = 0
         """How many of the events that were last sent in advance the plugin's process has begun."""
         self._starts = FailureStreak(START_FAILURES_MAX)
@@ -244,6 +246,7 @@ class PluginRunner:
             set_aside=self._set_aside,
             is_bundled=self.plugin.is_bundled,
             outage=self._outage(),
+            held_up_by=self._hold_up.hook,
         )
 
     def _outage(self) -> str:
@@ -381,6 +384,7 @@ class PluginRunner:
         deadline = self.clock.seconds() + limit
 
         def release(_: None = None) -> Deferred[None]:
+            self._hold_up.cancel()
             closed = self._mailbox.close()
             left = max(0.0, deadline - self.clock.seconds())
             return self._caller.release(left, for_good=True).addCallback(lambda _: closed)
@@ -517,6 +521,7 @@ class PluginRunner:
         """Note that the plugin's process has handled an event; return the call that it begins."""
         self._record(self._events, HookResult(Outcome.DONE))
         self._crashes_in_event = self._failures_in_event = 0
+        self._hold_up.ended()
         self._advances += 1
         self._handling = self._ahead.popleft()
         return call_for(self._handling.pending)
@@ -537,6 +542,9 @@ class PluginRunner:
         if result.retry_in is not None:
             delivery.put_back()
             self._postponed_until = self.clock.seconds() + result.retry_in
+            # Bundled plugins also postpone events while all is well, and report their own failures.
+            if not self.plugin.is_bundled:
+                self._hold_up.postponed(call_for(delivery.pending).hook)
             return
         if result.outcome is Outcome.CRASHED:
             self._crashes_in_event += 1
@@ -555,6 +563,7 @@ class PluginRunner:
                 return
             self._drop(delivery.pending)
         self._crashes_in_event = self._failures_in_event = 0
+        self._hold_up.ended()
         delivery.done()
         self._record(self._events, result)
 

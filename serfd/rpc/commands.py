@@ -277,7 +277,8 @@ def stats(session: Session) -> Body:
 def plugins(session: Session) -> Body:
     """List the plugins and their state; Serf does not have this command."""
     names = {it.title().replace("_", ""): it for it in PluginStats.__struct_fields__}
-    del names["IsStalling"], names["IsBundled"], names["Outage"]  # `problems` reports these
+    # The command `problems` reports these.
+    del names["IsStalling"], names["IsBundled"], names["Outage"], names["HeldUpBy"]
     found = session.agent.plugins()
     return {"Plugins": [{name: getattr(each, it) for name, it in names.items()} for each in found]}
 

@@ -294,6 +294,7 @@ def test_events_wait_for_a_retry_after_that_is_longer_than_a_hook_may_take(
     refused = receiver.post()
     cluster.run(95)
     assert receiver.posts() == []
+    assert not cluster.stats().held_up_by  # it reports its own failures
     cluster.run(6)
     posts = receiver.posts()
     assert ([post["name"] for post in posts], posts[0]) == (["a", "b", "c"], refused)
