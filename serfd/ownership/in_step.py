@@ -261,7 +261,8 @@ class InStep:
         if isinstance(error, RetryLater):
             why = f"{self._label} has asked to be called again later"
         else:
-            why = f"{self._label} failed: {type(error).__name__}: {error}".removesuffix(": ")
+            text = " ".join(str(error).split())
+            why = f"{self._label} failed: {type(error).__name__}: {text}".removesuffix(": ")
             self._agent.failed(why)
             self._agent.metrics.count("failures")
             if self._failures == 1:
@@ -269,7 +270,8 @@ class InStep:
             else:
                 log.error("plugin %s: %s; next attempt in %g s", self._agent.plugin, why, pause)
         self._runs.progress.run_failed(why)
-        self._report("failure", why, "correct that; serfd keeps trying")
+        remedy = f"check that what {self._label} calls works and can be reached, then see the log"
+        self._report("failure", why, f"{remedy}; serfd keeps trying")
         return pause
 
     def _report_refusal(self, refusal: str) -> None:

@@ -207,6 +207,15 @@ def test_a_failure_is_repeated_with_back_off_and_listed_until_a_success(web, out
     assert (outside.names, problems(web)) == (["n1", "n3"], [])
 
 
+def test_an_error_of_several_lines_is_shown_in_one_and_not_blamed_on_the_member(web, outside):
+    outside.error = OSError("503\n  see the manual\n")
+    with web.errors_allowed():
+        plugin = web.load(outside.plugin(service="web"))
+    [problem] = plugin.agent.problems()
+    assert problem.cause.endswith("update() failed: OSError: 503 see the manual")
+    assert problem.remedy.startswith("check that what update() calls works")
+
+
 def test_retry_later_sets_the_pause_and_is_no_error(web, outside):
     outside.error = RetryLater(45)
     web.load(outside.plugin(service="web"))

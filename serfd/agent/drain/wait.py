@@ -432,11 +432,14 @@ class DrainWait:
 
 
 def _named(members: Collection[str]) -> str:
-    """List members in a phrase such as `n1, n2 (no answer)`; a mapping gives each a reason."""
+    """List members as in `n1, n2 (each: no answer), n3 (busy)`; a mapping gives the reasons."""
     by_reason: dict[str, list[str]] = {}
     for name in islice(sorted(members), NAMES_SHOWN_MAX):
-        why = f" ({one_line(members[name])})" if isinstance(members, Mapping) else ""
+        why = one_line(members[name]) if isinstance(members, Mapping) else ""
         by_reason.setdefault(why, []).append(one_line(name))
-    text = ", ".join(", ".join(names) + why for why, names in by_reason.items())
+    text = ", ".join(
+        ", ".join(names) + (why and f" ({'each: ' if names[1:] else ''}{why})")
+        for why, names in by_reason.items()
+    )
     more = len(members) - NAMES_SHOWN_MAX
     return f"{text} and {more} more" if more > 0 else text

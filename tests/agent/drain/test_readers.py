@@ -216,3 +216,11 @@ def test_what_a_plugin_has_applied_while_its_node_was_isolated_is_applied_again(
     web.cluster.restart("n2")
     assert drain.result().confirmed == ("n1",)
     assert len(balancer.applied) == 2
+
+
+def test_a_reason_that_several_readers_share_is_marked_as_that_of_each(site):
+    web = site()
+    web.cluster.load(Balancer, on=["n3", "n4"], seconds=5)
+    drain = web.drain("n1")
+    assert drain.is_open_after(3)
+    assert drain.states[-1].text == "waiting for n3, n4 (each: balancer: reloading)"
