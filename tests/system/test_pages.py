@@ -239,3 +239,48 @@ def test_production(reader: Reader) -> None:
     reader.type("kill -9 $(cat a.pid)")
     start("a", "10.0.0.7")
     reader.see(both_alive)
+
+
+def test_writing_plugins(reader: Reader) -> None:
+    page = "guides/plugins.md"
+    pool, journal, *_ = (block.text for block in blocks(page) if block.language == "python")
+    tables, web1, *_ = (block.text for block in blocks(page) if block.language == "toml")
+    _, start = (block.text for block in blocks(page) if block.language == "sh")
+    # Nothing listens at this address, so the pool is out of step, which is only a warning.
+    tables = tables.replace("https://provider.example.com", "http://127.0.0.1:8081")
+    files = {"pool.py": pool, "journal.py": journal, "plugins.toml": tables, "web1.toml": web1}
+    for name, text in files.items():
+        (reader.folder / name).write_text(text)
+    running = "$ serfctl plugins | awk '/^[a-z]+  +running/ {print $1}'\npool\njournal\n"
+
+    for command in ("link add v0 up type veth", "addr add 10.0.0.7/24 dev v0"):
+        reader.host.ip(command)
+    reader.type("serfctl init -dir etc")
+    reader.env["SERF_RPC_ADDR"] = f"unix:{reader.folder}/a.sock"
+    reader.type("serfd --config-dir etc --bind 10.0.0.7 --rpc-addr $SERF_RPC_ADDR")
+    reader.type("cp plugins.toml etc")
+    reader.follow(
+        "guides/plugins.md",
+        here={"/etc/serfd": "etc", "serfd --": "command serfd --"},  # the check does not stay
+        skipped={
+            "serfd --node web1": "run below, once the first daemon has left",
+            "import pool": "hooks/test_plugin_docs.py",
+            "[plugins.pool]": "saved above, with a provider on loopback",
+        },
+    )
+    reader.see(running)
+    reader.type("serfctl leave")
+
+    del reader.env["SERF_RPC_ADDR"]
+    reader.type("mkdir plugins.d; cp pool.py journal.py plugins.d")
+    reader.type(f"{start}wait")
+    reader.see(running)
+
+
+def test_dropping_in_plugins(reader: Reader) -> None:
+    greeter = "from serfd.hooks import hookimpl\n@hookimpl\ndef query(): return 'hello'\n"
+    (reader.folder / "greeter.py").write_text(greeter)
+    (reader.folder / "plugins.d").mkdir()
+    reader.start("web1", "10.0.0.7", 'drop_in_dir = "plugins.d"\n')
+    reader.follow("operate/drop-ins.md", here={"/etc/serfd/": ""}, skipped={})
+    reader.see("$ serfctl query greeting | grep -c hello\n1\n")
