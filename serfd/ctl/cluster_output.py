@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from serfd.ctl.output import columns
 from serfd.ctl.service_output import health_rows, services_of, some_names
 from serfd.text import escape_line
@@ -19,9 +21,9 @@ OUTAGES_SHOWN = 20
 _AUTHORS = {"operator": "an operator", "deploy": "a deploy", "shutdown": "a shutdown"}
 _KINDS = ("service", "member", "instance")
 _CRITICAL = "critical instance(s)"
-_START_IT = "start serfd there; if it is gone for good, serfctl force-leave MEMBER"
+_START_IT = "start serfd there; if it is gone for good, serfctl force-leave {}"
 _UNHEARD = (
-    ("silent", "Silent:", "no answer; run serfctl doctor MEMBER"),
+    ("silent", "Silent:", "no answer; run serfctl doctor {}"),
     ("failed", "Failed:", _START_IT),
     ("older", "Older:", "Serf or an older serfd, which only answers serfctl status there"),
 )
@@ -77,7 +79,7 @@ def cluster_text(status: Mapping[str, Any]) -> str:
         rows.append(("", f"On {where}: {each['remedy']}"))
     for key, heading, meaning in _UNHEARD:
         if status[key]:
-            rows.append((heading, f"{_names(status[key])}: {meaning}"))
+            rows.append((heading, f"{_names(status[key])}: {_filled(meaning, status[key])}"))
     for member, count in status["omitted"].items():
         rows.append(("Not shown:", f"{member}: {count} more; see serfctl status there"))
     rows += [("Maintenance:", _maintenance_text(each)) for each in status["maintenance"]]
@@ -118,7 +120,7 @@ def _outage_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     overdue = [each["member"] for each in _outages(status, "member") if each["is_overdue"]]
     if overdue:
         cause = f"{_names(overdue)}: not back from a reboot or a deploy within return_timeout"
-        told.append((cause, _START_IT))
+        told.append((cause, _filled(_START_IT, overdue)))
     alike: dict[str, list[Mapping[str, Any]]] = {}
     for each in _outages(status, "instance"):
         is_running = each["since"] is None
@@ -150,6 +152,12 @@ def _doubts(status: Mapping[str, Any]) -> list[str]:
 
 def _counted(counts: Mapping[str, int]) -> list[str]:
     return [f"{count} {what}" for what, count in counts.items() if count]
+
+
+def _filled(remedy: str, members: Sequence[str]) -> str:
+    """Put the first of these members into the command with which a remedy ends, if it has one."""
+    likewise = ", and likewise for the others" if members[1:] else ""
+    return remedy.format(shlex.quote(members[0]) + likewise)
 
 
 def _names(names: Sequence[str]) -> str:

@@ -67,7 +67,7 @@ def test_status_names_cause_and_remedy_and_only_strict_fails(shop):
         "repair one of its instances, or start another",
         "Down: web on n2 is critical",
         "serfctl status on n2 shows the check that fails",
-        "Failed: n3: start serfd there; if it is gone for good, serfctl force-leave MEMBER",
+        "Failed: n3: start serfd there; if it is gone for good, serfctl force-leave n3",
         "Services: shop: 0 of 1 healthy; critical: n3",
         "web: 1 of 2 healthy; critical: n2",
     ]  # fmt: skip
@@ -171,3 +171,11 @@ def test_the_survivor_of_two_misses_the_other_also_after_its_own_restart(shop):
     assert shop.down() is None
     shop.cluster.run(GRACE + 2)
     assert shop.follower("n1").ever_alerted() == before
+
+
+def test_the_remedy_for_several_members_names_the_first(shop):
+    shop = shop()
+    shop.cluster.fail("n3")
+    shop.cluster.fail("n4")
+    [line] = [each for each in shop.status()[0] if each.startswith("Failed:")]
+    assert line.endswith("serfctl force-leave n3, and likewise for the others")
