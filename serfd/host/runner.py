@@ -44,16 +44,17 @@ AHEAD_MAX = 63
 That saves a round trip for each."""
 
 FAILURES_MAX = 3
-"""After this many failed calls in a row, a plugin rests before the next call."""
+"""After this many failed hook calls in a row, serfd pauses before it calls the plugin again."""
 START_FAILURES_MAX = 1
-"""After this many failed calls of `start` in a row, a plugin rests before the next attempt."""
+"""After this many failed calls of a plugin's `start` in a row, serfd pauses before the next."""
 CRASHES_MAX = 3
-"""An event is set aside when the plugin's process has ended this often while handling it."""
+"""When a plugin's process has died this many times while handling one event, that event is set
+aside instead of being delivered again."""
 
 log = logging.getLogger("serfd.hooks.runner")
 
 REST = Backoff(first=1.0, longest=60.0)
-"""Seconds for which a plugin that keeps failing rests before its next call."""
+"""The growing pauses, in seconds, before serfd calls a plugin that keeps failing again."""
 
 
 class PluginState(Enum):
@@ -62,9 +63,9 @@ class PluginState(Enum):
     LOADED = auto()
     """The plugin is built; events wait until `start` is called."""
     STARTING = auto()
-    """`start` is under way."""
+    """The plugin's `start` hook is running."""
     START_FAILED = auto()
-    """`start` failed, or the plugin's process has ended; `start` will be called again."""
+    """The plugin's `start` hook has failed, or its process has ended; it will be started again."""
     RUNNING = auto()
     MISCONFIGURED = auto()
     """The plugin runs, but its hook `reload` has failed: it may use old settings, or a mixture."""
@@ -73,9 +74,10 @@ class PluginState(Enum):
     DRAINING = auto()
     """The plugin has been told to stop, and handles the events that still wait."""
     DRAINED = auto()
-    """All the plugin's calls have ended, and `stop` may be called."""
+    """The plugin is stopping and all its hook calls have ended, so its `stop` hook may be
+    called."""
     STOPPING = auto()
-    """`stop` is under way."""
+    """The plugin's `stop` hook is running."""
     STOPPED = auto()
 
 
@@ -95,12 +97,12 @@ NEXT: Mapping[PluginState, Set[PluginState]] = {
     PluginState.STOPPING: {PluginState.STOPPED},
     PluginState.STOPPED: frozenset(),
 }  # fmt: skip
-"""The states that may follow each state."""
+"""For each state of a plugin, the states that it may enter next."""
 
 RUNNING: Set[PluginState] = {PluginState.RUNNING, PluginState.MISCONFIGURED}
-"""The states in which a plugin is asked queries."""
+"""The states in which a plugin gets queries and HTTP requests."""
 DELIVERING: Set[PluginState] = {*RUNNING, PluginState.DRAINING}
-"""The states in which events are delivered."""
+"""The states in which a plugin gets the events from its mailbox."""
 
 SHOWN: Mapping[PluginState, str] = {
     PluginState.LOADED: "loaded",
@@ -114,38 +116,38 @@ SHOWN: Mapping[PluginState, str] = {
     PluginState.STOPPING: "stopping",
     PluginState.STOPPED: "stopped",
 }
-"""The states as `serfctl plugins` shows them."""
+"""The word that `serfctl plugins` shows for each state of a plugin."""
 
 
 class FailureStreak:
-    """Counts the calls in a row that have failed, and computes the pause before the next one."""
+    """Counts a plugin's consecutive failed hook calls, and computes the pause before the next."""
 
     def __init__(self, failures_max: int) -> None:
-        """After `failures_max` failures in a row there is a rest before the next call."""
+        """Begin with no failures; pauses start after `failures_max` failures in a row."""
         self._failures_max = failures_max
         self.length = 0
 
     @property
     def rest(self) -> float:
-        """The seconds until the next call."""
+        """Seconds to pause before the plugin's next hook call; 0 until enough calls have failed."""
         return REST.pause(self.length - self._failures_max + 1)
 
 
 class SettingsChange(NamedTuple):
-    """New settings that the plugin has not taken yet."""
+    """New settings from a reload, which have yet to be passed to a plugin's `reload` hook."""
 
     plugin: LoadedPlugin
     taken: Deferred[None]
     """Fires when the hook `reload` has ended, or when the plugin turns out not to be running."""
 
     def end(self) -> None:
-        """Fire `taken`, unless it has fired."""
+        """Tell whoever waits on `taken` that the change of settings is over; at most once."""
         if not self.taken.called:
             self.taken.callback(None)
 
 
 class PluginRunner:
-    """Runs one plugin: its state, its mailbox, its hooks and its numbers."""
+    """Runs one plugin: tracks its state, delivers its events, calls its hooks, counts errors."""
 
     def __init__(
         self,
@@ -155,7 +157,7 @@ class PluginRunner:
         runtime: Runtime,
         hook_timeout: Seconds,
     ) -> None:
-        """`hook_timeout` is the limit for a hook, unless the plugin has its own."""
+        """Set up the runner; a hook gets `hook_timeout` seconds unless the plugin sets its own."""
         self.plugin = plugin
         self.clock = runtime.clock
         self._metrics = metrics
@@ -165,26 +167,32 @@ class PluginRunner:
         self._tally.last_error = "; ".join(plugin.warnings)
         self._state = PluginState.LOADED
         self._drained: Deferred[None] | None = None
-        """Fires when the plugin is drained; None unless it is to stop."""
+        """While the plugin is being stopped: fires when it has handled its waiting events, or the
+        time for that is up. None at other times."""
         self._mailbox = mailbox
         self._lost_since_empty = 0
         self._dropped = 0
-        """The number of events whose hook has failed, or that waited when the plugin stopped."""
+        """How many events were dropped because their hook failed, or the plugin stopped before
+        them."""
         self._has_given_up = False
-        """Whether the time for draining is over, so that no further event is delivered."""
+        """Whether a stopping plugin's time to handle its waiting events is up, so it gets no
+        more."""
         self._next = Timer(self.clock, self._work)
-        """Set for the next delivery, or for the next attempt to start."""
+        """The timer for delivering the plugin's next event, or for the next attempt to start it."""
         self._change: SettingsChange | None = None
         """New settings, which the plugin gets before its next event."""
         self._handling: Delivery | SettingsChange | None = None
-        """What the plugin is handling; the next event waits for its end."""
+        """The event or change of settings that the plugin is handling, for which the next one
+        waits."""
         self._ahead: deque[Delivery] = deque()
         """The events that were sent to the plugin's own process in advance, to be handled next."""
         self._postponed_until = 0.0
-        """The reactor's time at which an event that was put back is due again."""
+        """The reactor time at which an event whose hook failed, or asked for a retry, is delivered
+        again."""
         self._hold_up = HoldUp(plugin.name, runtime)
         self._advances = 0
-        """How many of the events that were last sent in advance the plugin's process has begun."""
+        """How many events of the last batch that was sent ahead to the plugin's process it has
+        begun. The next batch is about twice that size."""
         self._starts = FailureStreak(START_FAILURES_MAX)
         self._events = FailureStreak(FAILURES_MAX)
         self._queries = FailureStreak(FAILURES_MAX)
@@ -192,7 +200,8 @@ class PluginRunner:
         self._queried_again_at = self._started_at = 0.0
         self._crashes_in_event = self._failures_in_event = self._set_aside = 0
         self._why_down = ""
-        """Why `start` is called again; empty before the first failure, and after a success."""
+        """Why the plugin is down and must be started again; empty unless its start or process has
+        failed."""
         self._caller = self._make_caller(runtime)
 
     def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
@@ -220,7 +229,7 @@ class PluginRunner:
         return self._state in (PluginState.START_FAILED, PluginState.MISCONFIGURED)
 
     def stats(self) -> PluginStats:
-        """Return the plugin's numbers."""
+        """Return the plugin's state and counters, as `serfctl plugins` shows them."""
         is_failing = max(self._events.length, self._queries.length) >= FAILURES_MAX
         child = self.plugin.child
         since_stall = self.clock.seconds() - self._tally.stalled_at
@@ -250,7 +259,7 @@ class PluginRunner:
         )
 
     def _outage(self) -> str:
-        """Return why the plugin does not run although it should; nothing if it runs."""
+        """Return why the plugin does not run although it should; an empty string if it runs."""
         if self._state not in (PluginState.STARTING, PluginState.START_FAILED, *RUNNING):
             return ""
         # The moments between the crashes of a crash loop do not end the outage.
@@ -307,17 +316,17 @@ class PluginRunner:
         return self._call(call, self._hook_timeout).addCallback(answered)
 
     def failed(self, why: str) -> None:
-        """Count an error of the plugin that no hook has raised, and show it as the last one."""
+        """Count an error that the plugin reports itself, and show it as the plugin's last error."""
         self._tally.failed(why)
 
     def read_certificates(self) -> None:
-        """Use certificates that were renewed, for new connections to the plugin's ports."""
+        """Read the TLS certificates of the plugin's ports again, for use in new connections."""
         self._caller.read_certificates()
 
     # The plugin's life.
 
     def start(self) -> Deferred[None]:
-        """Call the hook `start`; fires when it has ended. If it has failed, it is called again."""
+        """Call the plugin's `start` hook; fires when it has ended. A failed start is retried."""
         self._enter(PluginState.STARTING)
         return self._call(START, self._hook_timeout).addCallback(self._started)
 
@@ -337,7 +346,7 @@ class PluginRunner:
         return change.taken
 
     def hand_over(self, target: Mailbox | None = None) -> Mailbox:
-        """Return the mailbox for the runner that replaces this one; deliver nothing more.
+        """Stop delivering events, and return the mailbox for the runner that replaces this one.
 
         With `target`, which has another journal, the events move there. An event that the plugin is
         handling stays with it, and returns to the successor's mailbox if its hook is cancelled.
@@ -355,13 +364,16 @@ class PluginRunner:
         return target
 
     def prepare_leave(self, limit: float) -> Deferred[None]:
-        """Call `leaving` beside other hooks, if the plugin runs; fires within `limit` seconds."""
+        """Call the plugin's `leaving` hook, if the plugin runs; fires within `limit` seconds."""
         if self._state not in RUNNING:
             return succeed(None)
         return self._call(LEAVING, limit).addCallback(lambda _: self._check_drained())
 
     def drain(self, limit: float) -> Deferred[None]:
-        """End the calls under way and deliver what waits, for at most `limit` seconds."""
+        """Before a stop, let the plugin finish its running hooks and handle its waiting events.
+
+        Fires when that is done, or after `limit` seconds.
+        """
         self._caller.serve(runs=False)
         self._drained = drained = Deferred[None]()
         match self._state:
@@ -380,7 +392,10 @@ class PluginRunner:
         return drained.addCallback(lambda _: deadline.cancel())
 
     def stop(self, limit: float) -> Deferred[None]:
-        """Call `stop` on a drained plugin, but only if its `start` succeeded."""
+        """After `drain`, call the plugin's `stop` hook, and release its mailbox and resources.
+
+        The hook gets `limit` seconds, and is called only if the plugin's `start` succeeded.
+        """
         deadline = self.clock.seconds() + limit
 
         def release(_: None = None) -> Deferred[None]:
@@ -444,7 +459,7 @@ class PluginRunner:
             self._change.end()
 
     def _schedule(self) -> None:
-        """Plan the next delivery, if there is something to deliver and nothing else is planned."""
+        """Set the timer to give the plugin its next event or new settings, unless it is busy."""
         if self._next.is_set or self._handling is not None or self._state not in DELIVERING:
             return
         if self._change is not None or self._mailbox:
@@ -487,7 +502,10 @@ class PluginRunner:
         change.end()
 
     def _deliver(self) -> bool:
-        """Deliver events for one SLICE; return False if a hook or a write is still under way."""
+        """Deliver waiting events to the plugin for up to `SLICE` seconds.
+
+        Returns False if delivery must wait for a hook or a write to the journal that has not ended.
+        """
         until = self.clock.seconds() + SLICE
         while self._mailbox:
             if not self._mailbox.is_ready(self._schedule):
@@ -518,7 +536,7 @@ class PluginRunner:
         return caller.begin(call, self._hook_timeout, ahead, self._advance)
 
     def _advance(self) -> HookCall:
-        """Note that the plugin's process has handled an event; return the call that it begins."""
+        """Note that the plugin's process has handled an event; return the next hook call."""
         self._record(self._events, HookResult(Outcome.DONE))
         self._crashes_in_event = self._failures_in_event = 0
         self._hold_up.ended()
@@ -594,7 +612,7 @@ class PluginRunner:
         )  # fmt: skip
 
     def _record(self, streak: FailureStreak, result: HookResult) -> None:
-        """Lengthen the streak by a failure or end it by a success, and log what follows."""
+        """Count a hook's failure in `streak`, or reset it on success; log pauses and recovery."""
         if result.outcome is not Outcome.DONE:
             streak.length += 1
             if streak.rest:
@@ -620,7 +638,7 @@ class PluginRunner:
             drained.callback(None)
 
     def _give_up(self) -> None:
-        """Stop draining: end the calls under way, and drop and count the events that wait.
+        """End a stopping plugin's time for events: cancel its hooks, and drop what still waits.
 
         An event whose hook is cancelled waits again. So it reaches the plugin that replaces this
         one, or stays in a durable mailbox, or is counted with the others.
