@@ -54,9 +54,15 @@ class Exchange:
     """Asks other members for their records, and answers them."""
 
     def __init__(
-        self, agent: Agent, ledger: Ledger, gate: Gate, round_ended: Callable[[], None]
-    ) -> None:
-        """`round_ended` is called after each round of questions."""
+        self, agent: Agent, ledger: Ledger, gate: Gate, round_ended: Callable[[], None],
+        *, keeps_asking: bool,
+    ) -> None:  # fmt: skip
+        """`round_ended` is called after each round of questions.
+
+        Without `keeps_asking`, members are asked only after a start, a join or a change of trust,
+        and while one of them has another job secret, so that an idle cluster sends nothing.
+        """
+        self._keeps_asking = keeps_asking
         self._agent, self._ledger, self._gate = agent, ledger, gate
         self._round_ended = round_ended
         self._offered: BoundedMap[bytes, bytes] = BoundedMap(2 * RECORDS_MAX * len(ledger.services))
@@ -115,12 +121,13 @@ class Exchange:
             _ = self._agent.as_task(self._round())
 
     async def _round(self) -> None:
-        sources = SOURCES if self._is_urgent else 1
+        routine = 1 if self._keeps_asking or self._stranger else 0
+        sources = SOURCES if self._is_urgent else routine
         self._is_asking, self._is_urgent = True, False
         try:
             number = next(self._rounds)
             joined, self._joined = self._joined, BoundedMap(ASKED_MAX)
-            for service in self._ledger.services:
+            for service in self._ledger.services if sources else ():
                 await self._ask_some(self._candidates(service, number, joined), service, sources)
         finally:
             self._is_asking = False

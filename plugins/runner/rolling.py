@@ -56,7 +56,8 @@ class Deploys:
         self._withdrawals = Withdrawals(agent, jobs)
         self._announcer = Announcer(agent, gate)
         self._roll_call = RollCall(agent, self._state)
-        self._exchange = Exchange(agent, ledger, gate, self._review)
+        has_versions = any(job.version or job.converge for job in jobs.values())
+        self._exchange = Exchange(agent, ledger, gate, self._review, keeps_asking=has_versions)
         self._loose_ends = LooseEnds(agent, ledger, self._exchange, self._roll_call)
         self._parts: dict[str, Part] = {}
         """This member's parts in the deploys that are under way, by service name in lower case."""

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from plugins.runner import Plugin
-from plugins.runner.exchange import EXCHANGE_INTERVAL
+from plugins.runner.exchange import EXCHANGE_INTERVAL, Exchange
 from plugins.runner.jobs import Job
 from plugins.runner.ledger import LATEST_KEPT
 from plugins.runner.records import EXPECTED, Entry, Record
@@ -385,3 +385,14 @@ def test_after_a_partition_with_a_deploy_on_each_side_the_later_one_holds(site, 
     assert [version for _, version in site.runs] == [3, 3]
     assert site.served() == dict.fromkeys(site.webs, 3)
     assert [site.problems(name) for name in site.webs] == [[]] * 4
+
+
+@pytest.mark.parametrize("version", ["", "{version}"])
+def test_only_members_that_show_versions_keep_asking_for_records(site, monkeypatch, version):
+    asked, index = [], Exchange._index
+    monkeypatch.setattr(Exchange, "_index", lambda *args: asked.append(args) or index(*args))
+    site = site(version=version)
+    site.deploy(2)
+    asked.clear()
+    site.cluster.run(4 * EXCHANGE_INTERVAL)
+    assert bool(asked) == bool(version)
