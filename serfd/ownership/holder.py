@@ -370,7 +370,7 @@ class Holder:
         )  # fmt: skip
         self._problem.set(problem if what else None)
         if lease is not None:
-            lease.set_error(self, self.error if what else "")
+            lease.set_error(self, self.error if what else "", outage_at=outage_at)
 
     def _report_outage(self) -> None:
         if (problem := self._problem.current) is not None:

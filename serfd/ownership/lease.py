@@ -68,7 +68,7 @@ class Lease:
         self._problems = LeaseProblems(agent, name, witnesses)
         self._listing = LeaseReport(agent, name, key, self._session)
         self._departures = Departures(agent.member)
-        self._errors: dict[object, str] = {}
+        self._errors: dict[object, tuple[str, float]] = {}
         self._when_abandoned: list[Callable[[], None]] = []
         self._reported_holder: tuple[str, str, bool, bool, list[str]] = ("", "", False, False, [])
         self._has_members = self._is_stepping = self._must_step = False
@@ -136,10 +136,14 @@ class Lease:
         if self._session.set_acted(user, has_acted=has_acted):
             self._step()
 
-    def set_error(self, user: object, error: str) -> None:
-        """Tell `serfctl owner` why a user cannot start or stop; empty after a success."""
-        if error != self._errors.get(user, ""):
-            self._errors[user] = error
+    def set_error(self, user: object, error: str, *, outage_at: float = math.inf) -> None:
+        """Tell `serfctl owner` why a user cannot start or stop; empty after a success.
+
+        For a start that has failed, `outage_at` is the reactor's time from which the resource is
+        down unless some member has started it.
+        """
+        if (error, outage_at) != self._errors.get(user, ("", math.inf)):
+            self._errors[user] = error, outage_at
             self._step()
 
     def is_confirmed(self, since: float) -> bool:
@@ -488,8 +492,11 @@ class Lease:
         due = self._problems.update(now, self._state)
         if has_asked_others:
             self._listing.asked_at = now
-        error = "; ".join(filter(None, self._errors.values()))
-        listing_due = self._listing.update(now, error=error, outage=self._problems.outage)
+        error = "; ".join(why for why, _ in self._errors.values() if why)
+        outage_at = min((at for _, at in self._errors.values()), default=math.inf)
+        listing_due = self._listing.update(
+            now, error=error, outage=self._problems.outage, outage_at=outage_at
+        )
         self._report_due = min(due, listing_due)
 
     def _set_timer(self) -> None:

@@ -44,13 +44,14 @@ class LeaseReport:
             self._unsubscribe()
         self._unsubscribe, self._last = None, None
 
-    def update(self, now: float, *, error: str, outage: str) -> float:
+    def update(self, now: float, *, error: str, outage: str, outage_at: float) -> float:
         """Look at the state; return when to do so again even if nothing happens.
 
         Args:
             now: the time.
             error: why the resource cannot be taken or released here.
             outage: why nobody holds it.
+            outage_at: when the start that fails here becomes an outage; infinite if none fails.
         """
         state, known, members = self._state, self._known, self._session.members
         is_holding = state.phase is Phase.HOLDING
@@ -76,6 +77,8 @@ class LeaseReport:
             leader=self.leader,
             minds_maintenance=members.minds_maintenance,
             is_last_resort=self._is_last_resort(members),
+            is_taken_out=known.view.is_taken_out,
+            outage_at=outage_at if is_holding and outage_at < math.inf else None,
         )  # fmt: skip
         if report != self._last and self._unsubscribe is not None:
             self._last = report

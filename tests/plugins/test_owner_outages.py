@@ -34,6 +34,38 @@ def test_a_start_that_keeps_failing_is_an_outage_until_it_succeeds(serf_cluster)
     assert ("owner", True) not in problems(cluster, "n2")
 
 
+@pytest.mark.parametrize("change", ["gives up", "crashes", "reloads"])
+def test_the_outage_goes_on_while_the_failing_holder_changes(serf_cluster, change):
+    settings = {"give_up_after": "5s"} if change == "gives up" else {}
+    cluster, programs = running(serf_cluster, **settings)
+
+    def reporting(nodes):
+        return [
+            node for node in nodes if any(is_outage for _, is_outage in problems(cluster, node))
+        ]
+
+    def reload(timeout):
+        things = {"db": table("db", **MAJORITY, **settings, timeout=timeout)}
+        for node in NODES:
+            cluster.reload("owner", on=node, things=things)
+
+    programs.failing.update(f"+db@{node}" for node in NODES)
+    with cluster.errors_allowed():
+        reload("20s")
+        cluster.run(40)
+        nodes = list(NODES)
+        if change == "crashes":
+            programs.crash(nodes.pop(0))
+        elif change == "reloads":
+            reload("21s")
+        for _ in range(150):
+            cluster.run(0.5)
+            assert reporting(nodes) == nodes
+        programs.failing.clear()
+        cluster.run(65)
+    assert (len(programs.running), reporting(nodes)) == (1, [])
+
+
 def test_a_stop_that_keeps_failing_on_a_standby_is_no_outage(serf_cluster):
     cluster, programs = running(serf_cluster)
     programs.failing.add("-db@n2")

@@ -26,6 +26,8 @@ class Ask(Struct, frozen=True, array_like=True):
     offset: Annotated[int, Meta(ge=0)] = 0
     move: int = 0
     """The same for all questions of one move."""
+    outage_in: Annotated[float, Meta(ge=0)] | None = None
+    """If the asker has failed to start the resource: the seconds until that is an outage."""
 
 
 class Survey(NamedTuple):

@@ -54,6 +54,10 @@ class Report(Struct, frozen=True, array_like=True):
     """Whether the resource's `tags` exclude a member that is in maintenance."""
     is_last_resort: bool = False
     """Whether the member is an unfit candidate: it takes the resource only if that is free."""
+    is_taken_out: bool = False
+    """Whether all candidates are in maintenance, so that the resource need not run."""
+    outage_at: float | None = None
+    """If the member's start has failed: when that becomes an outage, on the member's own clock."""
 
 
 class Resource(Struct, frozen=True):

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from serfd.agent.resources.candidacy import Candidacy
+from serfd.agent.resources.downtime import Downtime
 from serfd.agent.resources.drain_rules import Obstacle, needed_vote, obstacles
 from serfd.agent.resources.questions import Ask, ResourceQuestions, Survey
 from serfd.agent.resources.reports import (
@@ -37,6 +38,7 @@ from serfd.errors import CommandError
 from serfd.events import Event, Member, Status
 from serfd.gossip.leases.votes import Votes
 from serfd.net.wakeup import Wakeup
+from serfd.problems import NodeProblem
 from serfd.text import nearest
 
 MOVE_TIME_MAX = 3600.0
@@ -67,6 +69,8 @@ class _Agent(Asker, Protocol):
     def members(self) -> Sequence[Member]: ...
     def member(self, name: str) -> Member | None: ...
     def wall_clock(self) -> float: ...
+    def problems(self) -> Sequence[NodeProblem]: ...
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
     def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]: ...
 
 
@@ -94,6 +98,7 @@ class Resources:
         self._idle_until = -math.inf
         self._surveys = SharedSurvey(self._survey)
         self._questions = ResourceQuestions(agent, self._reply)
+        self._downtime = Downtime(agent, self._reports.values, self._ask_living)
 
     @property
     def is_stopping(self) -> bool:
@@ -105,6 +110,7 @@ class Resources:
         self._is_stopping = is_stopping
         if is_stopping:
             self._candidacy.stop()
+            self._downtime.stop()
 
     def survey(self) -> "Deferred[ResourceList]":
         """Ask the living members for their resources; a silent one costs about a second."""
@@ -200,6 +206,7 @@ class Resources:
         before, self._reports[session] = self._reports.get(session), report
         if before is None or before.voters != report.voters:
             self._candidacy.review()
+        self._downtime.changed(report)
         self._changes.wake()
         if self._is_drained and report.state != RELEASED:
             self._given_up.add(session)
@@ -214,6 +221,9 @@ class Resources:
             if ask.name in ("", report.leader)
             or (report.plugin, report.name) == (ask.plugin, ask.name)
         ]
+        for report in (self._reports[it] for it in sessions):
+            if ask.outage_in is not None and report.name == ask.name:
+                self._downtime.told(report, ask.outage_in)
         is_move = bool(ask.name and ask.chosen_for)
         found = {it: self._choose(it, ask) if is_move else self._reports[it] for it in sessions}
         reports = (replace(it, drain=self._drain_of(each)) for each, it in found.items() if it)
@@ -263,11 +273,14 @@ class Resources:
 
     async def _look(self, report: Report, members: Iterable[str]) -> Reports:
         """Return what some members report now about the resource of an earlier report."""
-        known = filter(None, map(self._agent.member, members))
-        living = [member.name for member in known if member.status is Status.ALIVE]
-        found = await self._questions.survey(living, Ask(report.plugin, report.name))
+        found = await self._ask_living(members, Ask(report.plugin, report.name))
         groups = by_resource(found.reports)
         return {name: each for it in groups for name, each in it.items() if each.key == report.key}
+
+    async def _ask_living(self, members: Iterable[str], ask: Ask) -> Survey:
+        known = filter(None, map(self._agent.member, members))
+        living = [member.name for member in known if member.status is Status.ALIVE]
+        return await self._questions.survey(living, ask)
 
     # Moving.
 

@@ -1,0 +1,154 @@
+"""`Downtime`: keeps the outage of a resource listed until some member has started the resource.
+
+A lease reports that nobody holds it, and a holder reports that its start keeps failing. Both do so
+only after a delay, and begin anew when the holder changes or a reload replaces the lease. Without
+this class, a resource that no candidate can start would seem well after each such change.
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from math import inf
+from typing import Any, NamedTuple, Protocol
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from serfd.agent.resources.candidacy import DELAY
+from serfd.agent.resources.questions import Ask, Survey
+from serfd.agent.resources.reports import HELD, RELEASED, Report
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, ProblemSet, printable
+
+INTERVAL = 1.0
+"""Seconds between two looks at the resources that are down, or have a problem."""
+KEEPERS_MAX = 7
+"""The first voters of a resource, which keep its outage listed beside its holder."""
+
+
+class _Agent(Protocol):
+    @property
+    def name(self) -> str: ...
+    @property
+    def reactor(self) -> Any: ...
+    def problems(self) -> Sequence[NodeProblem]: ...
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
+
+
+class _Down(NamedTuple):
+    outage_at: float
+    """When the resource has been down for long enough to be an outage, on the reactor's clock."""
+    seen_at: float
+    """When this node last had a report about it."""
+
+
+class Downtime:
+    """Asks nobody while no resource is down."""
+
+    def __init__(
+        self,
+        agent: _Agent,
+        reports: Callable[[], Collection[Report]],
+        survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
+    ) -> None:
+        """`reports` returns this node's current reports, and `survey` asks living members."""
+        self._agent, self._reports, self._survey = agent, reports, survey
+        self._problems = ProblemSet(agent.report_problem)
+        """By subject, a problem for each outage in `_down` that its lease does not report."""
+        self._down: dict[str, _Down] = {}
+        """By subject, the resources that are down."""
+        self._asking: set[str] = set()
+        """The subjects about which a question is under way."""
+        self._timer = Timer(agent.reactor, self._look)
+        self._is_stopped = False
+
+    def changed(self, report: Report) -> None:
+        """Take a new report of one of this node's leases."""
+        if _subject(report) in self._down or report.outage_at is not None:
+            self._plan(0.0)
+        elif report.problem:
+            self._plan(INTERVAL)
+
+    def told(self, report: Report, outage_in: float) -> None:
+        """A holder has failed to start a resource, which is an outage in `outage_in` seconds."""
+        self._note(_subject(report), self._agent.reactor.seconds() + outage_in)
+        self._plan(INTERVAL)
+
+    def stop(self) -> None:
+        """Look and ask no more."""
+        self._is_stopped = True
+        self._timer.cancel()
+
+    def _plan(self, delay: float) -> None:
+        if not self._is_stopped:
+            self._timer.set_within(delay)
+
+    def _note(self, subject: str, outage_at: float) -> None:
+        earlier = self._down[subject].outage_at if subject in self._down else inf
+        self._down[subject] = _Down(min(earlier, outage_at), self._agent.reactor.seconds())
+
+    def _look(self) -> None:
+        # While a reload replaces a lease, there are two reports, or none for a moment.
+        reports = sorted(self._reports(), key=lambda each: each.state != RELEASED)
+        own, now = {_subject(it): it for it in reports if it.voters}, self._agent.reactor.seconds()
+        listed = self._problems.current
+        reported = {
+            it.subject
+            for it in self._agent.problems()
+            if it.is_outage and it.subject in own and not _is_alike(it, listed.get(it.subject))
+        }
+        self._down = {
+            key: it for key, it in self._down.items() if key in own or now < it.seen_at + DELAY
+        }
+        for subject, report in own.items():
+            is_keeper = self._agent.name in report.voters[:KEEPERS_MAX]
+            if report.state == HELD or report.is_taken_out:
+                self._down.pop(subject, None)
+            elif subject in reported and is_keeper:
+                self._note(subject, now)
+            elif subject in self._down or report.outage_at is not None:
+                self._note(subject, inf if report.outage_at is None else report.outage_at)
+            if subject in self._down and report.holder and subject not in self._asking:
+                _ = Deferred.fromCoroutine(self._ask(report, self._down[subject].outage_at - now))
+        for subject in sorted({*map(str, listed), *self._down}):
+            is_outage = subject in self._down and now >= self._down[subject].outage_at
+            is_needed = is_outage and subject not in reported
+            self._problems.set(subject, _problem(subject) if is_needed else None)
+        if self._down or any(it.problem for it in own.values()):
+            self._plan(INTERVAL)
+
+    async def _ask(self, report: Report, outage_in: float) -> None:
+        """Tell the voters that the start fails here, or ask the holder whether it has succeeded."""
+        subject, is_failing_here = _subject(report), report.outage_at is not None
+        members = report.voters[:KEEPERS_MAX] if is_failing_here else (report.holder,)
+        others = [name for name in members if name != self._agent.name]
+        self._asking.add(subject)
+        try:
+            ask = Ask(
+                report.plugin,
+                report.name,
+                outage_in=max(0.0, outage_in) if is_failing_here else None,
+            )
+            found = await self._survey(others, ask)
+        finally:
+            self._asking.discard(subject)
+        states = (
+            it.state for each in found.reports.values() for it in each if it.key == report.key
+        )
+        # A holder of a release before 0.4.0 cannot say, so its lease must do as evidence.
+        if not is_failing_here and (HELD in states or found.older):
+            self._down.pop(subject, None)
+            self._problems.set(subject, None)
+
+
+def _problem(subject: str) -> NodeProblem:
+    cause = printable(f"{subject} is down: no member has started it yet")
+    remedy = "serfctl owner shows which member tries, and why that fails"
+    return NodeProblem("owner", cause, remedy, subject=subject, is_outage=True)
+
+
+def _subject(report: Report) -> str:
+    return f"{report.plugin} {report.name}"
+
+
+def _is_alike(listed: NodeProblem, kept: NodeProblem | None) -> bool:
+    """The node's list has copies of the problems, with its name in `nodes`."""
+    return kept is not None and replace(listed, nodes=kept.nodes) == kept
