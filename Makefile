@@ -28,7 +28,7 @@ FEW_EXAMPLES = --hypothesis-profile fast
 # The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time.
 TEST_STAGES = test-fast+static test-daemons
 CI_STAGES = $(TEST_STAGES) test-slow test-regressions lowest$(and $(NEWEST),+newest) test-programs
-ALL_STAGES = $(CI_STAGES) test-series sim+sweep lowest-rest$(and $(NEWEST),+newest-rest) wheel \
+ALL_STAGES = $(CI_STAGES) test-series sim+sweep sweep-outages lowest-rest$(and $(NEWEST),+newest-rest) wheel \
 	test-release-compute test-release-wait test-system test-systemd test-site
 
 # What `make ci` takes from the long tests. `make test-all` runs the others.
@@ -62,7 +62,7 @@ check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
-	sweep lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
+	sweep sweep-outages lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	test-all test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest \
 	test-release test-release-compute test-release-wait static formatted lint types
 
@@ -167,6 +167,9 @@ sim-nightly:  ## run 10,000 simulated clusters; takes over an hour of CPU
 
 sweep: .venv/dev  ## the bundled plugins in SEEDS=100 (or 1-5000) simulated clusters; SEED=4711 shows one run
 	$(BIN)/python -m tests.sweep $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),100))
+
+sweep-outages: .venv/dev  ## alerts and status -all during real outages, in SEEDS=30 simulated clusters; SEED=14 shows one run
+	$(BIN)/python -m tests.sweep --outages $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),30))
 
 lease-search: .venv/dev  ## every placement of two faults on three voters of a lease
 	$(BIN)/python -m tests.lease_search

@@ -18,6 +18,8 @@ from serfd.sim.seeded_run import fewest_faults
 from serfd.sim.timeline import Timeline
 from serfd.sim.truth import SEEDS_MIN, Shares
 from tests.sweep import plan_files
+from tests.sweep.outages.plan import OutagePlan
+from tests.sweep.outages.run import OutageRun
 from tests.sweep.plan import Plan
 from tests.sweep.run import Run
 
@@ -29,6 +31,7 @@ def main():
     add(
         "--seed", type=int, help="show what happens with this seed, with as few steps as still fail"
     )
+    add("--outages", action="store_true", help="long runs that judge alerts and `status -all`")
     add("--only", type=parse_numbers, metavar="N,N", help="with --seed: these steps, or `none`")
     add("--plan", metavar="FILE", help="play this plan; seeds then only decide chance in the run")
     add("--regressions", action="store_true", help="play all stored plans")
@@ -59,8 +62,9 @@ def sweep(options):
     with get_context("fork").Pool(options.jobs) if options.jobs > 1 else nullcontext() as pool:
         results = (pool.imap if pool else map)(partial(_one_of_many, options), options.seeds)
         for seed, result in zip(options.seeds, results, strict=True):
-            complaints, judged, seconds, has_quorum, outage = result
-            outages[has_quorum].append((outage, seed))
+            complaints, judged, seconds, longest = result
+            for has_quorum, outage in longest.items():
+                outages[has_quorum].append((outage, seed))
             for at, what in complaints.values():
                 print(f"seed {seed} FAILED: {what}; at {at:.1f} s of its run", flush=True)
             shares.add(judged)
@@ -78,7 +82,7 @@ def sweep(options):
     print(f"{done} seeds, {failed} failed, {cpu:.0f} s of CPU")
     if failed:
         print(", ".join(f"{kind}: {count}" for kind, count in kinds.most_common()))
-        print("what happens in one: make sweep SEED=...")
+        print(f"what happens in one: make sweep{'-outages' if options.outages else ''} SEED=...")
     return bool(failed or (shares.too_low and done >= SEEDS_MIN))
 
 
@@ -86,7 +90,7 @@ def play_regressions(options):
     paths, failed = sorted(plan_files.REGRESSIONS.glob("*.toml")), 0
     for path in paths:
         gc.collect(1)
-        complaints = _by_kind(Run(plan_files.read(path)), options).values()
+        complaints = _by_kind(_played(plan_files.read(path)), options).values()
         for at, what in complaints:
             print(f"{path.name} FAILED: {what}; at {at:.1f} s of its run", flush=True)
         failed += bool(complaints)
@@ -96,12 +100,12 @@ def play_regressions(options):
 
 def tell(options):
     whole, only = _plan(options, options.seed), options.only
-    run = Run(_with_only(whole, only))
+    run = _played(_with_only(whole, only))
     if only is None and (kind := next(iter(_by_kind(run, options)), None)):
         only = fewest_faults(
-            len(whole.steps), lambda few: kind in _by_kind(Run(_with_only(whole, few)), options)
+            len(whole.steps), lambda few: kind in _by_kind(_played(_with_only(whole, few)), options)
         )
-        run = Run(_with_only(whole, only))
+        run = _played(_with_only(whole, only))
     plan = run.plan
     if options.save:
         Path(options.save).write_text(plan_files.as_text(plan))
@@ -113,10 +117,13 @@ def tell(options):
     print(plan_files.as_text(plan))
     for at, line in sorted(lines, key=lambda line: line[0]):
         print(f"{at:9.3f}  {line}")
-    print(_told(run.outage))
+    if isinstance(run, Run):
+        print(_told(run.outage))
     steps = f"--seed {plan.seed} --only {','.join(map(str, only or ())) or 'none'}"
     if options.plan:
         steps = f"--plan {options.plan} {steps}"
+    elif options.outages:
+        steps = f"--outages {steps}"
     print(f"again: python -m tests.sweep {steps} --log" if complaints else "all checks hold")
     return bool(complaints)
 
@@ -124,7 +131,11 @@ def tell(options):
 def _plan(options, seed):
     if options.plan:
         return replace(plan_files.read(options.plan), seed=seed)
-    return Plan.drawn(seed, options.nodes)
+    return (OutagePlan if options.outages else Plan).drawn(seed, options.nodes)
+
+
+def _played(plan):
+    return OutageRun(plan) if isinstance(plan, OutagePlan) else Run(plan)
 
 
 def _with_only(plan, numbers):
@@ -137,9 +148,10 @@ def _with_only(plan, numbers):
 def _one_of_many(options, seed):
     started_at = time.process_time()
     gc.collect(1)
-    run = Run(_plan(options, seed))
+    run = _played(_plan(options, seed))
     seconds = time.process_time() - started_at
-    return _by_kind(run, options), run.shares, seconds, run.plan.has_quorum, run.outage
+    longest = {run.plan.has_quorum: run.outage} if isinstance(run, Run) else {}
+    return _by_kind(run, options), run.shares, seconds, longest
 
 
 def _told(outage):

@@ -6,6 +6,7 @@ from dataclasses import MISSING, fields
 from pathlib import Path
 
 from serfd.sim.faults import Fault, Kind
+from tests.sweep.outages.plan import OutagePlan
 from tests.sweep.plan import Action, Plan
 
 REGRESSIONS = Path(__file__).with_name("regressions")
@@ -15,7 +16,8 @@ REGRESSIONS = Path(__file__).with_name("regressions")
 def read(path):
     """Return the plan in a file."""
     stored = tomllib.loads(Path(path).read_text())
-    return Plan(**{**stored, "steps": [_step(**each) for each in stored.get("steps", ())]})
+    kind = OutagePlan if "reporters" in stored else Plan
+    return kind(**{**stored, "steps": [_step(**each) for each in stored.get("steps", ())]})
 
 
 def as_text(plan):

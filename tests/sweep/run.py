@@ -1,6 +1,5 @@
 """One run of the sweep: the story of a seed, the wait until all is well again, and the audit."""
 
-import os
 import re
 import traceback
 from dataclasses import replace
@@ -28,7 +27,7 @@ from tests.sweep.mishaps import DISK, MAINTENANCE
 from tests.sweep.outputs import File
 from tests.sweep.ownership import TIMEOUT, Outage, Ownership
 from tests.sweep.plan import TURN, WARM_UP
-from tests.sweep.stand_ins import logging_to
+from tests.sweep.stand_ins import IN_MEMORY, logging_to
 
 SETTLING_MAX = 180.0
 """Seconds after the story until all must be well."""
@@ -40,7 +39,6 @@ SETTLED = 32.0
 """Seconds after which the first reporters rely on each other."""
 ECHO = 5.0
 """Seconds after its start in which a node without a snapshot ignores gossip until it joins."""
-_IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
 class Run:
@@ -53,7 +51,7 @@ class Run:
         self._met_at = inf if plan.half else 0.0
         self._torn = set()
         """The machines that have lost the end of their snapshot."""
-        with TemporaryDirectory(prefix="sweep-", dir=_IN_MEMORY) as folder:
+        with TemporaryDirectory(prefix="sweep-", dir=IN_MEMORY) as folder:
             self.fleet = fleet = Fleet(plan, Path(folder))
             with logging_to(fleet):
                 try:

@@ -1,6 +1,7 @@
 """All that differs from a real daemon in the sweep, beyond what the testing kit replaces."""
 
 import logging
+import os
 from contextlib import contextmanager, nullcontext
 from resource import RLIMIT_FSIZE, getrlimit, setrlimit
 
@@ -18,6 +19,8 @@ TICK = 1e-6
 """Seconds that an iteration of the reactor takes: a real clock does not stand still."""
 CALLS_MAX = 20_000
 """Timers of one daemon after which a run fails."""
+IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+"""Where runs keep their files."""
 
 
 class SweptMachine(VirtualMachine):
@@ -25,7 +28,7 @@ class SweptMachine(VirtualMachine):
 
     def __init__(self, fleet, process):
         super().__init__(fleet, process)
-        self.reactor = _Reactor(fleet, process.key)
+        self.reactor = TickingReactor(fleet, process.key, fleet.plan.rates.get(process.key, 1.0))
         self.driver = _Driver(fleet, process, self.reactor)
         self.threads = _NoThreads(fleet, process.key)
         self.log_suffix = f".{process.key}"
@@ -47,12 +50,14 @@ class SweptMachine(VirtualMachine):
         return self.cluster.machines[self.process.key].running_for(pid_file)
 
 
-class _Reactor(VirtualReactor):
-    def __init__(self, fleet, name):
+class TickingReactor(VirtualReactor):
+    """Its clock runs at its own rate, and a little with each call. It ends a daemon that spins."""
+
+    def __init__(self, fleet, name, rate=1.0, calls_max=CALLS_MAX):
         super().__init__(fleet)
         self._fleet, self._name = fleet, name
-        self._count = 0
-        self.rate = Rate(fleet.plan.rates.get(name, 1.0), fleet.now)
+        self._count, self._calls_max = 0, calls_max
+        self.rate = Rate(rate, fleet.now)
 
     def seconds(self):
         return self.rate.own(self._fleet.now)
@@ -62,7 +67,7 @@ class _Reactor(VirtualReactor):
 
     def callLater(self, delay, *call, **kwargs):
         self._count += 1
-        if self._count == CALLS_MAX:
+        if self._count == self._calls_max:
             self._fleet.after(0, self._fleet.record.fail_on, f"a daemon spins, calling {call}")
         return super().callLater(max(delay, TICK), *call, **kwargs)
 
@@ -73,7 +78,12 @@ class _Reactor(VirtualReactor):
         receiver.resolutionComplete()
 
 
-class _Driver(VirtualDriver):
+class QuietDriver(VirtualDriver):
+    def stop(self):
+        """A process that has ended does not see its commands fail."""
+
+
+class _Driver(QuietDriver):
     def __init__(self, fleet, process, reactor):
         super().__init__(fleet, process)
         self._fleet, self._name, self._reactor = fleet, process.key, reactor
@@ -88,9 +98,6 @@ class _Driver(VirtualDriver):
             return ask(self._reactor.seconds(), *args, **kwargs)
 
         return super().ask(at_own_time, *args, **kwargs)
-
-    def stop(self):
-        """A process that has ended does not see its commands fail."""
 
 
 class _NoThreads(VirtualThreads):

@@ -56,16 +56,19 @@ class MockEngine:
         self.boots = 0
         self._last_event_at = 0.0
 
+    def attach(self, reactor):
+        """Let a virtual reactor's sockets lead here."""
+        reactor.connectUNIX = partial(self._connect, reactor)
+        reactor.connectTCP = partial(self._connect_check, reactor)
+        reactor.addReader, reactor.removeReader = self.readers.add, self.readers.remove
+
     def plugin(self):
         """Return the class of the plugin, with a reactor whose unix sockets lead here."""
         engine = self
 
         class Containers(Plugin):
             def __init__(self, agent, settings):
-                agent.reactor.connectUNIX = partial(engine._connect, agent.reactor)
-                agent.reactor.connectTCP = partial(engine._connect_check, agent.reactor)
-                agent.reactor.addReader = engine.readers.add
-                agent.reactor.removeReader = engine.readers.remove
+                engine.attach(agent.reactor)
                 engine.wall_clock = agent.wall_clock
                 self.agent = agent
                 super().__init__(agent, settings)

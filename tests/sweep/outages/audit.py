@@ -1,0 +1,150 @@
+"""The rule: what has been down for two minutes is told, and what has been well as long is not."""
+
+from collections import deque
+from dataclasses import dataclass
+
+from tests.sweep.audits import Complaint
+from tests.sweep.outages.truth import Thing
+
+PATIENCE = 120.0
+"""Seconds that a thing may be down beyond its own limits, or well, before the rule applies."""
+BRIEF = 10.0
+"""Seconds of those two minutes in which no reporter need reach the receiver, as in a restart."""
+STARTUP = 15.0
+"""Seconds after its start or its pause in which a daemon need not answer for its host."""
+
+
+@dataclass
+class Spell:
+    """The time for which a thing has been down, or well, without an interruption."""
+
+    is_down: bool
+    since: float
+    due: float
+    """When the rule begins to apply."""
+    is_due: bool = False
+    is_alert_judged: bool = False
+    is_row_judged: bool = False
+
+
+class Audit:
+    """Compares alerts and rows with the true states, which it gets once a second."""
+
+    def __init__(self, shares):
+        self._shares = shares
+        self.complaints = []
+        self._things = set()
+        self._spells = {}
+        self._outages = []
+        self._states = {}
+        self._limited = set()
+        """The things whose state had a limit in the second before."""
+        self._now = 0.0
+        self._without_reporter = deque()
+        """The seconds of the last two minutes in which no reporter could reach the receiver."""
+
+    @property
+    def is_all_well(self):
+        """Whether every thing has been well for two minutes, so that no outage may be told."""
+        due = self._due()
+        return len(due) == len(self._things) and not any(spell.is_down for _, spell in due)
+
+    def take(self, now, states, *, has_reporter):
+        """Take what is true in this second."""
+        self._now, self._states = now, states
+        self._things.update(states)
+        if not has_reporter:
+            self._without_reporter.append(now)
+        while self._without_reporter and self._without_reporter[0] < now - PATIENCE:
+            self._without_reporter.popleft()
+        self._spells = {
+            thing: spell for thing, spell in self._spells.items()
+            if thing in states and states[thing].is_down == spell.is_down
+        }  # fmt: skip
+        for thing, state in states.items():
+            if thing not in self._spells:
+                spell = self._spells[thing] = Spell(
+                    state.is_down, now, now + state.limit + PATIENCE
+                )
+                self._outages += [spell] if state.is_down else []
+            spell = self._spells[thing]
+            if state.limit and thing not in self._limited:  # such as a reboot during an outage
+                spell.due = max(spell.due, now + state.limit + PATIENCE)
+            spell.is_due |= now >= spell.due
+        self._limited = {thing for thing, state in states.items() if state.limit}
+
+    def alerts(self, firing):
+        """Judge the labels of the alerts that fire now."""
+        told = {_thing_of_alert(labels): labels for labels in firing}
+        can_post = len(self._without_reporter) <= BRIEF
+        for thing, spell in self._due():
+            state = "down" if spell.is_down else "well"
+            if self._shares.judges(f"seconds {state}: the alert", can_post):
+                spell.is_alert_judged = True
+                self._compare(thing, spell, "alert", is_told=thing in told)
+        if can_post and self.is_all_well:
+            for labels in firing:
+                if labels.get("severity") == "critical":
+                    self._complain(f"false alert: all is well, but {labels} fires")
+
+    def status(self, asker, status, starting):
+        """Judge a member's `status -all`; the daemons of the hosts in `starting` are starting."""
+        told = _things_of_status(status)
+        for thing, spell in self._due():
+            state = "down" if spell.is_down else "well"
+            can_know = starting.isdisjoint(self._states[thing].hosts)
+            if self._shares.judges(f"answers while {state}: the row in status -all", can_know):
+                spell.is_row_judged = True
+                self._compare(thing, spell, "row", f" on {asker}", is_told=thing in told)
+        if self.is_all_well and not starting:
+            for row in (*status.outages, *(one for one in status.problems if one.is_outage)):
+                self._complain(f"false row: all is well, but {asker} shows {row.cause}")
+
+    def count_outages(self):
+        """At the end: count how many outages were judged by both an alert and a row."""
+        for spell in self._outages:
+            is_judged = spell.is_alert_judged and spell.is_row_judged
+            self._shares.count("outages, also brief ones", judged=is_judged, cases=1, least=0.0)
+            if spell.is_due:
+                self._shares.judges("outages of two minutes beyond their limits", is_judged)
+
+    def _due(self):
+        return [(thing, spell) for thing, spell in self._spells.items() if self._now >= spell.due]
+
+    def _compare(self, thing, spell, what, where="", *, is_told):
+        if is_told != spell.is_down:
+            kind = f"{'false' if is_told else 'no'} {what} ({thing.kind})"
+            state = f"{'down' if spell.is_down else 'well'} for {self._now - spell.since:.0f} s"
+            self._complain(f"{kind}: {thing} has been {state}{where and f'; asked{where}'}")
+
+    def _complain(self, what):
+        self.complaints.append(Complaint(self._now, what))
+
+
+def _thing_of_alert(labels):
+    match labels["alertname"]:
+        case "SerfMemberFailed":
+            return Thing("member", labels["member"])
+        case "SerfInstanceCritical":
+            return Thing("instance", labels["instance"], labels["member"])
+        case "SerfServiceDown":
+            return Thing("service", labels["service"])
+        case "SerfResourceUnheld":
+            return Thing("resource", labels["resource"])
+        case _:
+            return Thing(labels["kind"], labels.get("subject", ""))
+
+
+def _things_of_status(status):
+    things = {Thing("member", name) for name in status.failed}
+    for one in status.outages:
+        if one.kind == "instance":
+            things.add(Thing("instance", one.instance, one.member))
+        else:
+            things.add(Thing(one.kind, one.member or one.service))
+    for one in status.problems:
+        if one.kind in ("owner", "quorum") and one.is_outage:
+            things.add(Thing("resource", one.subject.removeprefix("owner ")))
+        else:
+            things.add(Thing(one.kind, one.subject))
+    return things

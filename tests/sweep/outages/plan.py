@@ -1,0 +1,131 @@
+"""A plan of a run with outages: the hosts, their configuration, and what breaks for how long."""
+
+from dataclasses import dataclass, field
+from random import Random
+
+from serfd.package_files import bundled_plugins
+from tests.plugins.containers.mock_engine import SOCKET
+from tests.sweep.plan import Action
+
+RETURN_TIMEOUT = 150.0
+"""The hosts' setting `return_timeout`, in seconds."""
+STORY = 360.0
+"""Seconds within which all faults begin."""
+_ABSENCES = ("crash", "reboot", "pause", "restart_daemon")
+
+
+@dataclass(kw_only=True)
+class OutagePlan:
+    """A seed draws one (`drawn`), or a file stores it.
+
+    Each step is a method of `Site`. Its first argument is the seconds after which it is undone.
+    """
+
+    seed: int
+    names: list[str]
+    reporters: list[str]
+    """The hosts that post to Alertmanager."""
+    candidates: list[str]
+    """The hosts that may hold the resource `db`."""
+    apps: list[str]
+    """The hosts with an instance of the service `app`, which has a check."""
+    engines: dict[str, str]
+    """For each host with a container of the service `web`, `docker` or `podman`."""
+    worker: str
+    """The host that runs the job `backup`."""
+    snapshots: bool = False
+    give_up_after: float = 0.0
+    """Seconds after which a holder whose start fails lets another try; 0 for never."""
+    steps: list[Action] = field(default_factory=list)
+
+    @classmethod
+    def drawn(cls, seed, size=None):
+        """Return the plan that a seed stands for. Any change here gives seeds another meaning."""
+        rng = Random(f"{seed} outages")
+        names = [f"n{number}" for number in range(size or rng.choice((3, 4, 4, 5, 6)))]
+
+        def some(*counts):
+            return sorted(rng.sample(names, rng.choice(counts)))
+
+        plan = cls(
+            seed=seed, names=names, reporters=some(1, 2, 2, 3), candidates=some(3), apps=some(1, 2),
+            engines={key: rng.choice(("docker", "docker", "podman")) for key in some(1, 2)},
+            worker=rng.choice(names), snapshots=rng.random() < 0.5,
+        )  # fmt: skip
+        draws = [plan._draw_outage] * rng.randint(2, 5) + [plan._draw_hindrance] * rng.randint(1, 4)
+        for draw in draws:
+            step = Action(rng.uniform(0, STORY), *draw(rng))
+            if plan._leaves_two_hosts(step):
+                plan.steps.append(step)
+        plan.steps.sort()
+        plan.give_up_after = rng.choice((0.0, 0.0, 5.0, 60.0))
+        return plan
+
+    def _draw_outage(self, rng):
+        seconds = rng.uniform(5, 100) if rng.random() < 0.15 else rng.uniform(150, 450)
+        host, engine = rng.choice(self.names), rng.choice(sorted(self.engines))
+        end = rng.choice(("start", "start", "remove"))
+        return rng.choice((
+            ("crash", (seconds, host, rng.random() < 0.25)),
+            ("reboot", (rng.choice((20.0, seconds + RETURN_TIMEOUT)), host, rng.random() < 0.5)),
+            ("fail_check", (seconds, rng.choice(self.apps), "app")),
+            ("fail_check", (seconds, host, "disk")),
+            ("crash_container", (seconds, engine, end)),
+            ("loop_container", (seconds, engine)),
+            ("fail_starts", (seconds,)),
+            ("fail_job", (seconds,)),
+        ))  # fmt: skip
+
+    def _draw_hindrance(self, rng):
+        """Return what must neither hide an outage nor be taken for one that goes on."""
+        reporter, seconds = rng.choice(self.reporters), rng.uniform(20, 300)
+        return rng.choice((
+            ("restart_daemon", (rng.uniform(0.2, 3), reporter)),
+            ("restart_daemon", (rng.uniform(0.2, 3), reporter)),
+            ("restart_daemon", (rng.uniform(0.2, 3), rng.choice(self.names))),
+            ("pause", (seconds, reporter)),
+            ("block_receiver", (seconds, reporter)),
+            ("block_receiver", (seconds, reporter)),
+            ("stop_container", (seconds, rng.choice(sorted(self.engines)))),
+            ("cut_power", (rng.uniform(5, 40),)),
+        ))  # fmt: skip
+
+    def _leaves_two_hosts(self, step):
+        """Whether two hosts always remain: a member that is alone cannot tell who is at fault."""
+        absences = [one for one in (*self.steps, step) if one.method in _ABSENCES]
+        return all(
+            len({it.arguments[1] for it in absences if 0 <= one.at - it.at <= it.arguments[0] + 5})
+            <= len(self.names) - 2
+            for one in absences
+        )
+
+    def settings(self, name, folder, edits):
+        """Return a host's configuration; `edits` counts the changes of the resource's table."""
+        db = {
+            "gained": ["gained", str(edits)], "lost": ["lost"], "tags": {"db": "yes"},
+            "quorum": "majority of 3",
+        }  # fmt: skip
+        if self.give_up_after:
+            db["give_up_after"] = f"{self.give_up_after}s"
+        plugins = {
+            "owner": {"things": {"db": db}},
+            "health": {"checks": {"disk": {"command": ["disk"], "interval": "10s"}}},
+        }
+        if name in self.engines:
+            plugins["containers"] = {"socket": SOCKET}
+        if name == self.worker:
+            plugins["runner"] = {"jobs": {"backup": {"command": ["backup"], "every": "30s"}}}
+        if name in self.reporters:
+            plugins["webhook"] = {
+                "url": "http://alertmanager.test/api/v2/alerts", "format": "alertmanager",
+                "events": ["problems"], "once": True, "once_tags": {"alerts": "yes"},
+            }  # fmt: skip
+        roles = {"db": self.candidates, "alerts": self.reporters}
+        app = {"port": 81, "check": {"command": ["app"], "interval": "10s"}}
+        return {
+            "node_name": name, "retry_join": self.names, "retry_interval": "5s",
+            "tags": {tag: "yes" for tag, hosts in roles.items() if name in hosts},
+            "services": {"app": app} if name in self.apps else {},
+            "return_timeout": f"{RETURN_TIMEOUT}s", "plugin_dirs": [bundled_plugins()],
+            "state_dir": str(folder), "enable_compression": False, "plugins": plugins,
+        }  # fmt: skip

@@ -1,0 +1,387 @@
+"""Simulated hosts that really break, and the Alertmanager that their daemons post to."""
+
+import json
+from collections import Counter
+from datetime import datetime
+from functools import partial
+from math import inf
+from random import Random
+
+from twisted.internet.defer import Deferred, execute, succeed
+
+from serfd.agent.joining import ClusterJoin
+from serfd.config.load import load
+from serfd.http.client import HttpPost, HttpReply
+from serfd.sim.cluster import Cluster
+from serfd.sim.process import STARTS, End
+from serfd.subprocesses.pid_file import boot_id
+from serfd.subprocesses.process import ProcessResult
+from serfd.testing.virtual_daemon import VirtualDaemon
+from serfd.testing.virtual_machine import EPOCH, VirtualMachine, VirtualThreads
+from tests.plugins.containers.mock_engine import MockEngine
+from tests.sweep.stand_ins import QuietDriver, TickingReactor
+
+CONTAINER = "web-1"
+PROGRAM_TIME = 0.05
+"""Seconds that each program runs."""
+SHUTDOWN_TIME = 3.0
+"""Seconds from the beginning of a reboot to the stop of the daemon."""
+CALLS_MAX = 200_000
+"""Timers of one daemon after which a run fails."""
+
+
+class Alertmanager:
+    """An alert fires until the `endsAt` of its latest post."""
+
+    def __init__(self, site):
+        self._site = site
+        self._ends = {}
+
+    def firing(self):
+        """Return the labels of the alerts that fire now."""
+        return [dict(labels) for labels, end in self._ends.items() if end > self._site.wall_clock()]
+
+    def post(self, reporter, body):
+        now = self._site.wall_clock()
+        for alert in json.loads(body):
+            labels = tuple(sorted(alert["labels"].items()))
+            end = datetime.fromisoformat(alert["endsAt"]).timestamp()
+            if (end > now) != (self._ends.get(labels, 0) > now):
+                verb = "raises" if end > now else "resolves"
+                self._site.record.note(reporter, verb, " ".join(value for _, value in labels))
+            self._ends[labels] = end
+
+
+class Host:
+    """What is really the case on one host, whatever its daemon believes."""
+
+    def __init__(self, site, name, folder):
+        self.name, self.folder = name, folder
+        folder.mkdir()
+        self.daemon = None
+        self.power = "on"
+        """`on`, `crashed`, or `rebooting` from the beginning of an orderly shutdown."""
+        self.is_stopping = self.is_written_off = self.holds = False
+        self.rebooted_at = -inf
+        """When it last came back from an orderly reboot."""
+        self.faults = Counter()
+        """How many steps currently break each program, or `receiver`."""
+        self.last_backup = None
+        """Whether the job's last run has succeeded; None before the first."""
+        self.backup_at = -inf
+        self.engine, self.container = None, "absent"
+        """The container is `running`, `crashed`, `looping`, `stopped` or `absent`."""
+        if name in site.plan.engines:
+            self.engine = MockEngine(is_docker=site.plan.engines[name] == "docker")
+            self.engine.wall_clock = site.wall_clock
+            self.create_container()
+
+    @property
+    def is_attended(self):
+        """Whether its daemon runs, and is neither paused nor stopping."""
+        return bool(self.daemon) and not self.is_stopping and not self.is_paused
+
+    @property
+    def is_paused(self):
+        return bool(self.daemon) and self.daemon.reactor.is_held
+
+    def create_container(self):
+        self.engine.run(CONTAINER, {"serfd.service": "web"})
+        self.container = "running"
+
+    def run(self, site, program):
+        def end():
+            if self.power == "crashed":
+                return
+            if program in ("gained", "lost"):
+                self.holds = program == "gained" and works
+                site.record.note(
+                    self.name, "runs", f"`{program}`{'' if works else ', which fails'}"
+                )
+            if program == "backup" and self.daemon is daemon:
+                self.last_backup, self.backup_at = works, site.now
+            result = ProcessResult(
+                0 if works else 2, b"", b"", timed_out=False, seconds=PROGRAM_TIME
+            )
+            daemon.reactor.callLater(0, lambda: ended.called or ended.callback(result))
+
+        ended, works, daemon = Deferred(), not self.faults[program], self.daemon
+        site.after(PROGRAM_TIME, end)
+        return ended
+
+    def lose_power(self):
+        self.holds = False
+        if self.container == "running" and self.engine.containers[CONTAINER]["state"] == "running":
+            self.engine.end(CONTAINER, 255)
+
+    def boot(self):
+        """Start the container, and make the stored files those of an earlier boot."""
+        for file in filter(lambda path: path.is_file(), self.folder.rglob("*")):
+            file.write_bytes(file.read_bytes().replace(boot_id().encode(), b"an earlier boot"))
+        if self.engine is not None and self.engine.is_docker:
+            self.engine.past.clear()
+        if self.container == "running":
+            self.engine.start(CONTAINER)
+        self.power, self.is_written_off = "on", False
+
+
+class Site(Cluster):
+    """The steps of a plan are its methods. A step does nothing if its victim is out already."""
+
+    def __init__(self, plan, folder):
+        super().__init__(0, plan.seed, snapshots=plan.snapshots, replay=f"seed {plan.seed}")
+        self.plan, self.log = plan, []
+        self.hosts = {name: Host(self, name, folder / name) for name in plan.names}
+        self.alertmanager = Alertmanager(self)
+        self.daemons = []
+        """Those that ended too: collecting one would run the `finally` of its coroutines."""
+        self._edits = 0
+
+    def wall_clock(self):
+        return EPOCH + self.now
+
+    def start(self, key, **where):
+        host = self.hosts[key]
+        self.config = config = self._config(host)
+        process = super().start(key, **where)
+        process.node.clock_read(self.now, self.wall_clock())
+        rng = Random(f"{self.seed} {process.number} joining")
+        host.daemon = daemon = VirtualDaemon(
+            _Machine(self, process),
+            config,
+            lambda agent: ClusterJoin(agent, config, agent.reactor, rng=rng),
+        )
+        host.is_stopping = False
+        self.daemons.append(daemon)
+
+        async def begin():
+            await daemon.start()
+            await daemon.keep_joining()
+
+        self.spawn(begin())
+        return process
+
+    def resolve(self, asker, host):
+        """Return the hosts behind a name."""
+        return [host]
+
+    def spawn(self, steps):
+        running = Deferred.fromCoroutine(steps)
+        running.addErrback(lambda failure: self.after(0, failure.raiseException))
+
+    # Outages.
+
+    def crash(self, seconds, key, is_written_off=False):
+        """The host loses its power. An operator may give it up half-way, with `force-leave`."""
+        if (host := self.hosts[key]).is_attended and host.power == "on":
+            self._switch_off(host, End.CRASHED)
+            host.power = "crashed"
+            self.after(seconds, self._switch_on, host)
+            if is_written_off and seconds > 120:
+                self.after(seconds / 2, self._write_off, host)
+
+    def cut_power(self, seconds):
+        for key in self.hosts:
+            self.crash(seconds + self._rng.uniform(0, 5), key)
+
+    def reboot(self, seconds, key, leaves):
+        """Do what serfd-drain.service and systemd do; the host is back after `seconds`."""
+
+        async def shut_down():
+            await host.daemon.agent.registry.set_maintenance("", enable=True, until_restart=True)
+            self.after(SHUTDOWN_TIME, lambda: self.spawn(stop()))
+
+        async def stop():
+            if host.container == "running":
+                host.engine.stop(CONTAINER)
+            if leaves:
+                await host.daemon.leave()
+            await host.daemon.stop()
+            self.after(0, self._switch_off, host, End.LEFT if leaves else End.STOPPED)
+            self.after(seconds, self._switch_on, host)
+
+        if (host := self.hosts[key]).is_attended and host.power == "on":
+            self.record.note(key, "reboots")
+            host.power, host.is_stopping = "rebooting", True
+            self.spawn(shut_down())
+
+    def fail_check(self, seconds, key, program):
+        self._break(seconds, self.hosts[key], program)
+
+    def fail_job(self, seconds):
+        self._break(seconds, self.hosts[self.plan.worker], "backup")
+
+    def fail_starts(self, seconds):
+        """An operator gives the resource a `gained` that fails on every host for a while."""
+
+        async def reload(host):
+            change = await host.daemon.prepare_reload(self._config(host))
+            await change()
+
+        self._edits += 1
+        for host in self.hosts.values():
+            self._break(seconds, host, "gained")
+            if host.is_attended:
+                self.spawn(reload(host))
+
+    def crash_container(self, seconds, key, remedy):
+        if host := self._take_container(key, "crashed"):
+            host.engine.end(CONTAINER, 1)
+            self._when_on(seconds, host, self._mend_container, host, remedy)
+
+    def loop_container(self, seconds, key):
+        """The container exits a second after each start, and its engine starts it again."""
+
+        def turn(is_starting):
+            if host.power != "on":
+                self.after(1.0, turn, is_starting)
+            elif not is_starting:
+                state = "restarting" if host.engine.is_docker else "stopped"
+                host.engine.end(CONTAINER, 1, state=state)
+                self.after(4.0 if host.engine.is_docker else 0.2, turn, True)
+            elif self.now < until:
+                host.engine.start(CONTAINER, by_policy=True)
+                self.after(1.0, turn, False)
+            else:
+                self._mend_container(host, "start")
+
+        until = self.now + seconds
+        if host := self._take_container(key, "looping"):
+            turn(is_starting=False)
+
+    # What is no outage.
+
+    def stop_container(self, seconds, key):
+        """An operator stops it. Only a daemon that runs can know that for certain."""
+        if self.hosts[key].is_attended and (host := self._take_container(key, "stopped")):
+            host.engine.stop(CONTAINER)
+            self._when_on(seconds, host, self._mend_container, host, "start")
+
+    def restart_daemon(self, seconds, key):
+        async def stop():
+            await host.daemon.stop()
+            self.after(0, self._end_daemon, host, End.STOPPED)
+            self.after(seconds, self._start_daemon, host)
+
+        if (host := self.hosts[key]).is_attended:
+            self.record.note(key, "restarts its daemon")
+            host.is_stopping = True
+            self.spawn(stop())
+
+    def pause(self, seconds, key):
+        if (host := self.hosts[key]).is_attended:
+            super().pause(key, seconds)
+            host.daemon.reactor.hold()
+            self.after(seconds, host.daemon.reactor.release)
+
+    def block_receiver(self, seconds, key):
+        self._break(seconds, self.hosts[key], "receiver")
+
+    # Steps.
+
+    def _config(self, host):
+        return load([], flags=self.plan.settings(host.name, host.folder, self._edits))
+
+    def _break(self, seconds, host, what):
+        def mend():
+            self.record.note(host.name, "no longer has a broken", what)
+            host.faults[what] -= 1
+
+        self.record.note(host.name, "has a broken", what)
+        host.faults[what] += 1
+        self.after(seconds, mend)
+
+    def _take_container(self, key, state):
+        host = self.hosts[key]
+        if host.power != "on" or host.container != "running":
+            return None
+        self.record.note(key, "has a container that is", state)
+        host.container = state
+        return host
+
+    def _mend_container(self, host, remedy):
+        self.record.note(host.name, f"{remedy}s its container")
+        getattr(host.engine, remedy)(CONTAINER)
+        host.container = "running" if remedy == "start" else "absent"
+
+    def _when_on(self, seconds, host, step, *arguments):
+        def attempt():
+            step(*arguments) if host.power == "on" else self.after(1.0, attempt)
+
+        self.after(seconds, attempt)
+
+    def _write_off(self, host):
+        askers = [one for one in self.hosts.values() if one.is_attended]
+        if host.power == "crashed" and askers[1:]:
+            self.record.note(askers[0].name, "forces out", host.name)
+            host.is_written_off = True
+            askers[0].daemon.agent.force_leave(host.name)
+
+    def _switch_off(self, host, end):
+        self._end_daemon(host, end)
+        host.lose_power()
+
+    def _switch_on(self, host):
+        if host.power == "rebooting":
+            host.rebooted_at = self.now
+        host.boot()
+        self._start_daemon(host)
+
+    def _start_daemon(self, host):
+        self.record.note(host.name, STARTS)
+        self.start(host.name, address_of=self.processes[host.name])
+
+    def _end_daemon(self, host, end):
+        """End a process. None of its code runs any more, not even to clean up."""
+        process = self.processes[host.name]
+        if end is End.STOPPED:
+            process.node.stopping(self.now)
+            self.interpreter.settle(process)
+        self.interpreter.stop(process, end)
+        host.daemon.reactor.hold()
+        host.daemon.end()
+        host.daemon = None
+        if host.engine is not None:
+            host.engine.connections.clear()
+
+
+class _Machine(VirtualMachine):
+    """Its programs, its container engine and its Alertmanager are those of a site."""
+
+    def __init__(self, site, process):
+        super().__init__(site, process)
+        self._host = host = site.hosts[process.key]
+        self.reactor = TickingReactor(site, process.key, calls_max=CALLS_MAX)
+        self.driver = QuietDriver(site, process)
+        self.threads = _NoThreads(site, host)
+        self.log_suffix = f".{process.key}"
+        if host.engine is not None:
+            host.engine.attach(self.reactor)
+
+    def own_seconds(self):
+        """The load of the real machine must not change a run."""
+        return 0.0
+
+    def run_program(self, argv, **_):
+        return self._host.run(self.cluster, argv[0])
+
+    def running_for(self, pid_file):
+        return None
+
+
+class _NoThreads(VirtualThreads):
+    """Calls functions directly, which saves time, and passes posts to the site's Alertmanager."""
+
+    def __init__(self, site, host):
+        super().__init__()
+        self._post, self._host = partial(site.alertmanager.post, host.name), host
+
+    def run(self, pool, function, /, *args, **kwargs):
+        if not isinstance(getattr(function, "__self__", None), HttpPost):
+            return execute(function, *args, **kwargs)
+        if self._host.faults["receiver"]:
+            return succeed(HttpReply("ConnectionRefusedError(111, 'Connection refused')"))
+        if function.__name__ == "reach":
+            return succeed(None)
+        self._post(args[0])
+        return succeed(HttpReply("status 200", 200))

@@ -1,0 +1,59 @@
+"""The audit of outages complains about silence and about false alarms, and only about those."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from serfd.sim.truth import Shares
+from tests.sweep import plan_files
+from tests.sweep.outages.audit import PATIENCE, Audit
+from tests.sweep.outages.plan import OutagePlan
+from tests.sweep.outages.truth import WELL, State, Thing
+
+WEB = Thing("service", "web")
+DOWN = State(is_down=True)
+ALERT = {"alertname": "SerfServiceDown", "service": "web", "severity": "critical"}
+ROW = SimpleNamespace(kind="service", member="", service="web", cause="web is down")
+
+
+def complaints(state, *, is_told, seconds=PATIENCE + 1, without_reporter=(), shares=None):
+    audit = Audit(shares or Shares())
+    for now in range(int(seconds)):
+        audit.take(now, {WEB: state}, has_reporter=now not in without_reporter)
+    audit.alerts([ALERT] if is_told else [])
+    status = SimpleNamespace(failed=[], problems=[], outages=[ROW] if is_told else [])
+    audit.status("n1", status, starting=set())
+    audit.count_outages()
+    return {what.partition(":")[0] for _, what in audit.complaints}
+
+
+def test_an_outage_needs_an_alert_and_a_row_after_two_minutes():
+    assert complaints(DOWN, is_told=False) == {"no alert (service)", "no row (service)"}
+    assert complaints(DOWN, is_told=True) == set()
+    assert complaints(DOWN, is_told=False, seconds=PATIENCE) == set()
+
+
+def test_what_is_well_has_neither_after_two_minutes():
+    assert complaints(WELL, is_told=True) >= {"false alert (service)", "false row (service)"}
+    assert complaints(WELL, is_told=False) == set()
+    assert complaints(WELL, is_told=True, seconds=PATIENCE) == set()
+
+
+def test_the_two_minutes_begin_after_the_things_own_limit():
+    limited = State(is_down=True, limit=60.0)
+    assert complaints(limited, is_told=False, seconds=PATIENCE + 60) == set()
+    assert complaints(limited, is_told=False, seconds=PATIENCE + 61) != set()
+
+
+@pytest.mark.parametrize(("seconds", "is_judged"), [(5, True), (60, False)])
+def test_only_a_long_time_without_a_reporter_excuses_a_missing_alert(seconds, is_judged):
+    shares = Shares()
+    found = complaints(DOWN, is_told=False, without_reporter=range(50, 50 + seconds), shares=shares)
+    assert ("no alert (service)" in found, "no row (service)" in found) == (is_judged, True)
+    assert shares.judged["outages of two minutes beyond their limits"] == is_judged
+
+
+def test_a_plan_can_be_stored(tmp_path):
+    text = plan_files.as_text(OutagePlan.drawn(1))
+    (tmp_path / "plan.toml").write_text(text)
+    assert plan_files.as_text(plan_files.read(tmp_path / "plan.toml")) == text
