@@ -1,7 +1,8 @@
-"""`Holder`: what one node does when it becomes the owner of something, and when it no longer is.
+"""`Holder`: starts a resource when this node becomes its owner, and stops it afterwards.
 
-`Owners` decides which member owns a resource. A `Holder` carries that out on this node: one step
-after the other, repeated until it succeeds. `HolderState` decides which step is next.
+`Owners` decides which member owns a resource. A `Holder` carries that out on this node in steps:
+each step takes or releases the resource, and is repeated until it succeeds. `HolderState` decides
+which step is next.
 """
 
 import math
@@ -29,15 +30,15 @@ from serfd.subprocesses.process import KILL_AFTER, last_lines
 from serfd.toolkit.common_settings import common_settings
 
 RETRY_MAX = 60.0
-"""The longest pause between two attempts at a step, in seconds."""
+"""The longest pause between two attempts to take or release a resource, in seconds."""
 TIMEOUT = 30.0
-"""Seconds that a program may take by default."""
+"""The default for the seconds that a resource's `gained` or `lost` program may run."""
 OUTPUT_MAX = 2048
-"""Bytes of the end of a failed command's output, for each of stdout and stderr, that are logged."""
+"""How many bytes from the end of a failed command's stdout, and of its stderr, are logged."""
 SHOWN_MAX = 100
-"""Characters of a command that the log shows."""
+"""The most characters of a failed command that the log shows."""
 LOOK_INTERVAL = 0.1
-"""Seconds between two looks at a program that an earlier daemon has left running."""
+"""Seconds between two checks whether a program that an earlier daemon left running has ended."""
 
 
 class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -50,34 +51,38 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """A program to run when this node is no longer the holder, and again until it succeeds."""
 
     timeout: Seconds = Seconds(TIMEOUT)
-    """A program that takes longer has failed. While `lost` fails, the others wait this long."""
+    """How long `gained` or `lost` may run. While `lost` fails, the next holder waits this long."""
 
     tags: dict[str, str] = {}
-    """Only members with these tags: a regular expression for each whole value."""
+    """Only members with these tags may hold the resource; each value is a regular expression that
+    must match whole."""
 
     settle: Seconds = Seconds(10.0)
-    """A member that has joined replaces the holder only after this long."""
+    """How long a member must have been in the cluster before it may replace the holder."""
 
     quorum: int | str = 0
-    """The votes that a holder needs: a number, or `"majority of 5"`."""
+    """The votes that a member needs to hold the resource: a number, or `"majority of 5"`."""
 
     prefer: tuple[str, ...] = ()
-    """The names of members that are the holder while they are there, best one first."""
+    """The names of members that hold the resource whenever they are present, best one first."""
 
     sticky: bool = False
-    """It does not move back to a member that returns."""
+    """Whether the resource stays with its holder when a better-placed member returns."""
 
     lease: Seconds = Seconds(TERM)
-    """With `quorum`: the holder lets go when no quorum has answered it for this long."""
+    """With `quorum`: how long the holder keeps the resource when no quorum answers it."""
 
     allowance: Seconds = Seconds(ALLOWANCE)
-    """With `quorum`: how long the others then wait for it to stop."""
+    """With `quorum`: how long the next holder waits after the old holder's `lease` has expired, so
+    that the old one can stop the resource."""
 
     witnesses: tuple[str, ...] = ()
-    """The names of members that count for `quorum` and never hold it. They need no settings."""
+    """The names of members that vote for `quorum` but never hold the resource. They need no
+    settings."""
 
     alone_after: Seconds = Seconds(0.0)
-    """Without `quorum`: a node that meets nobody for this long after its start acts alone."""
+    """Without `quorum`: a node that meets no member for this long after its start takes the
+    resource alone."""
 
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
@@ -91,7 +96,7 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         Selection(tags=self.tags)
 
     def owners(self, agent: PluginAgent) -> Owners:
-        """Return who owns the resource."""
+        """Return a new `Owners`, which elects the resource's owner by these settings."""
         common = _common(self)
         agent.registry.note_resource()
         return Owners(
@@ -102,7 +107,7 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 def _common(settings: OwnedSettings) -> OwnedSettings:
-    """Return the settings, with defaults for those whose names a subclass uses itself."""
+    """Return the settings, with the default for each field that a subclass has redefined."""
     if type(settings) is OwnedSettings:
         return settings
     return common_settings(settings, OwnedSettings(), shared=())
@@ -128,7 +133,7 @@ class Holder:
         timeout: float = TIMEOUT,
         stepped: Callable[[], object] = lambda: None,
     ) -> None:
-        """Create it in the plugin's `__init__` or later.
+        """Create the holder in the plugin's `__init__` or later.
 
         Args:
             agent: the plugin's agent.
@@ -152,15 +157,17 @@ class Holder:
         self._steps = {True: take, False: release}
         self._changed, self._stepped = changed, stepped
         self._repeated: Callable[[], Awaitable[object]] | None = None
-        """The step that is to be taken although the resource is held."""
+        """A function passed to `repeat`, such as `gained`, that is due while the resource is
+        held."""
         self._problem = ProblemSlot(agent.report_problem)
         self._waiting: list[Deferred[None]] = []
         self._retry_max = retry_max
         self._logged_at = -math.inf
-        """When the last failure was logged."""
+        """When a failure to take or release the resource was last logged."""
         self._retry_timer = Timer.in_plugin(agent, self._retry)
         self._failing_since = math.inf
-        """When the first attempt began that has failed since this node last took the resource."""
+        """When the first failed attempt to take the resource began, since it was last taken;
+        infinite if none has failed."""
         self._outage_timer = Timer.in_plugin(agent, self._report_outage)
         if lease is not None:
             lease.set_acted(self, has_acted=False)
@@ -168,39 +175,39 @@ class Holder:
 
     @property
     def is_held(self) -> bool | None:
-        """Whether this node has the resource; None before the first step, and during one."""
+        """Whether this node has the resource; None at first, and while taking or releasing it."""
         return self._state.is_held
 
     @property
     def error(self) -> str:
-        """Why the last step failed; empty after a success."""
+        """Why the last `take` or `release` failed; empty after a success."""
         return self._state.error
 
     @property
     def has_failed_start(self) -> bool:
-        """Whether the last step that has ended was `take`, and has failed."""
+        """Whether the last finished call was `take`, and has failed."""
         return self._state.has_failed_start
 
     @property
     def has_acted(self) -> bool:
-        """Whether any step has succeeded."""
+        """Whether `take` or `release` has ever succeeded."""
         return self._state.has_acted
 
     @property
     def state(self) -> str:
-        """`held`, `released`, `taking` or `releasing`."""
+        """The resource's state on this node: `held`, `released`, `taking` or `releasing`."""
         if self.is_held is None:
             return "taking" if self._state.is_wanted else "releasing"
         return "held" if self.is_held else "released"
 
     @property
     def is_running(self) -> bool:
-        """Whether this node has the resource, or a step is in progress."""
+        """Whether this node has the resource, or is taking or releasing it."""
         return self._state.is_busy or bool(self.is_held)
 
     @property
     def keeps_lease(self) -> bool:
-        """Like `is_running`, but false while a release that has failed is repeated."""
+        """Whether the resource needs its lease: `is_running`, except while a release is retried."""
         return self._state.is_running
 
     @property
@@ -209,29 +216,29 @@ class Holder:
         return self._state.stuck_for(self._agent.reactor.seconds())
 
     def want(self, *, is_wanted: bool) -> None:
-        """Take the resource, or release it, as soon as the step in progress has ended."""
+        """Take the resource if `is_wanted`, else release it, once any running call has ended."""
         if self._state.want(is_wanted=is_wanted):
             if self._state.is_busy:
                 self._use_lease()
             self._start()
 
     def gone(self) -> None:
-        """Note that this node has lost the resource by itself; take it again if it is wanted."""
+        """Report that the resource has vanished from this node; it is taken again if wanted."""
         if self.is_held:
             self._state.is_held = False
             self._changed()
             self._start()
 
     def repeat(self, step: Callable[[], Awaitable[object]]) -> None:
-        """While the resource is held, take a further step, and again until it succeeds."""
+        """While the resource is held, call `step` once more, and retry until it succeeds."""
         self._repeated = step
         self._start()
 
     async def run(self, command: Command) -> None:
-        """Run a command of `take` or `release`, if there is one, as `run_command` does.
+        """Run a command, unless it is empty, for `take` or `release`, as `run_command` does.
 
-        If it outlasts serfd or the plugin, the next `Holder` of this name waits for it before its
-        first step. That needs `state_dir`.
+        If the command outlasts serfd or the plugin, the next `Holder` of this name waits for it
+        before doing anything. That needs `state_dir`.
         """
         if not command:
             return
@@ -240,7 +247,7 @@ class Holder:
         await command_output(self._agent, self._name, command, self._timeout, pid_file=pid_file)
 
     async def settled(self) -> None:
-        """Wait until no step is in progress. If the last one has failed, it is repeated later."""
+        """Wait until no `take` or `release` is running. A failed one is still retried later."""
         if self._state.is_busy:
             done: Deferred[None] = Deferred()
             self._waiting.append(done)
@@ -302,10 +309,10 @@ class Holder:
                 self._succeeded()
 
     async def _await_earlier_program(self) -> None:
-        """Wait for a program of an earlier daemon, which this one ends at its timeout.
+        """Wait until a `gained` or `lost` that an earlier daemon left running ends or times out.
 
-        serfd on n1 is killed during a slow `gained`. If the next one ran `lost` at once, `gained`
-        would finish afterwards, and the resource would run on n1 and n2 for good.
+        Suppose that serfd on n1 is killed during a slow `gained`. If the next serfd ran `lost` at
+        once, `gained` would finish afterwards, and the resource would run on n1 and n2 for good.
         """
         if self._program_age() is None:
             return
@@ -335,7 +342,7 @@ class Holder:
             self._changed()
 
     def _failed(self, error: Exception) -> float:
-        """Report a failure; return the pause before the next attempt."""
+        """Report a failed `take` or `release`; return the seconds until the next attempt."""
         state, before = self._state, self.error
         pause = state.step_failed(str(error) or type(error).__name__)
         what = f"{self._name}: cannot be {'taken' if state.is_taking else 'released'}: {self.error}"
@@ -351,7 +358,7 @@ class Holder:
         return pause
 
     def _set_problem(self, what: str) -> None:
-        """List a failure as a problem, or end the problem if `what` is empty.
+        """List the failure `what` as this resource's problem, or end the problem if it is empty.
 
         A start that has been failing for longer than a failover may take is an outage.
         """
@@ -395,7 +402,7 @@ class Holder:
 
 
 def _pid_file(agent: PluginAgent, name: str) -> str:
-    """Return the file that remembers a holder's program; nothing without a `state_dir`."""
+    """Return the path of the pid file for a holder's program; empty without a `state_dir`."""
     digest = sha256(ascii(name).encode()).hexdigest()[:16]
     try:
         return str(agent.state_dir / f"holder-{digest}.pid")
@@ -410,10 +417,10 @@ class OwnedThing(Protocol):
 
     @property
     def settings(self) -> OwnedSettings:
-        """Its settings."""
+        """The resource's settings, which a reload compares with the new ones."""
 
     async def settled(self) -> None:
-        """Wait until no step is in progress."""
+        """Wait until the resource is neither being taken nor being released."""
 
 
 T = TypeVar("T", bound=OwnedThing)
@@ -424,19 +431,19 @@ class OwnedThings(dict[str, T], Generic[S, T]):
     """All resources of a plugin, by name."""
 
     def __init__(self, make: Callable[[str, S], T], settings: Mapping[str, S]) -> None:
-        """`make(name, settings)` returns a resource that follows its owners from then on."""
+        """Create each resource with `make(name, settings)`; it then starts and stops itself."""
         super().__init__({name: make(name, each) for name, each in settings.items()})
         self._make = make
 
     def first_tags(self) -> Mapping[str, str]:
-        """For the hook `first_tags`: say which resources this node cannot serve yet."""
+        """Return tags that name the resources this node cannot serve yet; for hook `first_tags`."""
         tags: dict[str, str] = {}
         for thing in self.values():
             tags |= thing.owners.first_tags(besides=tags)
         return tags
 
     async def release(self) -> None:
-        """Release everything; for the hooks `leaving` and `stop`."""
+        """Release all of the plugin's resources; for the hooks `leaving` and `stop`."""
         await _release(list(self.values()))
 
     async def reload(self, settings: Mapping[str, S]) -> None:
@@ -479,7 +486,7 @@ async def run_command(agent: PluginAgent, name: str, command: Command, timeout: 
 async def command_output(
     agent: PluginAgent, name: str, command: Command, timeout: float, *, pid_file: str = ""
 ) -> bytes:
-    """Like `run_command`, but return the end of what it has printed."""
+    """Run a resource's command like `run_command`, and return the end of its stdout."""
     argv = argv_of(command)
     shown = _without_arguments(command)
     shown = shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}..."

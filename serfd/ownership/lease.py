@@ -1,7 +1,7 @@
-"""`Lease`: runs a `Session` on a plugin's agent, which gives it a clock, a timer and the voters.
+"""`Lease`: connects the lease protocol (`Session`) to a plugin's clock, timer and voters.
 
-It uses the reactor's timers and not the plugin's, which end before the hook `stop`: the voters must
-keep the request until the plugin has let go.
+A lease uses the reactor's timers and not the plugin's, which end before the hook `stop`: it must be
+renewed until the plugin has stopped the resource.
 """
 
 import math
@@ -27,7 +27,7 @@ from serfd.wire.ballots import Ballot, Release, Role, Vote
 
 
 class _AtRest(dict["Lease", None]):
-    """The holders and standbys in this process. They ask the voters together, to share packets."""
+    """This process's leases that are held or on standby. They renew together, to share packets."""
 
 
 class Lease:
@@ -63,7 +63,8 @@ class Lease:
         self._lateness = Lateness(self._state)
         self._at_rest = agent.shared(_AtRest)
         self._fail_after = math.inf
-        """This node's `fail_after` at the last full step, in seconds; infinite if it has none."""
+        """This node's `fail_after` when the lease was last fully evaluated, in seconds; infinite if
+        the setting is off."""
         self._report_due = math.inf
         self._problems = LeaseProblems(agent, name, witnesses)
         self._listing = LeaseReport(agent, name, key, self._session)
@@ -75,7 +76,7 @@ class Lease:
         self._timer = Timer(agent.reactor, self._time_passed)
         self._unsubscribe: Callable[[], None] | None = None
         self.mark_heard: Callable[[], object] = lambda: None
-        """Set it to a function that is to be called when a vote has raised the watermark."""
+        """Is called when a vote has raised `mark`, the holders' progress. A plugin may set it."""
         # For `runner`: since when this node has been a voter in a cluster.
         self.voting_since = math.inf
         # For `Owners`, in a reload: whether another lease on this node takes over the resource,
@@ -99,18 +100,18 @@ class Lease:
 
     @property
     def holder(self) -> str:
-        """The name of the member that holds; empty if none does, or if this node is no voter."""
+        """The name of the lease's holder; empty if there is none, or if this node is no voter."""
         return self._state.holder or self._state.unleased_holder
 
     @property
     def outage(self) -> str:
-        """Why no member holds, once that has lasted longer than a failover; otherwise empty."""
+        """Why no member holds the lease, once that has outlasted a failover; otherwise empty."""
         return self._problems.outage
 
     def use(
         self, user: object, *, is_running: bool, is_starting: bool = False, stuck_for: float = 0.0
     ) -> None:
-        """Report what one user does with the resource. The next holder waits until none is running.
+        """Report whether `user` runs the resource. The next holder waits until no user does.
 
         Args:
             user: any hashable object that stands for the caller. A `Holder` reports for itself.
@@ -125,13 +126,14 @@ class Lease:
             self._step()
 
     def when_abandoned(self, function: Callable[[], None]) -> None:
-        """Call a user's function if the plugin gives up waiting for the resource to stop."""
+        """Have `function` called if the plugin gives up waiting for the resource to stop."""
         self._when_abandoned.append(function)
 
     def set_acted(self, user: object, *, has_acted: bool) -> None:
-        """Report whether a user has ever started or stopped the resource with success.
+        """Report whether `user`, such as a `Holder`, has ever started or stopped the resource.
 
-        Once all have, the requests that an earlier start of the plugin has left behind are ended.
+        Once all users have succeeded in that, the lease ends the requests that an earlier run of
+        the plugin has left with the voters.
         """
         if self._session.set_acted(user, has_acted=has_acted):
             self._step()
@@ -147,7 +149,7 @@ class Lease:
             self._step()
 
     def is_confirmed(self, since: float) -> bool:
-        """Whether the voters have granted the lease since this time on the reactor's clock.
+        """Whether the voters have granted the lease since the time `since` on the reactor's clock.
 
         If they have not, they are asked now, and `changed` is called when they have.
         """
@@ -159,9 +161,10 @@ class Lease:
     # Moves.
 
     def choose(self, seconds: float) -> None:
-        """Ask the holder for the resource, for so many seconds at most.
+        """Ask the holder to hand the resource to this node, and keep asking for up to `seconds`.
 
-        If this node gets it, it comes first until it stops holding or another member is chosen.
+        If this node gets the resource, it stays the first candidate until it stops holding or
+        another member is chosen.
         """
         self._session.choose(self._now(), seconds)
         self._step()
@@ -175,7 +178,7 @@ class Lease:
 
     @property
     def mark(self) -> int:
-        """The watermark: how far this holder and those before it have got; 0 if nobody knows."""
+        """The watermark: a number for how far the lease's holders have got in their work, or 0."""
         return self._state.watermark.mark
 
     @property
@@ -184,12 +187,12 @@ class Lease:
         return self._state.watermark.since
 
     def fetch_mark(self) -> None:
-        """Ask this node's voter for the watermark now, instead of waiting for its next news."""
+        """Ask this node's voter for the current `mark` now, instead of waiting to be told."""
         self._session.is_urgent = True
         self._step()
 
     def raise_mark(self, mark: int, *, limit: int, since: int = 0) -> None:
-        """Leave a watermark for later holders; if it is the first, `since` becomes `mark_since`.
+        """Raise `mark`, the progress that later holders see. The first also sets `mark_since`.
 
         Watermarks above `limit` are wrong, and are discarded.
         """
@@ -197,30 +200,31 @@ class Lease:
         self._step()
 
     def announce(self, mark: int) -> None:
-        """Tell the voters of work that is about to begin; `is_confirmed` says when they know.
+        """Tell the voters that work up to `mark` will begin; `is_confirmed` says when they know.
 
-        Then raise the watermark to `mark`, and begin. Letting go before that withdraws it.
+        After that, call `raise_mark` and begin. Losing the lease earlier withdraws the
+        announcement.
         """
         self._state.watermark.announced = mark
 
     def withdraw_announcement(self) -> None:
-        """Take back `announce`, so that any holder may do the work, unless it has begun here."""
+        """Take back `announce`, so that any holder may do that work, unless it has begun here."""
         self._state.watermark.withdraw_announcement()
 
     @property
     def announced(self) -> int:
-        """The watermark that this node has announced last; 0 if that is withdrawn."""
+        """The `mark` that this node last passed to `announce`; 0 if that was withdrawn."""
         return self._state.watermark.announced
 
     def is_announced_by_another(self, mark: int) -> bool:
-        """Whether another holder may have begun this work without raising the watermark."""
+        """Whether another holder has announced the work at `mark`, and so may have begun it."""
         return any(vote.announced == mark for vote in self._known.votes.values())
 
     @property
     def uptimes(self) -> dict[str, float | None]:
-        """The voters that answer, each with the seconds for which it has been keeping watermarks.
+        """For each voter that answers, the seconds for which it has been recording `mark`.
 
-        None stands for a voter that knows no leases, which may have worked and left no watermark.
+        None stands for a release without leases, which may have done work without recording it.
         """
         return {name: vote.uptime for name, vote in self._known.votes.items()}
 
@@ -231,7 +235,7 @@ class Lease:
 
     @property
     def unleased(self) -> Unleased | None:
-        """The last time in which the resource was left to a member that knows no leases."""
+        """The last period in which the resource was left to a member too old to know leases."""
         return self._state.older.unleased
 
     @unleased.setter
@@ -242,12 +246,12 @@ class Lease:
 
     @property
     def view(self) -> View:
-        """The voters, and the candidates in their present order."""
+        """The lease's voters, and the candidates for holding it in their present order."""
         return self._known.view
 
     @property
     def terms(self) -> Terms:
-        """The settings in effect."""
+        """The lease's settings in effect, such as its quorum and duration."""
         return self._known.terms
 
     @property
@@ -259,22 +263,22 @@ class Lease:
 
     @property
     def strangers(self) -> list[str]:
-        """While this node holds, the voters that have said that they do not have the resource."""
+        """The voters that say they lack this resource in their settings; empty unless holding."""
         heard = self.heard if self._state.phase is Phase.HOLDING else {}
         return [name for name, it in heard.items() if it.vote.role is Role.STRANGER]
 
     def await_restart(self) -> None:
-        """Leave the request standing for `Terms.restart_wait` from now, for the next daemon."""
+        """Have the voters reserve the lease for `Terms.restart_wait` seconds, for a restart."""
         self._state.restarts_until = self._now() + self.terms.restart_wait
         self._step()
 
     def set_leader(self, name: str) -> None:
-        """Make the resource a follower in a group: moves and drains then concern its leader."""
+        """Make the resource follow the resource `name`, to which moves and drains then apply."""
         self._problems.leader = self._listing.leader = name
         self._session.overrides.has_leader = True
 
     def adopt_terms(self, leader: "Lease", allowance: float) -> None:
-        """Take over the quorum, term and witnesses of a group's leader."""
+        """Copy the quorum, duration and witnesses of `leader`, the lease that this one follows."""
         self.set_leader(leader._name)
         session, own = self._session, self.terms
         session.term, session.witnesses = leader._session.term, leader._session.witnesses
@@ -286,24 +290,27 @@ class Lease:
     # For `Owners`.
 
     def inherit(self, *, is_chosen: bool) -> None:
-        """Replace a lease that this node held until a reload; `is_chosen` if a move brought it."""
+        """Give this lease the priority of the one that this node held until a reload.
+
+        `is_chosen` says whether an operator's move had brought the resource here.
+        """
         self._session.overrides.inherit(self._now() + self.terms.memory)
         if is_chosen:
             self.choose(self.terms.memory)
 
     @property
     def is_heir(self) -> bool:
-        """Whether this node is about to take back what it has held until a reload."""
+        """Whether this node is about to take back the lease that it held until a reload."""
         return self._session.overrides.is_heir(self._now())
 
     @property
     def is_undecided(self) -> bool:
-        """Whether the first votes are still awaited."""
+        """Whether this node still waits for the first votes on the lease."""
         return self._session.is_undecided
 
     @property
     def first_candidate(self) -> str:
-        """The member that will probably hold next; empty if this node is no voter."""
+        """The member that will probably hold the lease next; empty if this node cannot tell."""
         view = self._known.view
         present = [name for name in view.voters if name not in view.failed]
         is_known = self._state.is_involved() and len(present) >= self._known.terms.quorum
@@ -311,21 +318,21 @@ class Lease:
 
     @property
     def chosen(self) -> str:
-        """The member that a move puts first; empty if there is none."""
+        """The member to which an operator is moving, or has moved, the resource; else empty."""
         return self._session.overrides.chosen(self._now())
 
     @property
     def needs_unfit_tag(self) -> bool:
-        """Whether this node is drained, and a candidate of an older release might elect it."""
+        """Whether this node is drained and needs the tag `unfit-KEY`, or 0.3.0 might elect it."""
         return self._session.overrides.needs_unfit_tag(self._session.members)
 
     @property
     def wants_unfit_tag(self) -> bool:
-        """Whether this node is drained, and a candidate may wait for it behind a broken link."""
+        """Whether this node is drained and should set `unfit-KEY` for unreachable candidates."""
         return self._session.overrides.wants_unfit_tag(self._session.members)
 
     def update_members(self, view: View, *, excluded: str = "") -> None:
-        """Give the lease its voters and candidates; `excluded` says why this node is none."""
+        """Set the lease's voters and candidates; `excluded` says why this node is no candidate."""
         self._listing.excluded = excluded
         now, before = self._now(), self.view.voters
         if view.voters != before and self.terms.quorum:
@@ -340,12 +347,12 @@ class Lease:
         self._step()
 
     def abandon(self) -> None:
-        """Tell the users that the daemon may end before they have stopped."""
+        """Call the `when_abandoned` functions: serfd may end before the resource has stopped."""
         for function in self._when_abandoned:
             function()
 
     def close(self) -> None:
-        """Give the lease back when its users have stopped, and take no further part."""
+        """Give the lease back once the resource has stopped, and never request it again."""
         self.update_members(self._session.members._replace(is_closed=True))
 
     # Steps.
@@ -374,10 +381,10 @@ class Lease:
             self.choose(order.chosen_for)
 
     def _step(self, *, is_timed: bool = False) -> None:
-        """Let the session take a step.
+        """Advance the lease protocol: update the state, notify the plugin, and send due ballots.
 
-        A user or this node's voter may call back during a step. The step that this asks for is
-        then taken after the one in progress.
+        The plugin or this node's voter may call this method again meanwhile. That call takes effect
+        after the one in progress.
         """
         self._must_step = True
         if self._is_stepping or not self._has_members:
@@ -441,7 +448,7 @@ class Lease:
                 lease._step(is_timed=True)
 
     def _timed_step_once(self) -> None:
-        """Take a step in which only time has passed, on the short path if that is possible."""
+        """Advance the lease after its timer has fired, by a cheap routine renewal if possible."""
         now, is_same_term = self._now(), (self._agent.fail_after or math.inf) == self._fail_after
         if not is_same_term or (ballots := self._routine.ballots(now)) is None:
             self._step_once()
@@ -487,7 +494,7 @@ class Lease:
             self._agent.failed(f"{self._name}: {error}")
 
     def _report(self, *, has_asked_others: bool) -> None:
-        """Update `serfctl status` and `serfctl owner`, and note when to do so again."""
+        """Update the lease in `serfctl status` and `serfctl owner`, and plan the next update."""
         now = self._now()
         due = self._problems.update(now, self._state)
         if has_asked_others:
