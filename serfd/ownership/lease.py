@@ -139,7 +139,7 @@ class Lease:
             self._step()
 
     def set_error(self, user: object, error: str, *, outage_at: float = math.inf) -> None:
-        """Tell `serfctl owner` why a user cannot start or stop; empty after a success.
+        """Tell `serfctl owner` why `user` cannot start or stop the resource; empty if it can.
 
         For a start that has failed, `outage_at` is the reactor's time from which the resource is
         down unless some member has started it.
