@@ -235,13 +235,21 @@ def _whole_number(value: object) -> float:
 def _duration(value: object) -> float:
     try:
         seconds = _number(value)
-        if not math.isnan(seconds):
-            return seconds
     except _Refused:
         if isinstance(value, str):
             with suppress(ValueError):
                 return parse_duration(value)
-    raise _Refused(value, "seconds, or a duration like '500ms' or '5m'")
+        raise _Refused(value, "seconds, or a duration like '500ms' or '5m'") from None
+    if math.isnan(seconds):
+        raise _Refused(_Duration(seconds), "a number of seconds")
+    return seconds
+
+
+class _Duration(float):
+    """A number of seconds that an error shows with its unit."""
+
+    def __repr__(self) -> str:
+        return f"{self:g} s"
 
 
 def _function(value: object) -> object:

@@ -306,7 +306,10 @@ class Follower:
         self._compare_again(container)
 
     async def _inspect(self, engine: Engine, container: str) -> Container | None:
-        """Return a container's details if it runs. If it does not, pass them to `ended`."""
+        """Return a container's details, or None if it does not run.
+
+        Either way `self.ended`, which follows the containers that have exited, gets the details.
+        """
         details = await engine.inspect(container)
         is_running = details is not None and details.is_running
         if not is_running and (known := (self.containers or {}).get(container)):

@@ -28,7 +28,7 @@ _ENDINGS: Final[Mapping[str, str]] = {Step.FAILED: "has failed", INTERRUPTED: "w
 
 
 def is_left_without_instance(member: Member, service: str) -> bool:
-    """Whether a deploy has withdrawn a service on a member that has no instance of it now."""
+    """Whether a member has no instance of a service, and a deploy keeps it in maintenance there."""
     return _TAG_PREFIX + service.lower() in member.tags
 
 

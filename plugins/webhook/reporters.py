@@ -154,7 +154,10 @@ class Reporters:
         return self._agent.name if entry.stage is Stage.OWN else inquiry.reporter, inquiry.silent
 
     def leave_to(self, member: str, entry: Entry) -> None:
-        """Let `member` post an event instead of this node; search again if that member fails."""
+        """Let `member` post an event instead of this node.
+
+        If that member dies or does not take the event on, this node looks for another reporter.
+        """
         entry.has_yielded = True
         self.inquire(entry, delay=INTERVAL)
         self._inquiries[entry].asked = {member: True}

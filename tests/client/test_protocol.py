@@ -17,7 +17,8 @@ def test_the_commands_whose_reply_has_a_body_are_those_whose_function_returns_on
     returning = {
         name
         for name, command in COMMANDS.items()
-        if get_annotations(command.function, eval_str=True)["return"] == Body
+        for function in [getattr(command.function, "func", command.function)]  # within a partial
+        if get_annotations(function, eval_str=True)["return"] == Body
     }
     assert returning == REPLIES_WITH_BODY
 

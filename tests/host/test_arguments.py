@@ -84,7 +84,7 @@ def test_every_argument_of_every_method_refuses_wrong_types(cluster, agent, both
     [
         (lambda it: it.update_tags({"load": 1}), r"tags\['load'\] is 1, expected a string"),
         (lambda it: it.user_event("deploy", {"v": 1}), "payload is of type dict, expected bytes"),
-        (lambda it: it.sleep(math.nan), "seconds is nan, expected seconds"),
+        (lambda it: it.sleep(math.nan), "seconds is nan s, expected a number of seconds"),
         (lambda it: it.join(["a", 5]), r"addresses\[1\] is 5"),
         (lambda it: it.user_event(None), "name is None"),
         (lambda it: it.members(status="well"), "status 'well', expected alive"),

@@ -131,8 +131,9 @@ class DrainTarget:
     def consequence(self, *, has_begun: bool = True) -> str:
         """Return a sentence for the end of an error message: whether maintenance is on now.
 
-        The sentence is empty for an author such as a deploy, which decides for itself after an
-        error whether maintenance stays on.
+        `has_begun` says whether the drain had withdrawn anything before the error. The sentence is
+        empty if a deploy or another plugin has asked for the drain, because that decides for
+        itself whether maintenance stays on.
         """
         if self.own is not None:
             return ""
