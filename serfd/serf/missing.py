@@ -38,6 +38,9 @@ LEAVES_MAX = 2048
 """Leaves that a node remembers; of more, it forgets the oldest."""
 INSTANCES_MAX = 16_384
 """Instances that a node stores, or takes from other nodes; further members come without theirs."""
+LEAD_MAX = 256
+"""How far the Lamport time of a peer's row may be ahead of that peer's clock. It gains one whenever
+a member leaves and returns without an intent, for which Serf's clock does not move."""
 STEP_ROWS = 200
 """Rows of a peer's state that are merged at a time, in a few milliseconds."""
 
@@ -139,6 +142,12 @@ class MissingMembers:
         if name in self.by_name and self.by_name[name].ltime <= ltime <= LEAP_MAX:
             self._end(name, ltime, self._time.now)
 
+    def force_leave(self, name: str) -> None:
+        """End a member's absence here, and advance the clock so that the intent does elsewhere."""
+        if (missing := self.by_name.get(name)) is not None:
+            self._clock.observe(min(missing.ltime, LEAP_MAX) - 1)
+            self.leave_intent(name, min(self._clock.time, LEAP_MAX))
+
     def left_elsewhere(self, name: str, ltime: int, *, knows_shutdowns: bool) -> None:
         """A peer's state lists a member as left, with its last intent at `ltime`.
 
@@ -175,8 +184,7 @@ class MissingMembers:
     def merge(self, encoded: bytes) -> Iterator[None]:
         """Merge what a peer's `encoded` has returned, step by step. Raises WireError."""
         missing, left = decode_missing(encoded)
-        # The peer's clock has been observed, and no valid row is ahead of that clock.
-        latest = self._clock.time
+        latest = self._clock.time + LEAD_MAX  # the peer's clock has been observed already
         yield from self._take(
             [row for row in reversed(missing) if row.ltime <= latest],
             [row for row in reversed(left) if row.ltime <= latest],
@@ -214,6 +222,9 @@ class MissingMembers:
         missing = [replace(row, age=row.age + elapsed) for row in memory.missing]
         missing += [replace(row, age=0.0, is_presumed=True) for row in present]
         left = [replace(row, age=row.age + elapsed) for row in memory.left]
+        # Without a snapshot the clock begins anew, and peers would refuse these rows.
+        latest = max((row.ltime for row in (*missing, *left)), default=0)
+        self._clock.observe(min(latest, LEAP_MAX) - 1)
         for _ in self._take(missing, left):
             pass
 
@@ -285,7 +296,6 @@ class MissingMembers:
         return min(max(record.status_ltime, leave.ltime if leave else 0) + 1, LEAP_MAX)
 
     def _add(self, missing: Missing) -> None:
-        self._clock.observe(missing.ltime - 1)  # so that a later `force-leave` has a time to end it
         self.by_name.renew(missing.member.name, missing)
         self.version += 1
 
@@ -302,7 +312,6 @@ class MissingMembers:
         else:
             is_news = known is None or known.ltime < ltime
         if is_news:
-            self._clock.observe(ltime - 1)
             self._leaves.renew(name, _Leave(ltime, at))
             self.version += 1
 

@@ -22,7 +22,6 @@ from serfd.metrics import Metrics
 from serfd.serf.deadlines import AskAgain, Due, HeardOver, PruneDue, QueryOver, SerfContext
 from serfd.serf.joins import Joined
 from serfd.serf.keys import KeyResult
-from serfd.serf.lamport import LEAP_MAX
 from serfd.serf.leaving import Stage
 from serfd.serf.membership import REAP_INTERVAL
 from serfd.serf.node_view import NodeView
@@ -214,7 +213,7 @@ class Node(NodeView):
         command: Command[None] = Command(f"force-leave {name}")
         self.layer.finish_after_broadcast(command, error="timed out broadcasting node removal")
         others = self._memberlist.table.anyone_else
-        self.layer.missing.leave_intent(name, min(self.layer.membership.clock.time, LEAP_MAX))
+        self.layer.missing.force_leave(name)
         self.layer.membership.send_leave_intent(name, prune=prune, handle=command, is_sent=others)
         return command
 

@@ -88,3 +88,13 @@ def test_what_peers_send_stays_within_the_limits(missing):
     version = missing.version
     merge(missing, leaves=leaves[1:])
     assert missing.version == version
+
+
+def test_only_a_force_leave_moves_the_clock_up_to_an_absence_that_is_ahead_of_it():
+    cluster = Cluster(2, seed=1)
+    node = cluster.processes["n0"].node
+    clock, missing = node.layer.membership.clock, node.layer.missing
+    before = clock.time
+    assert (merge(missing, [row(b"gone", before + 9)]), clock.time) == (["gone"], before)
+    node.force_leave(cluster.now, "gone")
+    assert (list(missing.by_name), clock.time) == ([], before + 10)
