@@ -77,6 +77,11 @@ class OffCpu:
         self._latest = self._read()
         return seconds_between(before, self._latest) + self._latest.collecting - before.collecting
 
+    def computed_since(self, before: Reading) -> float:
+        """Return the seconds of CPU from a reading to the latest one, without full collections."""
+        after = self._latest
+        return (after.on_cpu - before.on_cpu) - (after.collecting - before.collecting)
+
     def _read(self) -> Reading:
         queued = 0.0
         with suppress(OSError, ValueError, IndexError):  # a kernel or a sandbox may lack the file

@@ -276,7 +276,10 @@ class Watchdog:
         """Return the `took` seconds of a run of plugin code, less the time it waited for a CPU."""
         if self._off_cpu is None or step.reading is None:
             return took
-        return max(0.0, took - step.excused - self._off_cpu.seconds_since(step.reading))
+        # The thread may have waited for a CPU just before or after the run, which is not in `took`.
+        whole = took - step.excused
+        own = whole - self._off_cpu.seconds_since(step.reading)
+        return max(0.0, own, min(whole, self._off_cpu.computed_since(step.reading)))
 
     def _charged(self, step: Step, took: float) -> float:
         """Return how many of the `took` seconds of a run of plugin code to blame on the plugin.
