@@ -78,6 +78,12 @@ def _readable(file: str, what: str) -> str:
     return f"{file} ({what}) can be read by every user of this machine: chmod o-r {file}"
 
 
+def is_only_serfs(files: Sequence[str]) -> bool:
+    """Whether a configuration's files and directories hold Serf's JSON, and no TOML."""
+    suffixes = {os.path.splitext(file)[1] for file in _files(files)}
+    return ".json" in suffixes and ".toml" not in suffixes
+
+
 def _files(paths: Sequence[str]) -> Iterator[str]:
     for path in paths:
         if os.path.isdir(path):

@@ -21,7 +21,7 @@ from serfd.agent.local_node import LocalNode
 from serfd.config.settings import Config
 from serfd.daemon import systemd
 from serfd.daemon.assembly import Daemon
-from serfd.daemon.exposure import exposed
+from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.open_access import open_access, unknown_rpc_users
 from serfd.daemon.outdated_packages import report_outdated_packages
 from serfd.daemon.pending_restart import PendingRestart
@@ -167,8 +167,9 @@ class Service:
         else:
             self._rpc_host, _ = rpc_address(config.rpc_addr)
         # Without a key, the gossip port is open to the same users, so closing RPC gains little.
-        has_key = config.encrypt_key or config.keyring_file
-        for each in (*(open_access(config) if has_key else ()), *unknown_rpc_users(config)):
+        # Serf's files cannot have the setting that would close it.
+        can_close = (config.encrypt_key or config.keyring_file) and not is_only_serfs(self._files)
+        for each in (*(open_access(config) if can_close else ()), *unknown_rpc_users(config)):
             _log.warning("%s: %s", each.cause, each.remedy)
         self._warn()
         for warning in (*foreign_directories(config), *files_without_table(config, self._files)):
