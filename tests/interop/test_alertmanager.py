@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from serfd.hooks import PASSING_TIME
 from tests.interop.dns_server import running
 from tests.plugins.receivers import receiver
 from tests.programs import require
@@ -157,7 +158,7 @@ def test_the_problem_of_a_member_without_the_plugin_fires(agents: Agents, tmp_pa
     with running(tmp_path, *alertmanager):
         first = agents.start("serfd", "n1", LOCAL, config=config)
         agents.start("serfd", "n2", LOCAL, f"-join={first.bind}", config=other)
-        (alert,) = until("the alert", firing)
+        (alert,) = until("the alert", firing, limit=PASSING_TIME + LIMIT)
     labels, annotations = alert["labels"], alert["annotations"]
     assert (labels["alertname"], labels["member"]) == ("SerfProblem", "n2")
     assert "backup" in labels["subject"]

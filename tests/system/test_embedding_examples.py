@@ -61,7 +61,8 @@ def running(*argv: str, cwd: Path, **env: str) -> "Iterator[subprocess.Popen[byt
 
 
 def test_the_page_shows_the_files_that_are_type_checked() -> None:
-    files = {file.read_text() for file in (DOCS / "examples").glob("*.py")}
+    examples = (DOCS / "examples").glob("*.py")
+    files = {file.read_text() for file in examples if "records" not in file.name}  # the README's
     assert len(files) == 3
     assert files == set(BLOCKS[1:])
 
