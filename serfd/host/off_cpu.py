@@ -10,7 +10,6 @@ import os
 import resource
 import signal
 import time
-from contextlib import suppress
 from functools import cache
 from typing import NamedTuple
 
@@ -37,7 +36,11 @@ class _FullCollections:
         self.seconds = 0.0
         self._began = 0.0
 
-    def note(self, phase: str, info: dict[str, int]) -> None:
+    def follow(self) -> None:
+        if self._note not in gc.callbacks:
+            gc.callbacks.append(self._note)
+
+    def _note(self, phase: str, info: dict[str, int]) -> None:
         if info["generation"] == 2:
             if phase == "start":
                 self._began = time.thread_time()
@@ -62,8 +65,7 @@ class OffCpu:
         if not signal.getsignal(signal.SIGCONT):
             signal.signal(signal.SIGCONT, OffCpu._continued)
             signal.siginterrupt(signal.SIGCONT, False)  # noqa: FBT003 - positional only
-        if _FULL_COLLECTIONS.note not in gc.callbacks:
-            gc.callbacks.append(_FULL_COLLECTIONS.note)
+        _FULL_COLLECTIONS.follow()
         self._latest = self._read()
 
     def reading(self, now: float) -> Reading:
@@ -83,11 +85,8 @@ class OffCpu:
         return (after.on_cpu - before.on_cpu) - (after.collecting - before.collecting)
 
     def _read(self) -> Reading:
-        queued = 0.0
-        with suppress(OSError, ValueError, IndexError):  # a kernel or a sandbox may lack the file
-            queued = int(os.pread(_scheduler_statistics(), 128, 0).split()[1]) / 1e9
         sleeps = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
-        counters = queued, sleeps, OffCpu._continuations, _FULL_COLLECTIONS.seconds
+        counters = _queued(), sleeps, OffCpu._continuations, _FULL_COLLECTIONS.seconds
         return Reading(time.monotonic(), time.thread_time(), *counters)
 
     @staticmethod
@@ -102,6 +101,23 @@ def seconds_between(before: Reading, after: Reading) -> float:
     if after.sleeps == before.sleeps or after.continuations != before.continuations:
         return max(0.0, (after.at - before.at) - (after.on_cpu - before.on_cpu))
     return after.queued - before.queued
+
+
+def seconds_lost() -> float:
+    """Return a growing count of the seconds that have gone to other processes and to collections.
+
+    The testing kit subtracts it from its clock, so that a busy machine makes no hook seem to block.
+    """
+    _FULL_COLLECTIONS.follow()
+    return _queued() + _FULL_COLLECTIONS.seconds
+
+
+def _queued() -> float:
+    """Return for how many seconds in all the main thread was ready to run, and got no CPU."""
+    try:
+        return int(os.pread(_scheduler_statistics(), 128, 0).split()[1]) / 1e9
+    except (OSError, ValueError, IndexError):  # a kernel or a sandbox may lack the file
+        return 0.0
 
 
 @cache

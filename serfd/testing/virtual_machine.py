@@ -16,6 +16,7 @@ from twisted.internet.process import reapAllProcesses
 from serfd.address import GOSSIP_PORT
 from serfd.agent.agent import Agent
 from serfd.config.settings import Config
+from serfd.host.off_cpu import seconds_lost
 from serfd.net.reactor import MonotonicReactor
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
@@ -83,8 +84,8 @@ class VirtualMachine:
         return EPOCH + self.reactor.seconds()
 
     def own_seconds(self) -> float:
-        """Real seconds, without the time that threads and programs took."""
-        return monotonic() - self._seconds_in_programs - self.threads.seconds
+        """Real seconds, without the time of threads, programs and the rest of a busy machine."""
+        return monotonic() - self._seconds_in_programs - self.threads.seconds - seconds_lost()
 
     def run_program(self, argv: Sequence[str], **options: Any) -> "Deferred[ProcessResult]":
         """Run a real program to its end, like `Agent.run`; `timeout` is in real seconds."""

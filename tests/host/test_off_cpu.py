@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from serfd.host.off_cpu import OffCpu, Reading, seconds_between
+from serfd.host.off_cpu import OffCpu, Reading, seconds_between, seconds_lost
 
 BEFORE = Reading(at=10.0, on_cpu=1.0, queued=2.0, sleeps=5, continuations=0)
 
@@ -65,9 +65,10 @@ def test_a_long_step_is_charged_to_the_plugin_or_to_the_machine(step, is_charged
 
 def test_a_full_garbage_collection_is_not_the_time_of_the_call_that_it_interrupts():
     off_cpu = OffCpu(precision=0)
-    before = off_cpu.reading(time.monotonic())
+    before, lost_before = off_cpu.reading(time.monotonic()), seconds_lost()
     gc.collect(1)
     assert off_cpu.reading(time.monotonic()).collecting == before.collecting
     gc.collect()
     collecting = off_cpu.reading(time.monotonic()).collecting - before.collecting
     assert off_cpu.seconds_since(before) >= collecting * 0.999 > 0
+    assert seconds_lost() - lost_before >= collecting * 0.999
