@@ -100,7 +100,10 @@ class Lease:
 
     @property
     def holder(self) -> str:
-        """The name of the lease's holder; empty if there is none, or if this node is no voter."""
+        """The name of the member that holds the lease.
+
+        It is empty if there is no holder, or if this node is no voter.
+        """
         return self._state.holder or self._state.unleased_holder
 
     @property

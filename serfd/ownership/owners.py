@@ -57,7 +57,7 @@ class Owners:
         witnesses: Collection[str] = (),
         alone_after: float = 0.0,
     ) -> None:
-        """Create this in the plugin's `__init__` or `start`. Raises ValueError for bad arguments.
+        """Create it in the plugin's `__init__` or `start`. Raises ValueError for bad arguments.
 
         Args:
             agent: the plugin's agent.

@@ -103,8 +103,8 @@ def test_the_entries_have_the_signatures_and_docstrings_of_the_code():
     assert "timeout: float | None=60.0" in main["Agent.run"]
     assert "on: Any='n1'" in main["SerfCluster.load"]
     assert {"Agent.ask_member", "Agent.watch", "Agent.ask_plugin"} <= advanced.keys()
-    assert "- `holder: str`: The name of the lease's holder" in advanced["Lease"]
-    assert "Create this in the plugin's `__init__`" in advanced["Owners"]
+    assert "- `holder: str`: The name of the member that holds" in advanced["Lease"]
+    assert "Create it in the plugin's `__init__`" in advanced["Owners"]
     assert "#ownedsettings)" in advanced["ResourceSettings"]
     assert "- `gained" in advanced["OwnedSettings"]
     assert "- `gained" not in advanced["ResourceSettings"]
