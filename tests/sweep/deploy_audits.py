@@ -14,7 +14,7 @@ def complaints(log, audit, healthy_min, forced=()):
     yield from _refused_versions(log, audit)
     yield from _minimum(log, audit, healthy_min, forced)
     yield from _holds(log, audit)
-    for at, key, version in log.installs:
+    for at, key, version in log.installs if log.forged else ():
         if audit.shares.judges("only signed requests run", log.forged) and version in log.forged:
             yield Complaint(at, f"forged request: {key} runs version {version}")
 
@@ -25,7 +25,9 @@ def versions_in_the_end(fleet, audit):
     One may differ only if it says so, and either serves nothing or is needed for `healthy_min`.
     """
     plan, log, now = fleet.plan, fleet.deploys.log, fleet.now
-    up = [key for key in plan.deployed if plan.converges and fleet.machines[key].daemon]
+    if not plan.converges:
+        return  # without that setting, nothing is promised, so the run is no case of this check
+    up = [key for key in plan.deployed if fleet.machines[key].daemon]
     agents = {key: fleet.machines[key].daemon.agent for key in up}
     wanted = {key: _last_success(agent) for key, agent in agents.items()}
     if not audit.shares.judges("all end on one version", set(wanted.values()) - {None}):
