@@ -60,7 +60,9 @@ class Outcomes:
         for name, job in jobs.items():
             if name in stored and (job.runs_by_itself or job.drain):
                 self._outcomes[name] = stored[name]
-                self._problems.set(name, self._problem(name))
+                # A stored problem has outlasted a restart, which must not begin its minute anew.
+                problem = self._problem(name)
+                self._problems.set(name, problem and replace(problem, may_pass=False))
             elif it := stored.get(name):
                 self._outcomes[name] = Outcome(running=it.running, running_at=it.running_at)
         if self._outcomes != stored:

@@ -12,6 +12,7 @@ BRIEF = 10.0
 """Seconds of those two minutes in which no reporter need reach the receiver, as in a restart."""
 STARTUP = 15.0
 """Seconds after its start or its pause in which a daemon need not answer for its host."""
+OVERDUE = Thing("return", "member")
 
 
 @dataclass
@@ -81,7 +82,9 @@ class Audit:
             state = "down" if spell.is_down else "well"
             if self._shares.judges(f"seconds {state}: the alert", can_post):
                 spell.is_alert_judged = True
-                self._compare(thing, spell, "alert", is_told=thing in told)
+                # A check that keeps a member from returning after a reboot is told as that.
+                is_overdue = spell.is_down and thing.kind == "check" and OVERDUE in told
+                self._compare(thing, spell, "alert", is_told=thing in told or is_overdue)
         if can_post and self.is_all_well:
             for labels in firing:
                 if labels.get("severity") == "critical":

@@ -126,6 +126,6 @@ class Truth:
         """After an absence of its daemon, the job may have been missed until it has run again."""
         if not self._is_there(host) or host.last_backup is None:
             return None
-        if host.last_backup and host.backup_at < self._lost_at[host.name]:
+        if host.last_backup and host.backup_at < self.absent_at[host.name]:
             return None
         return State(is_down=not host.last_backup, hosts=(host.name,))
