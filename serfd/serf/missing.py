@@ -223,7 +223,7 @@ class MissingMembers:
         missing += [replace(row, age=0.0, is_presumed=True) for row in present]
         left = [replace(row, age=row.age + elapsed) for row in memory.left]
         # Without a snapshot the clock begins anew, and peers would refuse these rows.
-        latest = max((row.ltime for row in (*missing, *left)), default=0)
+        latest = max([row.ltime for row in missing] + [row.ltime for row in left], default=0)
         self._clock.observe(min(latest, LEAP_MAX) - 1)
         for _ in self._take(missing, left):
             pass
