@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.python.failure import Failure
 
 from serfd.agent import asking
-from serfd.agent.asking import Carrier, NoAnswer, Topic
+from serfd.agent.asking import Carrier, Encoding, NoAnswer, Topic
 from serfd.bounded import BoundedMap
 from serfd.formats import NAMED_MAX, Unknowns, unknown_from_members
 from serfd.net.wakeup import Wakeup
@@ -60,7 +60,7 @@ class LongTopic(Generic[Q, A]):
     """Splits answers into parts that fit a packet, and puts them together again."""
 
     def __init__(
-        self, agent: Asker, name: str, question: type[Q], answer: type[A],
+        self, agent: Asker, name: str, question: type[Q] | Encoding[Q], answer: type[A],
         reply: Callable[[str, Q], A],
     ) -> None:  # fmt: skip
         """Answer each question with `reply(member, question)` from now on.

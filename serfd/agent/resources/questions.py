@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
-from serfd.agent.asking import NoAnswer
+from serfd.agent.asking import Encoding, NoAnswer, pack, unpack
 from serfd.agent.resources.reports import Report
 from serfd.agent.surveys import Asker, LongTopic
 
@@ -30,6 +31,11 @@ class Ask(Struct, frozen=True, array_like=True):
     """If the asker has failed to start the resource: the seconds until that is an outage."""
 
 
+def _encode(ask: Ask) -> bytes:
+    """Return a question's bytes, which are those of 0.4.0 unless it tells of an outage."""
+    return pack(astuple(ask)[:-1] if ask.outage_in is None else ask)
+
+
 class Survey(NamedTuple):
     """The answers of several members."""
 
@@ -43,7 +49,8 @@ class ResourceQuestions:
 
     def __init__(self, agent: Asker, reply: Callable[[Ask], list[Report]]) -> None:
         """`reply` returns the reports of this node."""
-        self._topic = LongTopic(agent, "/resources", Ask, list[Report], lambda _, ask: reply(ask))
+        asks = Encoding(_encode, lambda packed: unpack(packed, Ask))
+        self._topic = LongTopic(agent, "/resources", asks, list[Report], lambda _, ask: reply(ask))
 
     async def survey(self, members: Iterable[str], ask: Ask) -> Survey:
         """Ask members for their reports."""
