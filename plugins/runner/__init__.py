@@ -168,7 +168,7 @@ class Plugin:
             )  # fmt: skip
         for name, job in jobs.items():
             # serfd reads a pid file only once, and without a thread: now, not when the job is due.
-            self._agent.running_for(str(self._file(name, "pid")))
+            self._has_program(name)
             if self._outcomes[name].running:
                 LostRun(
                     self._agent, name, self._outcomes, self._runs,
@@ -495,7 +495,7 @@ class Plugin:
         self._files.append(file)
 
     def _has_program(self, name: str) -> bool:
-        return self._agent.running_for(str(self._file(name, "pid"))) is not None
+        return self._agent.running_for(str(self._file(name, "pid")), adopt=False) is not None
 
     def _file(self, name: str, suffix: str) -> Path:
         return self._agent.state_dir / f"job-{sha256(name.encode()).hexdigest()[:16]}.{suffix}"

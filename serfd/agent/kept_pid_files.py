@@ -16,12 +16,15 @@ FILES_MAX = 4096
 class KeptPidFiles(PidFiles):
     """Reads each file once and writes it in a thread, so a hanging disk holds up no program.
 
-    A program that an earlier daemon has left running is adopted: it is ended at its timeout.
+    A program that an earlier daemon has left running is adopted when a plugin asks for it or tries
+    to start it again: it is then ended at its timeout.
     """
 
     def __init__(self, in_thread: InThread, clock: Any) -> None:
         self._in_thread, self._clock = eagerly(in_thread), clock
         self._programs: BoundedMap[Path, Program | None] = BoundedMap(FILES_MAX)
+        self._orphans: BoundedMap[Path, Program] = BoundedMap(FILES_MAX)
+        """The programs of an earlier daemon that have not been adopted."""
         self._writers: BoundedMap[Path, Writer] = BoundedMap(FILES_MAX)
 
     def remember(self, file: str, pid: int, timeout: float | None) -> None:
@@ -36,8 +39,22 @@ class KeptPidFiles(PidFiles):
         if (path := Path(file)) not in self._programs:
             self._programs[path] = program = super().last(file)
             if program is not None and program.is_running:
-                self._adopt(program)
+                self._orphans[path] = program
         return self._programs[path]
+
+    def check_ended(self, file: str, kill_after: float) -> None:
+        """Raise BlockingIOError if the program still runs, and adopt it."""
+        try:
+            super().check_ended(file, kill_after)
+        finally:
+            self._adopt(file)
+
+    def running_for(self, file: str, *, adopt: bool = True) -> float | None:
+        """Return the seconds since the program started; None unless it is known to be running."""
+        seconds = super().running_for(file)
+        if adopt:
+            self._adopt(file)
+        return seconds
 
     def _new_writer(self, path: Path) -> Writer:
         async def write_last() -> str:
@@ -47,7 +64,8 @@ class KeptPidFiles(PidFiles):
 
         return Writer(write_last, lambda _: None, self._clock, retry=KILL_AFTER)
 
-    def _adopt(self, program: Program) -> None:
-        if (left := program.deadline - time.monotonic()) < float("inf"):
+    def _adopt(self, file: str) -> None:
+        program = self._orphans.pop(Path(file), None)
+        if program is not None and (left := program.deadline - time.monotonic()) < float("inf"):
             self._clock.callLater(max(0.0, left), program.end)
             self._clock.callLater(max(0.0, left) + KILL_AFTER, program.kill)

@@ -217,9 +217,9 @@ class RunningNode(NodeView):
             pid_files=self._pid_files,
         )
 
-    def running_for(self, pid_file: str) -> float | None:
+    def running_for(self, pid_file: str, *, adopt: bool = True) -> float | None:
         """Return the age in seconds of the program with this file; None if it has ended."""
-        return self._pid_files.running_for(pid_file)
+        return self._pid_files.running_for(pid_file, adopt=adopt)
 
     def publish(self, event: Event) -> None:
         """Pass an event to all listeners, even if one of them raises. Called by the driver."""

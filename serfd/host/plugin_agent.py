@@ -366,12 +366,13 @@ class PluginAgent(ClusterAgent):
             pid_file=pid_file,
         )
 
-    def running_for(self, pid_file: str) -> float | None:
+    def running_for(self, pid_file: str, *, adopt: bool = True) -> float | None:
         """Return for how many seconds the last program with this `pid_file` has been running.
 
-        None if it has ended. It may have been started before a restart or reload.
+        None if it has ended. It may have been started before a restart or reload. If it has
+        outlived an earlier serfd, this serfd ends it at its timeout, unless `adopt` is false.
         """
-        return self._agent.running_for(pid_file)
+        return self._agent.running_for(pid_file, adopt=adopt)
 
     @cached_property
     def _environment(self) -> Mapping[str, str]:

@@ -138,8 +138,8 @@ class VirtualAgent(Agent):
         """Let the machine run a program."""
         return self._machine.run_program(argv, **options)
 
-    def running_for(self, pid_file: str) -> float | None:
-        """Ask the machine about a program."""
+    def running_for(self, pid_file: str, *, adopt: bool = True) -> float | None:
+        """Ask the machine about a program. A virtual daemon adopts none."""
         return self._machine.running_for(pid_file)
 
 

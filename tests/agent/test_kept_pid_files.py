@@ -33,6 +33,18 @@ def test_the_next_daemon_ends_a_program_at_its_timeout(program, tmp_path):
     assert (program.wait(60), files.running_for(file)) == (-signal.SIGKILL, None)
 
 
+def test_a_program_that_is_only_looked_at_is_adopted_at_the_next_attempt(program, tmp_path):
+    file, clock = str(tmp_path / "pid"), Clock()
+    KeptPidFiles(execute, Clock()).remember(file, program.pid, 600)
+    files = KeptPidFiles(execute, clock)
+    assert files.running_for(file, adopt=False) is not None
+    assert clock.getDelayedCalls() == []
+    for _ in range(2):
+        with pytest.raises(BlockingIOError):
+            files.check_ended(file, 5)
+    assert [call.getTime() for call in clock.getDelayedCalls()] == pytest.approx([600, 605], abs=2)
+
+
 def test_a_program_is_known_while_the_disk_hangs_and_the_last_one_is_written(program, tmp_path):
     def in_thread(work):
         writes.append(Deferred().addCallback(lambda _: work()))

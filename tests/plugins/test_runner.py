@@ -20,6 +20,7 @@ from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
 from serfd.ctl.commands.run import request
 from serfd.hooks import ConfigError, ProcessResult, Seconds
 from serfd.subprocesses.pid_file import remember
+from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.http_clients import TOKENS, ask, get
 
 SECRET = "correct horse battery"
@@ -622,6 +623,15 @@ def test_a_program_from_before_a_restart_is_waited_for_until_its_timeout(serf_cl
             assert f"process {left.pid}" in answers(cluster, b'{"job": "work"}')["n1"]["error"]
         assert left.wait(60) < 0
     assert answers(cluster, b'{"job": "work"}')["n1"]["exit"] == 0
+
+
+def test_a_start_of_the_plugin_ends_no_program_of_an_earlier_daemon(serf_cluster, monkeypatch):
+    looks = []
+    monkeypatch.setattr(VirtualAgent, "running_for", lambda _, file, adopt: looks.append(adopt))
+    cluster = serf_cluster(1)
+    cluster.load("runner", jobs={"work": {"command": ["true"], "every": "1h"}})
+    cluster.run(10)
+    assert set(looks) == {False}
 
 
 def test_an_occurrence_waits_for_a_late_run_from_before_a_restart(serf_cluster):
