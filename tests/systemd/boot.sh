@@ -1,14 +1,14 @@
-# Boot three machines: boot.sh DIRECTORY SOURCE INSTALL GROUP ROOT [OPTION...]
+# Boot machines: boot.sh DIRECTORY SOURCE INSTALL GROUP ROOT NAMES [OPTION...]
 #
 # Each is a container with systemd as process 1. It sees the files below ROOT, and keeps its changes to
 # them in memory. Before they start, the shell script INSTALL runs once for all, in the directory SOURCE
-# and with this machine's network. Their own network connects only the three: `one` has the address
-# 10.9.0.1, `two` has 10.9.0.2, `three` has 10.9.0.3. Each has a control group GROUP-MACHINE.
+# and with this machine's network. Their own network connects only them: the first of NAMES has the
+# address 10.9.0.1, the second 10.9.0.2, and so on. Each has a control group GROUP-MACHINE.
 # The options are for systemd-nspawn.
 #
 # machines.py runs this script in its own mount and process namespaces, so that nothing else is left behind.
 set -e
-directory=$1 source=$2 install=$3 group=$4 root=$5 options=("${@:6}")
+directory=$1 source=$2 install=$3 group=$4 root=$5 names=($6) options=("${@:7}")
 
 overlay() {  # overlay ROOT LAYERS: mount at ROOT what the layers contain; changes go to ROOT.changes
     mkdir "$1" "$1.changes" "$1.work"
@@ -57,11 +57,11 @@ umount installed
 
 ip netns add switch
 ip -n switch link add br0 up type bridge forward_delay 0
-for machine in one two three; do
+for machine in "${names[@]}"; do
     ip netns add $machine
     ip -n switch link add $machine up master br0 type veth peer name eth0 netns $machine
 done
-boot one 10.9.0.1 &
-boot two 10.9.0.2 &
-boot three 10.9.0.3 &
+for index in "${!names[@]}"; do
+    boot "${names[index]}" 10.9.0.$((index + 1)) &
+done
 wait -n

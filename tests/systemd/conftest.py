@@ -1,13 +1,15 @@
-"""Three machines on which serfd is installed as docs/start/install.md describes."""
+"""Machines on which serfd is installed as docs/start/install.md describes, and the whole site."""
 
 import os
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.programs import unavailable
 from tests.systemd.machines import SOURCE, CannotBoot, Machine, booted
+from tests.systemd.whole_site import Site, whole_site
 
 MORE = """
 /opt/serfd/bin/pip install --quiet 'serfd[cron,template]'
@@ -81,3 +83,12 @@ def two(installed: list[Machine], one: Machine) -> Machine:
 def three(installed: list[Machine], one: Machine) -> Machine:
     """The machine `three`."""
     return installed[2]
+
+
+@pytest.fixture(scope="session")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """The site of docs/guides/whole-site.md. Each test finds it as the one before has left it."""
+    if "SERFD_DEB" not in os.environ:
+        pytest.skip("needs the package: make test-site")
+    with whole_site(tmp_path_factory.mktemp("site"), Path(os.environ["SERFD_DEB"])) as site:
+        yield site

@@ -1,4 +1,4 @@
-"""Three Debian machines with a real systemd, to test serfd as the service that users install."""
+"""Debian machines with a real systemd, to test serfd as the service that users install."""
 
 import errno
 import os
@@ -135,9 +135,15 @@ class Machine:
 
 @contextmanager
 def booted(
-    directory: Path, install: str, *, root: Path = Path("/"), with_engine: bool = False
+    directory: Path,
+    install: str,
+    *,
+    root: Path = Path("/"),
+    with_engine: bool = False,
+    count: int = 3,
 ) -> Iterator[list[Machine]]:
-    """Boot three machines from `root`, after running `install` for all. Raises CannotBoot."""
+    """Boot `count` machines from `root`, after running `install` for all. Raises CannotBoot."""
+    names = ("one", "two", "three", "four")[:count]
     variables, options = (FOR_AN_ENGINE, [ENGINE_CALLS]) if with_engine else ((), [])
     groups = f"{GROUP}-{directory.name}"  # other machines of this process may still be running
     console = directory / "console.log"
@@ -146,10 +152,9 @@ def booted(
     with console.open("wb") as output:
         boot = subprocess.Popen(
             [*OWN_NAMESPACES, "env", *variables,
-             "bash", BOOT, view, SOURCE, install, groups, root, *options],
+             "bash", BOOT, view, SOURCE, install, groups, root, " ".join(names), *options],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output,
         )  # fmt: skip
-    names = ("one", "two", "three")
     machines = [Machine(name, f"10.9.0.{n}", groups) for n, name in enumerate(names, 1)]
     try:
         until(

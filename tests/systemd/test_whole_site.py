@@ -1,14 +1,12 @@
 """docs/guides/whole-site.md, with the Debian package and Docker. `make test-site` runs it."""
 
-import os
 import re
-from pathlib import Path
 
 import pytest
 
 from tests.system.processes import until
 from tests.systemd.machines import SOURCE
-from tests.systemd.whole_site import ADDRESS, PAGE, Site, whole_site
+from tests.systemd.whole_site import ADDRESS, PAGE, Site
 
 
 def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> None:
@@ -18,27 +16,25 @@ def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> 
 
 
 @pytest.mark.interop("debootstrap", "ip", "systemd-nspawn")
-@pytest.mark.skipif("SERFD_DEB" not in os.environ, reason="needs the package: make test-site")
-def test_the_site_survives_planned_work_and_tells_of_a_crash_loop(tmp_path: Path) -> None:
-    with whole_site(tmp_path, Path(os.environ["SERFD_DEB"])) as site:
-        one, two, three = site.hosts
-        site.settle()
-        assert site.versions() == ["1.28"] * 3
-        three.write("/etc/resolv.conf", f"nameserver {one.address}\n")
-        found = three.run("getent hosts web.service.serf.internal").split()[::2]
-        assert sorted(found) == [host.address for host in site.hosts]
+def test_the_site_survives_planned_work_and_tells_of_a_crash_loop(site: Site) -> None:
+    one, two, three = site.hosts
+    site.settle()
+    assert site.versions() == ["1.28"] * 3
+    three.write("/etc/resolv.conf", f"nameserver {one.address}\n")
+    found = three.run("getent hosts web.service.serf.internal").split()[::2]
+    assert sorted(found) == [host.address for host in site.hosts]
 
-        with site.under_load(three, rate=50) as outcomes:
-            assert "missing_library" in site.deploy("crashes", works=False)
-            site.wait_for_version("1.28")
-            site.deploy("good")
-            assert site.versions() == ["good"] * 3
-            (one if ADDRESS in one.run("ip address") else two).reboot()
-            site.settle()
-        assert list(outcomes) == ["200"], outcomes
-        assert "good" in two.run("serfctl deploys")
-        assert "<title>" in two.run("curl -fsSL http://127.0.0.1:7380/")
-        check_crash_loop(site)
+    with site.under_load(three, rate=50) as outcomes:
+        assert "missing_library" in site.deploy("crashes", works=False)
+        site.wait_for_version("1.28")
+        site.deploy("good")
+        assert site.versions() == ["good"] * 3
+        (one if ADDRESS in one.run("ip address") else two).reboot()
+        site.settle()
+    assert list(outcomes) == ["200"], outcomes
+    assert "good" in two.run("serfctl deploys")
+    assert "<title>" in two.run("curl -fsSL http://127.0.0.1:7380/")
+    check_crash_loop(site)
 
 
 def check_crash_loop(site: Site) -> None:

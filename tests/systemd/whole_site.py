@@ -47,10 +47,10 @@ tar -chf /srv/image.tar /usr/bin/python3 /usr/lib/python3.* /bin/sh /srv/http_lo
 
 
 class Site:
-    """The three hosts. The first two are the balancers."""
+    """The three hosts. The first two are the balancers. A spare machine has only the packages."""
 
-    def __init__(self, hosts: list[Machine]) -> None:
-        self.hosts = hosts
+    def __init__(self, machines: list[Machine]) -> None:
+        self.hosts, self.spares = machines[:3], machines[3:]
 
     def follow_page(self) -> None:
         """Do what the page says after the installation."""
@@ -125,13 +125,20 @@ class Site:
 
 
 @contextmanager
-def whole_site(directory: Path, package: Path) -> Iterator[Site]:
-    """Boot the machines and follow the page. `package` is serfd's, within the source tree."""
+def whole_site(
+    directory: Path, package: Path, *, more: str = "", spares: int = 0
+) -> Iterator[Site]:
+    """Boot the machines and follow the page. `package` is serfd's, within the source tree.
+
+    The shell script `more` installs further packages on all machines.
+    """
     install = (
         f"export DEBIAN_FRONTEND=noninteractive; cd {package.parent}\n{INSTALL}{_ALERTMANAGER}"
     )
-    with booted(directory, install, root=_fresh_debian(), with_engine=True) as hosts:
-        site = Site(hosts)
+    with booted(
+        directory, install + more, root=_fresh_debian(), with_engine=True, count=3 + spares
+    ) as machines:
+        site = Site(machines)
         site.follow_page()
         yield site
 
