@@ -39,7 +39,6 @@ from serfd.gossip.heartbeats.losses import Losses
 from serfd.gossip.heartbeats.recap import Recap
 from serfd.gossip.heartbeats.watcher import Watcher
 from serfd.gossip.join import JoinRun
-from serfd.gossip.lag import Lag
 from serfd.gossip.leases.votes import Votes
 from serfd.gossip.member_table import TOMBSTONES_MAX, MemberTable
 from serfd.gossip.merges import MergeDelegate, Merges
@@ -120,7 +119,6 @@ class Memberlist:
         context.sizes.add("bytes of streams", lambda: self._held.total, HELD_MAX)
         self._acks = acks = AwaitedAcks(context)
         self.symptoms = Symptoms(context)
-        self._lag = Lag()
         self.table = table = MemberTable(
             self.local,
             reclaim_time=config.dead_node_reclaim_time,
@@ -136,7 +134,6 @@ class Memberlist:
             seal_overhead=self._codec.overhead,
             broadcast_timeout=broadcast_timeout,
             owner=delegate,
-            lag=self._lag,
         )
         self._sender = Sender(
             context,
@@ -234,7 +231,6 @@ class Memberlist:
             rumours=self._rumours,
             losses=losses,
             recap=self._recap,
-            lag=self._lag,
             zone=zone,
         )
         self.heartbeats = Heartbeats(
@@ -301,10 +297,8 @@ class Memberlist:
         now = self._context.time.now
         due = self._context.timers.earliest
         self.symptoms.check_delay(due)
-        if due is not None and now >= due:
-            self._lag.note(now - due)
-            if now - due >= TIME_LOST:
-                self.contact.woke_up(now - due)
+        if due is not None and now - due >= TIME_LOST:
+            self.contact.woke_up(now - due)
         while (timer := self._context.timers.pop_due(now)) is not None:
             match timer:  # The most frequent first.
                 case Due.HEARTBEAT:

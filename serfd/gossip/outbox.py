@@ -15,7 +15,6 @@ from serfd.effects import Address
 from serfd.gossip.broadcast_queue import TRACKED_MAX, BroadcastQueue, Target, retransmit_limit
 from serfd.gossip.deadlines import BroadcastOverdue, Due, GossipContext
 from serfd.gossip.flood import Flood
-from serfd.gossip.lag import Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.wire.packet import PARTS_MAX
 from serfd.wire.swim_messages import USER_HEAD
@@ -79,7 +78,6 @@ class Outbox:
         seal_overhead: int,
         broadcast_timeout: float,
         owner: OutboxOwner,
-        lag: Lag,
         rumours_max: int = RUMOURS_MAX,
     ) -> None:
         """`serf_members`: every member that Serf lists, failed and left ones too.
@@ -93,7 +91,6 @@ class Outbox:
         self._serf_members = serf_members
         self._broadcast_timeout = broadcast_timeout
         self._owner = owner
-        self._lag = lag
         self._seal_overhead = seal_overhead
         self.message_max = config.packet_size_max - MESSAGE_OVERHEAD - seal_overhead
         """Bytes of the longest message that gossip can carry."""
@@ -202,8 +199,7 @@ class Outbox:
         """Set the time of the next round of gossip, if any message waits.
 
         A new message is sent `URGENT_ROUNDS` times immediately, paced so that a flood is packed
-        into few packets, and then again every gossip interval. A node that lags slows the pace.
-        An idle node has no gossip timer.
+        into few packets, and then again every gossip interval. An idle node has no gossip timer.
         """
         held = self._context.timers.deadline(Due.GOSSIP)
         if held is not None and held <= self._gossiped_at + BURST_GAP:
@@ -219,8 +215,7 @@ class Outbox:
             or self.rumours.has_news(urgent)
             or any(queue.has_news(urgent) for queue in self._turns)
         )
-        gap = min(BURST_GAP + 2 * self._lag.seconds, self._interval)
-        due = self._gossiped_at + (gap if hurry else self._interval)
+        due = self._gossiped_at + (BURST_GAP if hurry else self._interval)
         if held is None or due < held:
             self._context.timers.set(Due.GOSSIP, max(due, self._context.time.now))
 

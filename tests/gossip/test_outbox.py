@@ -10,7 +10,6 @@ from serfd.effects import SendPacket
 from serfd.gossip.broadcast_queue import TRACKED_MAX
 from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.flood import RELAYED_MAX
-from serfd.gossip.lag import Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.outbox import MESSAGES_MAX, RUMOURS_MAX, Outbox, Topic
 from serfd.gossip.peer import Peer
@@ -106,7 +105,6 @@ def outbox(
         seal_overhead=seal_overhead,
         broadcast_timeout=5.0,
         owner=owner or Owner(),
-        lag=Lag(),
         rumours_max=rumours_max,
     )
 

@@ -8,7 +8,6 @@ import math
 
 from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
-from serfd.gossip.lag import Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer
 from serfd.gossip.prober import Prober
@@ -25,45 +24,29 @@ class Headcount:
     """The latest headcount, which serves all members that are silent at that time."""
 
     def __init__(
-        self,
-        context: GossipContext,
-        table: MemberTable,
-        *,
-        acks: AwaitedAcks,
-        prober: Prober,
-        lag: Lag,
+        self, context: GossipContext, table: MemberTable, *, acks: AwaitedAcks, prober: Prober
     ) -> None:
         self._context = context
         self._table = table
         self._prober = prober
-        self._lag = lag
         self._pings = acks.open_pings("counted members", COUNTED_MAX, self._acked)
         self._began_at = -math.inf
-        self._sampled = 0
-        self._unasked: list[Peer] = []
+        self._asked = 0
         self.answered: list[Peer] = []
         """The members that have answered, the fastest first."""
 
     def is_enough(self, *, since: float) -> bool:
         """Whether a headcount has begun since then, and enough members have answered it."""
-        return self._began_at >= since and len(self.answered) + 1 > SHARE * (self._sampled + 1)
+        return self._began_at >= since and len(self.answered) + 1 > SHARE * (self._asked + 1)
 
     def take(self, *, since: float, again_after: float) -> None:
-        """Begin a headcount, unless one has begun since then and is at most `again_after` old.
-
-        A node that lags pings the second half of the sample later, and only if it needs them.
-        """
+        """Begin a headcount, unless one has begun since then and is at most `again_after` old."""
         now = self._context.time.now
-        if self._began_at < max(since, now - again_after):
-            self._pings.close_all()
-            self._unasked = self._table.choose_alive(COUNTED_MAX, self._context.rng)
-            self._began_at, self._sampled, self.answered = now, len(self._unasked), []
-            self._ask(COUNTED_MAX // 2)
-        if now >= self._began_at + 2 * self._lag.seconds and not self.is_enough(since=since):
-            self._ask(COUNTED_MAX)
-
-    def _ask(self, number: int) -> None:
-        asked, self._unasked = self._unasked[:number], self._unasked[number:]
+        if self._began_at >= max(since, now - again_after):
+            return
+        self._pings.close_all()
+        asked = self._table.choose_alive(COUNTED_MAX, self._context.rng)
+        self._began_at, self._asked, self.answered = now, len(asked), []
         for peer in asked:
             self._prober.ping(self._pings.open(peer), peer.name, peer.address)
 

@@ -26,7 +26,6 @@ from serfd.gossip.heartbeats.monitor import (
     Role,
 )
 from serfd.gossip.heartbeats.recap import Recap
-from serfd.gossip.lag import Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import Prober
@@ -46,9 +45,6 @@ in multiples of the member's `fail_after`.
 
 The member sends three further reminders in that time, so two of them may be lost.
 """
-LAGGING_REST = 3
-"""How long a reserve (backup watcher) that is overloaded waits after a member's ack before it pings
-that member again, in multiples of the member's `fail_after`."""
 RESPONDENTS = 2
 """How many other nodes should answer when this node asks whether they hear a silent member. If too
 few of the member's watchers answer, other nodes are asked as deputies."""
@@ -69,7 +65,6 @@ class Watcher:
         rumours: Rumours,
         losses: Losses,
         recap: Recap,
-        lag: Lag,
         zone: str,
     ) -> None:
         self._context = context
@@ -79,12 +74,11 @@ class Watcher:
         self._rumours = rumours
         self._losses = losses
         self._recap = recap
-        self._lag = lag
         self._zone = zone
         limit = sum(_LIMITS.values())
         self._monitors: BoundedMap[str, Monitor] = context.sizes.mapping("watched members", limit)
         self._pings = acks.open_pings("pinged watched members", limit, self._acked)
-        self._headcount = Headcount(context, table, acks=acks, prober=prober, lag=lag)
+        self._headcount = Headcount(context, table, acks=acks, prober=prober)
 
     # What this node learns of members.
 
@@ -186,16 +180,14 @@ class Watcher:
         """Return whether the loss of this member is part of a wave of failures.
 
         In a wave, a member may die together with all its watchers. So this node then pings the
-        members whose reserve it is: each at most once in its `fail_after`, and less often while
-        this node lags.
+        members whose reserve it is: each at most once in its `fail_after`.
         """
         if not self._losses.lost(lost):
             return False
         now, reserve = self._context.time.now, Role.RESERVE
-        rest = LAGGING_REST if self._lag.seconds else 1
         for monitor in self._monitors.values():
             if not monitor.may_accuse and monitor.role is reserve and monitor.peer.is_present:
-                self._check(monitor, max(now, monitor.heard_at + rest * monitor.fail_after))
+                self._check(monitor, max(now, monitor.heard_at + monitor.fail_after))
                 monitor.may_accuse = True
         return True
 
