@@ -96,6 +96,8 @@ class VirtualAddress:
         """The lifetime that the kernel was last given."""
         # Not a timer of the plugin: when serfd stops, those end before the followers have stopped.
         self._renewal = Timer(agent.reactor, self._renew)
+        self._lingering = Timer(agent.reactor, self._prolong)
+        """Is set for as long as the address stays here for its last connections."""
         self._announcements: list[Callable[[], None]] = []
         self._has_carrier = True
         self._no_carrier_at = -math.inf
@@ -104,7 +106,7 @@ class VirtualAddress:
             start_max=settings.timeout if settings.gained else 0.0,
             # Removing the address takes no time, unless it lingers.
             needs_allowance=bool(settings.lost),
-            stop_time=settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0,
+            linger=settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0,
         )  # fmt: skip
         self.owners = self._resource.owners
         self._holder = self._resource.holder(
@@ -180,18 +182,36 @@ class VirtualAddress:
 
     async def _release(self) -> None:
         linger = Linger(self._agent, self._name, self._address.ip)
-        # The address is renewed no more, so the kernel would remove it under the connections.
-        left = self._renewed_at + self._lifetime - _now() - PROGRAM_TIME_MAX
-        if (seconds := min(self.settings.linger, left)) > 0:
-            await linger.wait(seconds, self.settings.close_connections)
+        if self.settings.linger:
+            self._prolong()
         try:
-            found = kernel.find(self._address)
-            if found is not None:
-                kernel.remove(self._address, found.interface)
+            if self._lingering.is_set:
+                await linger.wait(
+                    self.settings.linger,
+                    self.settings.close_connections,
+                    has_address=lambda: self._lingering.is_set,
+                )
+            self._remove()
         except OSError as error:
             raise HolderError(self._explained(error)) from None
         finally:
+            self._lingering.cancel()
             linger.end()
+
+    def _prolong(self) -> None:
+        """Renew an address that lingers, or remove it as soon as another member may take it.
+
+        The voters do not wait for `linger` once the lease has expired, so that a crash of the
+        holder does not cost that time.
+        """
+        granted_for = self._resource.granted_until - self._agent.reactor.seconds()
+        with suppress(OSError):  # `_release` tries the removal again, and reports its failure
+            is_fresh = _now() - self._renewed_at < self._lifetime
+            if granted_for > 0 and is_fresh and kernel.find(self._address) is not None:
+                self._add()
+                self._lingering.set(min(granted_for, self._lifetime / RENEWALS))
+            else:
+                self._remove()
 
     def _neighbour(self) -> str:
         with Link(self._address, self.settings.interface) as link:
@@ -203,6 +223,10 @@ class VirtualAddress:
         self._lifetime = math.ceil(min(self.settings.lifetime, self._agent.fail_after or math.inf))
         settings = self.settings
         kernel.add(self._address, settings.interface, self._lifetime, has_label=settings.label)
+
+    def _remove(self) -> None:
+        if (found := kernel.find(self._address)) is not None:
+            kernel.remove(self._address, found.interface)
 
     # While the address is here.
 

@@ -7,7 +7,7 @@ here, and count too.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
@@ -62,8 +62,14 @@ class Linger:
         """The forwarded connections at the last look."""
         self._is_blind = False
 
-    async def wait(self, seconds: float, close_connections: str | tuple[str, ...]) -> None:
-        """Return when no connection is left, or after `seconds`."""
+    async def wait(
+        self,
+        seconds: float,
+        close_connections: str | tuple[str, ...],
+        *,
+        has_address: Callable[[], bool],
+    ) -> None:
+        """Return when no connection is left, when the address has gone, or after `seconds`."""
         agent = self._agent
         deadline = agent.reactor.seconds() + seconds
 
@@ -82,7 +88,11 @@ class Linger:
         except HolderError as error:
             self._failed(error)
         try:
-            while self._is_blocking and await self._has_connections(PROGRAM_TIME_MAX):
+            while (
+                self._is_blocking
+                and has_address()
+                and await self._has_connections(PROGRAM_TIME_MAX)
+            ):
                 if agent.reactor.seconds() >= deadline:
                     # While the address is still here, so that idle clients learn of it at once.
                     agent.logger.warning("%s: resetting the connections that remain", self._name)

@@ -287,7 +287,7 @@ class Lease:
         session.term, session.witnesses = leader._session.term, leader._session.witnesses
         self._known.terms = leader.terms._replace(
             allowance=allowance, memory=MARGIN * session.term + allowance,
-            start_max=own.start_max, digest=own.digest, restart_wait=0.0,
+            start_max=own.start_max, digest=own.digest, restart_wait=0.0, linger=own.linger,
         )  # fmt: skip
 
     # For `Owners`.
@@ -472,7 +472,9 @@ class Lease:
 
     def _note_holder(self) -> None:
         if self.terms.quorum:  # a follower has none until it has found its leader
-            self.granted_until = max(self.granted_until, self._state.expiry)
+            # When `fail_after` shortens the term, the next ballot shortens the earlier requests.
+            latest = self._now() + self.terms.term
+            self.granted_until = min(max(self.granted_until, self._state.expiry), latest)
         if (holder := self.holder) not in ("", self._known.name):
             self.last_holder = holder
         reported = (holder, self.chosen, self.needs_unfit_tag, self.wants_unfit_tag, self.strangers)

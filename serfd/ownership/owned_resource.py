@@ -115,6 +115,7 @@ class OwnedResource:
         start_max: float,
         needs_allowance: bool = True,
         stop_time: float = 0.0,
+        linger: float = 0.0,
     ) -> None:
         """Create the resource in the plugin's `__init__` or later, and then call `holder`.
 
@@ -126,12 +127,14 @@ class OwnedResource:
             start_max: the seconds that starting the resource may take.
             needs_allowance: whether its stop may take the time that `allowance` says.
             stop_time: the seconds that its stop may take besides.
+            linger: the further seconds that its stop may take, but only until `granted_until`.
+                Unlike the other times, they do not delay the next holder after a crash.
         """
         self._agent, self._settings, self._changed = agent, settings, changed
         self.plugin, self.name, self.follows = agent.plugin, name, settings.follows
-        self._stop_time, common = stop_time, _common(settings)
+        self._stop_time, common = stop_time + linger, _common(settings)
         if not settings.follows:
-            allowance = Seconds(stop_time + (settings.allowance if needs_allowance else 0.0))
+            allowance = Seconds(self._stop_time + (settings.allowance if needs_allowance else 0.0))
             # With `rank`, a member that returns must not get the resource by its place alone.
             is_sticky = settings.sticky or bool(settings.rank)
             settings = replace(settings, allowance=allowance, sticky=is_sticky)
@@ -140,7 +143,7 @@ class OwnedResource:
         self._lease = self.owners.group_lease(
             name, self._lease_changed, self._view_changed, start_max=start_max,
             is_ranked=bool(settings.rank), follows=settings.follows,
-            wait_for_restart=common.wait_for_restart,
+            wait_for_restart=common.wait_for_restart, linger=linger,
         )  # fmt: skip
         if settings.follows:
             self._lease.set_leader(settings.follows)
@@ -199,6 +202,15 @@ class OwnedResource:
         """Whether this node should run the resource now."""
         return self._may_run() or self._awaits_followers()
 
+    @property
+    def granted_until(self) -> float:
+        """The time, in `reactor.seconds()`, until which a quorum has granted this node the lease.
+
+        The voters go on renewing the lease while the resource stops. Without `quorum`, the time is
+        infinite.
+        """
+        return self._lease.granted_until if self._lease.terms.quorum else math.inf
+
     def set_fit(self, *, is_fit: bool) -> None:
         """Say whether this node can serve the resource; if not, its whole group moves away."""
         if is_fit is not self._is_fit:
@@ -255,12 +267,9 @@ class OwnedResource:
         Suppose that n1 is cut off, and the `lost` of a follower hangs. n2 starts the leader after
         `allowance` all the same, so n1 must have stopped the leader by then.
         """
-        terms = self._lease.terms
         if self._is_out_of_time:
             return -math.inf
-        if not terms.quorum:
-            return math.inf
-        return self._lease.granted_until + (terms.allowance - self._stop_time) / 2
+        return self.granted_until + (self._lease.terms.allowance - self._stop_time) / 2
 
     def _parts(self) -> "list[OwnedResource]":
         return [self, *(part for each in self._followers for part in each._parts())]

@@ -295,16 +295,20 @@ class Owners:
         is_ranked: bool,
         follows: str,
         wait_for_restart: float = 0.0,
+        linger: float = 0.0,
     ) -> Lease:
         """Return a lease for `key` as `lease` does, for a resource that may be part of a group.
 
         `view_changed` is called when the voters or the holder may have changed. If the key
-        `follows` another, the caller tells the lease who votes and who may hold.
+        `follows` another, the caller tells the lease who votes and who may hold. `linger` is the
+        part of the allowance, in seconds, that a stop uses only while the lease is renewed.
         """
         self._settings |= {"rank": is_ranked, "follows": follows}
         self._settings["wait_for_restart"] = float(wait_for_restart)
         self._terms = self._terms._replace(
-            awaits_restart=bool(wait_for_restart), restart_wait=float(wait_for_restart)
+            awaits_restart=bool(wait_for_restart),
+            restart_wait=float(wait_for_restart),
+            linger=linger,
         )
         self._view_changed = view_changed
         return self._add_lease(key, "", changed, start_max)

@@ -44,13 +44,12 @@ class Node:
             "serfd", self.name, [*host.prefix, SERFD], options, folder=folder, env={}
         )
 
-    def configure(self, address: str = ADDRESS, **settings: Any) -> None:
+    def configure(self, address: str = ADDRESS, fail_after: str = "0s", **settings: Any) -> None:
         """Write a configuration with one virtual address."""
         table = {"interface": "eth0", "lifetime": "2s", "settle": "2s", **settings}
         size = 64 if ":" in address else 24
-        self._config.write_text(
-            toml({"plugins": {"vip": {"addresses": {f'"{address}/{size}"': table}}}})
-        )
+        plugins = {"vip": {"addresses": {f'"{address}/{size}"': table}}}
+        self._config.write_text(toml({"fail_after": fail_after, "plugins": plugins}))
 
     def start(self) -> None:
         self.agent.launch(self._address, self._rpc)

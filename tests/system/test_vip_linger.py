@@ -2,15 +2,16 @@
 
 import signal
 import socket
+import time
 from contextlib import closing
 from ipaddress import ip_address
 
 import pytest
 
 from plugins.vip.conntrack import forwarded
-from tests.system.hosts import Host, switch
+from tests.system.hosts import Host, Watch, switch
 from tests.system.processes import LIMIT, until
-from tests.system.test_vip import ADDRESS, ADDRESS_6, nodes, start
+from tests.system.test_vip import ADDRESS, ADDRESS_6, holders, nodes, start
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long, pytest.mark.interop("nft", "ss")]
 __all__ = ["nodes", "switch"]
@@ -56,6 +57,35 @@ def test_old_connections_end_first_and_new_ones_reach_the_next_owner(
                 old.recv(1)
         new_server.accept()[0].close()
     until("the rule is gone", lambda: not first.host.run("nft", "list", "tables"))
+
+
+@pytest.mark.parametrize("is_moving", [False, True])
+def test_an_address_lingers_while_its_lease_is_renewed_and_no_longer(
+    nodes, switch, tmp_path, is_moving
+):
+    first, _, client = nodes
+    asked = tmp_path / "asked"
+    start(
+        nodes, fail_after="3s", quorum="majority of 3", lifetime="30s", linger="15s",
+        close_connections=["touch", str(asked)],
+    )  # fmt: skip
+    until("the lifetime is short", lambda: "valid_lft 3sec" in first.host.ip("addr show eth0"))
+    with (
+        first.host.call(listener) as server,
+        client.host.call(connect, ADDRESS) as old,
+        server.accept()[0] as served,
+        Watch(switch.hosts, ADDRESS) as watch,
+    ):
+        if is_moving:
+            first.agent.signal(signal.SIGUSR2)
+            until("the server is asked to close its connections", asked.exists)
+            time.sleep(5)  # nothing may happen, for longer than the lease and the lifetime
+            served.sendall(b"answer")
+            assert (old.recv(6), holders(nodes)) == (b"answer", ["lb1"])
+        switch.part(1)
+        until("another has the address", lambda: holders(nodes) in (["lb2"], ["lb3"]))
+    assert watch.most == 1
+    assert "resetting the connections" not in first.agent.log()
 
 
 @pytest.fixture

@@ -41,7 +41,7 @@ MARGIN = 1.05
 
 def request_duration(terms: Terms, *, may_be_starting: bool) -> float:
     """Return for how many seconds the voters must keep a request."""
-    stopping = terms.allowance
+    stopping = terms.allowance - terms.linger
     if may_be_starting:  # a start is not interrupted: the stop comes after it
         stopping += terms.start_max
     return MARGIN * terms.term + stopping

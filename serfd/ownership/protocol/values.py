@@ -59,7 +59,7 @@ class Terms(NamedTuple):
     start_max: float
     """How long starting may take."""
     memory: float
-    """How long the request of any holder lasts once its start has ended."""
+    """How long the request of any holder lasts at most once its start has ended."""
     members: int
     """The number of voters of which the quorum is a majority."""
     is_sticky: bool = False
@@ -73,6 +73,9 @@ class Terms(NamedTuple):
     """Whether a holder whose daemon stops in good order leaves its request standing."""
     restart_wait: float = 0.0
     """For how long it does so. A follower in a group has 0, because it gives its lease back."""
+    linger: float = 0.0
+    """The part of `allowance` that a stop uses only while a quorum still renews the lease. Requests
+    leave it out. `memory` keeps it, because the requests of releases up to 0.5.0 include it."""
 
     @property
     def step(self) -> float:
