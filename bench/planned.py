@@ -193,8 +193,8 @@ class Site:
         until(lambda: self.balancers[0].host.has(ADDRESS), "lb1 has the address", every=0.1)
         time.sleep(2)
 
-    def requests_during(self, work: Callable[["Site"], None]) -> list[tuple[float, float, str]]:
-        """Return the start, duration and outcome of each request."""
+    def requests_during(self, work: Callable[["Site"], None]) -> list[http_load.Request]:
+        """Return the requests that begin during the work."""
         path = self.folder / f"{work.__name__}.requests"
         command = [sys.executable, http_load.__file__, "send", ADDRESS, "80", str(RATE)]
         with path.open("wb") as output:
@@ -296,8 +296,8 @@ def main() -> int:
                 if name not in (given.only or WORKS):
                     continue
                 requests = made.requests_during(work)
-                failed = Counter(outcome for _, _, outcome in requests if outcome != "200")
-                slowest = max(seconds for _, seconds, _ in requests)
+                failed = Counter(each.outcome for each in requests if each.outcome != "200")
+                slowest = max(each.seconds for each in requests)
                 lost += failed.total()
                 cells = (work.__doc__, f"{len(requests):,}", failed.total(), f"{slowest:.2f} s")
                 print(f"| {balancer} | {' | '.join(map(str, cells))} |", flush=True)

@@ -4,21 +4,34 @@
     python3 http_load.py send HOST PORT RATE
 
 It needs only the standard library. The clients keep their connections alive, every second request
-is a POST, and none is ever repeated. Each request prints a line: its start, duration and outcome.
+is a POST, and none is ever repeated. Requests begin on schedule, on a new connection if all others
+are busy. Each prints a line: its start, duration, outcome and method. After SIGTERM no more begin,
+and the program ends when the last one has.
 """
 
 import asyncio
+import signal
 import socket
 import sys
 import time
 from collections import deque
 from itertools import count
+from typing import NamedTuple
 
 REQUEST_TIME = 0.05
 """Seconds that the server works on a request."""
 PATIENCE = 10.0
 """Seconds after which a client gives a request up."""
 BODY = b"x" * 200
+
+
+class Request(NamedTuple):
+    began: float
+    """In `time.monotonic()`."""
+    seconds: float
+    outcome: str
+    """The status of the response, or the name of the error."""
+    method: str
 
 
 async def read_message(reader):
@@ -70,13 +83,14 @@ def is_open(writer):
 
 
 async def send(host, port, rate):
-    idle, running = deque(), set()
+    idle, running, stopped = deque(), set(), asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopped.set)
 
-    async def exchange(number):
+    async def exchange(method):
         while idle and not is_open(idle[0][1]):
             idle.popleft()[1].close()
         reader, writer = idle.popleft() if idle else await asyncio.open_connection(host, port)
-        method, body = ("POST", BODY) if number % 2 else ("GET", b"")
+        body = BODY if method == "POST" else b""
         head = f"{method} / HTTP/1.1\r\nHost: web\r\nContent-Length: {len(body)}\r\n\r\n"
         try:
             writer.write(head.encode() + body)
@@ -90,25 +104,28 @@ async def send(host, port, rate):
             idle.append((reader, writer))
         return first.split()[1]
 
-    async def request(number):
+    async def request(method):
         began = time.monotonic()
         try:
-            outcome = await asyncio.wait_for(exchange(number), PATIENCE)
+            outcome = await asyncio.wait_for(exchange(method), PATIENCE)
         except (OSError, asyncio.IncompleteReadError) as error:
             outcome = type(error).__name__
-        print(f"{began:.3f} {time.monotonic() - began:.3f} {outcome}", flush=True)
+        print(f"{began:.3f} {time.monotonic() - began:.3f} {outcome} {method}", flush=True)
 
     start = time.monotonic()
     for number in count():
-        running.add(task := asyncio.create_task(request(number)))
+        if stopped.is_set():
+            break
+        running.add(task := asyncio.create_task(request("POST" if number % 2 else "GET")))
         task.add_done_callback(running.discard)
         await asyncio.sleep(start + number / rate - time.monotonic())
+    await asyncio.gather(*running)
 
 
 def requests_in(output):
-    """Return the start, duration and outcome of each request in the output of `send`."""
+    """Return each `Request` in the output of `send`."""
     lines = (line.split() for line in output.split("\n")[:-1])
-    return [(float(began), float(seconds), outcome) for began, seconds, outcome in lines]
+    return [Request(float(began), float(seconds), *rest) for began, seconds, *rest in lines]
 
 
 if __name__ == "__main__":

@@ -4,6 +4,8 @@
 # them in memory. Before they start, the shell script INSTALL runs once for all, in the directory SOURCE
 # and with this machine's network. Their own network connects only them: the first of NAMES has the
 # address 10.9.0.1, the second 10.9.0.2, and so on. Each has a control group GROUP-MACHINE.
+# A machine that ends while the file DIRECTORY-MACHINE.off exists has lost its power. This script
+# then writes a line to the file, and boots the machine again when the file is removed.
 # The options are for systemd-nspawn.
 #
 # machines.py runs this script in its own mount and process namespaces, so that nothing else is left behind.
@@ -19,7 +21,15 @@ container() {  # container ROOT OPTION...
     systemd-nspawn --quiet --register=no --keep-unit --link-journal=no --console=pipe --directory "$@"
 }
 
-boot() {  # boot MACHINE ADDRESS
+plug_in() {  # plug_in MACHINE NUMBER: give it a new network stack, and a cable to the switch
+    ip netns add "$1"
+    ip -n switch link add "$1" up master br0 type veth peer name eth0 netns "$1"
+    ip -n "$1" link set lo up
+    ip -n "$1" address add "10.9.0.$2/24" dev eth0
+    ip -n "$1" link set eth0 address "02:00:00:00:00:0$2" up
+}
+
+boot() {  # boot MACHINE NUMBER
     local hierarchy
     for hierarchy in /sys/fs/cgroup /sys/fs/cgroup/{systemd,unified}; do  # versions 2, 1, and both
         if [[ -e $hierarchy/cgroup.procs ]]; then
@@ -27,9 +37,7 @@ boot() {  # boot MACHINE ADDRESS
             echo $BASHPID >"$hierarchy/$group-$1/cgroup.procs"
         fi
     done
-    ip -n "$1" link set lo up
-    ip -n "$1" address add "$2/24" dev eth0
-    ip -n "$1" link set eth0 up
+    plug_in "$1" "$2"
     overlay "$1" "installed.changes:$root"
     echo "$1" >"$1/etc/hostname"
     local status=133  # systemd-nspawn ends with this status when the machine reboots
@@ -37,6 +45,15 @@ boot() {  # boot MACHINE ADDRESS
         status=0
         container "$1" --machine="$1" --network-namespace-path="/run/netns/$1" \
             --capability=CAP_NET_ADMIN "${options[@]}" --boot || status=$?
+        if [[ -e $directory-$1.off ]]; then
+            # Sockets, addresses and firewall rules do not outlive a power cut.
+            ip -n switch link delete "$1"
+            ip netns delete "$1"
+            echo off >"$directory-$1.off"
+            while [[ -e $directory-$1.off ]]; do sleep 0.1; done
+            plug_in "$1" "$2"
+            status=133
+        fi
     done
 }
 
@@ -57,11 +74,7 @@ umount installed
 
 ip netns add switch
 ip -n switch link add br0 up type bridge forward_delay 0
-for machine in "${names[@]}"; do
-    ip netns add $machine
-    ip -n switch link add $machine up master br0 type veth peer name eth0 netns $machine
-done
 for index in "${!names[@]}"; do
-    boot "${names[index]}" 10.9.0.$((index + 1)) &
+    boot "${names[index]}" $((index + 1)) &
 done
 wait -n

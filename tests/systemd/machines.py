@@ -2,6 +2,7 @@
 
 import errno
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -33,6 +34,12 @@ ENGINE_CALLS = "--system-call-filter=bpf @keyring"
 BOOT_LIMIT = 900.0
 """Seconds for an installation with pip, and a boot."""
 LOG_LINES_SHOWN = 60
+_UNPLUG = """python3 -c '
+import fcntl, socket, struct, time
+SIOCSIFFLAGS, any_socket, now = 0x8914, socket.socket(), time.monotonic()
+fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16s24x", b"eth0"))
+print(now)'"""
+"""Takes the link down, and prints when. Starting ip(8) would take longer than a request."""
 
 
 class CannotBoot(Exception):
@@ -42,10 +49,11 @@ class CannotBoot(Exception):
 class Machine:
     """A running machine. Scripts run in it as root, with `sh -e`, and fail after LIMIT seconds."""
 
-    def __init__(self, name: str, address: str, groups: str) -> None:
-        """`groups` is how the names of its control groups start."""
+    def __init__(self, name: str, address: str, groups: str, view: Path) -> None:
+        """`groups` is how the names of its control groups start; `view` is boot.sh's DIRECTORY."""
         self.name = name
         self.address = address
+        self._off = Path(f"{view}-{name}.off")
         group = f"{groups}-{name}"
         self._groups = [Path(top, group) for top in CONTROL_GROUPS if Path(top, PROCESSES).exists()]
 
@@ -94,6 +102,24 @@ class Machine:
         before = self._process_1()
         self._run("systemctl reboot")  # which may be cut off by the reboot
         until(f"{self.name} is up again", lambda: self._process_1() != before and self.is_up())
+
+    def cut_power(self) -> float:
+        """Silence the link, then kill all processes, so that no FIN or RST gets out.
+
+        Return the `time.monotonic()` at which the link fell silent. Unlike a real power cut, this
+        loses no write that has not reached the disk.
+        """
+        self._off.touch()
+        process_1 = int(self._process_1())
+        silent_at = float(self.run(_UNPLUG))
+        os.kill(process_1, signal.SIGKILL)
+        until(f"{self.name} is off", self._off.read_text)
+        return silent_at
+
+    def power_on(self) -> None:
+        """Boot the machine after `cut_power`, and wait until it is up."""
+        self._off.unlink()
+        until(f"{self.name} is up again", self.is_up, limit=BOOT_LIMIT)
 
     def is_up(self) -> bool:
         """Return whether systemd has started everything."""
@@ -155,7 +181,7 @@ def booted(
              "bash", BOOT, view, SOURCE, install, groups, root, " ".join(names), *options],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output,
         )  # fmt: skip
-    machines = [Machine(name, f"10.9.0.{n}", groups) for n, name in enumerate(names, 1)]
+    machines = [Machine(name, f"10.9.0.{n}", groups, view) for n, name in enumerate(names, 1)]
     try:
         until(
             "all machines are up",

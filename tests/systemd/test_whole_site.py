@@ -6,7 +6,7 @@ import pytest
 
 from tests.system.processes import until
 from tests.systemd.machines import SOURCE
-from tests.systemd.whole_site import ADDRESS, PAGE, Site
+from tests.systemd.whole_site import PAGE, Site
 
 
 def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> None:
@@ -16,7 +16,9 @@ def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> 
 
 
 @pytest.mark.interop("debootstrap", "ip", "systemd-nspawn")
-def test_the_site_survives_planned_work_and_tells_of_a_crash_loop(site: Site) -> None:
+def test_the_site_survives_planned_work_and_a_power_cut_and_tells_of_a_crash_loop(
+    site: Site,
+) -> None:
     one, two, three = site.hosts
     site.settle()
     assert site.versions() == ["1.28"] * 3
@@ -24,17 +26,31 @@ def test_the_site_survives_planned_work_and_tells_of_a_crash_loop(site: Site) ->
     found = three.run("getent hosts web.service.serf.internal").split()[::2]
     assert sorted(found) == [host.address for host in site.hosts]
 
-    with site.under_load(three, rate=50) as outcomes:
+    with site.under_load(three, rate=50) as requests:
         assert "missing_library" in site.deploy("crashes", works=False)
         site.wait_for_version("1.28")
         site.deploy("good")
         assert site.versions() == ["good"] * 3
-        (one if ADDRESS in one.run("ip address") else two).reboot()
+        site.balancers()[0].reboot()
         site.settle()
-    assert list(outcomes) == ["200"], outcomes
+    assert [each for each in requests if each.outcome != "200"] == []
     assert "good" in two.run("serfctl deploys")
     assert "<title>" in two.run("curl -fsSL http://127.0.0.1:7380/")
+    check_power_cut(site)
     check_crash_loop(site)
+
+
+def check_power_cut(site: Site) -> None:
+    """The balancer without the address dies, and its container with it."""
+    site.wait_until_well()
+    holder, standby = site.balancers()
+    with site.under_load(site.hosts[2], rate=50) as requests:
+        cut_at = site.cut_power(standby)
+    assert {each.outcome for each in requests if each.began > cut_at} == {"200"}
+    assert f"{standby.name} has failed" in holder.fails("serfctl status -all -strict")
+    standby.power_on()
+    site.wait_until_well()
+    assert site.versions() == ["good"] * 3
 
 
 def check_crash_loop(site: Site) -> None:

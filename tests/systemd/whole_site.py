@@ -3,7 +3,6 @@
 import json
 import re
 import subprocess
-from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -92,6 +91,29 @@ class Site:
         for host in self.hosts[:2]:
             host.until("[ $(grep -c :8080 /etc/haproxy/haproxy.cfg) = 3 ]")
 
+    def balancers(self) -> tuple[Machine, Machine]:
+        """Return the balancer that has the address, and the other one."""
+        one, two = self.hosts[:2]
+        return (one, two) if ADDRESS in one.run("ip address") else (two, one)
+
+    def wait_until_well(self) -> None:
+        """Wait until all containers get requests, and no host knows of a problem."""
+        self.settle()
+        for host in self.hosts:
+            host.until("serfctl status -all -strict")
+
+    def cut_power(self, host: Machine) -> float:
+        """Cut a host's power, and wait until the site does without it. Return the time of the cut.
+
+        The host stays off until its `power_on`.
+        """
+        cut_at = host.cut_power()
+        others = [each for each in self.hosts[:2] if each is not host]
+        for each in others:
+            each.until(f"! grep -q {host.address}:8080 /etc/haproxy/haproxy.cfg")
+        others[0].until(f"curl --fail --silent --max-time 1 http://{ADDRESS}/")
+        return cut_at
+
     def subscribe_to_problems(self) -> None:
         """Install alerts.toml as the page says. The third host runs Alertmanager."""
         self.hosts[2].run("systemctl enable --now prometheus-alertmanager")
@@ -110,18 +132,17 @@ class Site:
         return sorted((each["alertname"], each.get("member", "")) for each in labels)
 
     @contextmanager
-    def under_load(self, client: Machine, rate: int) -> Iterator[Counter[str]]:
-        """Send requests to the site's address; afterwards the result counts their outcomes."""
-        outcomes: Counter[str] = Counter()
+    def under_load(self, client: Machine, rate: int) -> Iterator[list[http_load.Request]]:
+        """Send requests to the site's address; afterwards the result lists all that have begun."""
+        requests: list[http_load.Request] = []
         output = "--property StandardOutput=truncate:/srv/requests"
         client.run("rm -f /srv/requests")
         client.run(f"systemd-run --collect --unit load {output} {LOAD} send {ADDRESS} 80 {rate}")
         client.until("[ -s /srv/requests ]")
-        yield outcomes
+        yield requests
         sent = int(client.run("wc -l < /srv/requests"))
         client.until(f"[ $(wc -l < /srv/requests) -gt {sent + 2 * rate} ]")
-        requests = http_load.requests_in(client.run("systemctl stop load; cat /srv/requests"))
-        outcomes.update(each[2] for each in requests)
+        requests += http_load.requests_in(client.run("systemctl stop load; cat /srv/requests"))
 
 
 @contextmanager
