@@ -71,6 +71,8 @@ UNATTENDED_TAG = "maint~"
 """The tag that a member has beside health=maint if no person has begun that maintenance."""
 OVERDUE = "overdue"
 """The value of `UNATTENDED_TAG` on a member whose own `return_timeout` has passed."""
+STICKY = "own-"
+"""The holder of a sticky resource has a tag whose name is this prefix and the resource's name."""
 
 
 class Service(InstanceFields, frozen=True, kw_only=True, gc=False):

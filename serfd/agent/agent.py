@@ -1,11 +1,9 @@
 """`Agent`: everything that RPC clients and plugins can do with the running node."""
 
 import logging
-import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, gatherResults, succeed
@@ -19,8 +17,6 @@ from serfd.agent.overview.overview import Overview
 from serfd.agent.plugin_problems import problems_of
 from serfd.agent.plugin_stats import PluginStats as PluginStats
 from serfd.agent.problem_feed.feed import ProblemFeed
-from serfd.agent.resources.lookout_topic import FILE as LOOKOUT_FILE
-from serfd.agent.resources.lookout_topic import LOOKOUT
 from serfd.agent.running_node import NodeDriver, RunningNode
 from serfd.agent.services.check_output import CHECK_OUTPUT, output_of
 from serfd.agent.services.registry import Registry
@@ -47,7 +43,6 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.agent.drain.orders import Orders
     from serfd.agent.drain.readers import Readers
     from serfd.agent.drain.values import DrainState, ShowProgress
-    from serfd.agent.outages.lookout import Lookout
     from serfd.agent.outages.members_file import MembersFile
     from serfd.agent.outages.outages import Outages
     from serfd.agent.resources.resources import Resources
@@ -110,8 +105,6 @@ class Agent(RunningNode):
         self.overview = Overview(self)
         self.problem_feed = ProblemFeed(self, node.layer.signs)
         self._members_file: MembersFile | None = None
-        self._lookout_file: Path | None = None
-        asking.answer(self, LOOKOUT, lambda *question: self.lookout.take_on(*question))
         node.follow_missing(self._missing_changed)
         self.log = LogRing()
         """The last lines of the daemon's log. The daemon replaces this empty ring with its own."""
@@ -184,16 +177,6 @@ class Agent(RunningNode):
             from serfd.agent.outages.members_file import MembersFile
 
             self._members_file = MembersFile(self, self._node, self.watches, state_dir)
-            self._lookout_file = Path(state_dir) / LOOKOUT_FILE
-            if os.path.exists(self._lookout_file):
-                _ = self.lookout
-
-    @cached_property
-    def lookout(self) -> "Lookout":
-        """The part that remembers other members' resources, to report them if those fail."""
-        from serfd.agent.outages.lookout import Lookout
-
-        return Lookout(self, self._lookout_file)
 
     def declare_readers(self, reads: Mapping[str, Sequence[str]]) -> None:
         """Record the names of the services that each plugin reads; see `Readers.declare`."""
@@ -385,8 +368,6 @@ class Agent(RunningNode):
         stopped = [self.registry.stop(), self._stored_tags.file.stop()]
         if self._members_file is not None:
             stopped.append(self._members_file.stop())
-        if "lookout" in vars(self):
-            stopped.append(self.lookout.stop())
         return gatherResults(stopped)
 
     def shut_down(self) -> None:

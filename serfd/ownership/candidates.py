@@ -5,14 +5,12 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from heapq import nlargest
 
 from serfd.agent.view.selection import Selection
-from serfd.events import Event, Member, MemberEvent, MemberEventKind, Status
+from serfd.events import STICKY, Event, Member, MemberEvent, MemberEventKind, Status
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.protocol.values import View
 from serfd.ownership.rendezvous import Rank, hash_of, rank
 from serfd.serf.patterns import matcher
 
-STICKY = "own-"
-"""With `sticky`, an owner has a tag of this and the key."""
 UNFIT = "unfit-"
 """A member that cannot serve a resource now has a tag of this and the key."""
 DRAINED = "drained"

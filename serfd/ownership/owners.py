@@ -11,11 +11,11 @@ from functools import partial
 
 from twisted.internet.defer import DeferredLock
 
-from serfd.events import Member, Status, Trust
+from serfd.events import STICKY, Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.retries import Retries
 from serfd.net.timer import Timer
-from serfd.ownership.candidates import DRAINED, HEALTH, STICKY, UNFIT, Candidates, key_text
+from serfd.ownership.candidates import DRAINED, HEALTH, UNFIT, Candidates, key_text
 from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
 from serfd.ownership.inheritances import Inheritance, Inheritances
 from serfd.ownership.lease import Lease

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from serfd.config.settings import SECRET_SETTINGS
 from serfd.errors import CommandError
-from serfd.events import SERVICES_TAG
+from serfd.events import SERVICES_TAG, STICKY
 from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.serf.members import SIGNS_TAG, tags_of
 from serfd.wire.drain_messages import READS_ALL
@@ -13,7 +13,7 @@ from serfd.wire.service_messages import READS_WHOLE, with_full_digest
 
 _DISPLACEABLE = (
     ("unfit-", ("1", "drained")),
-    ("own-", ("1",)),
+    (STICKY, ("1",)),
     ("health-", ("warning", "critical")),
 )
 """The prefixes and values of serfd's tags that are dropped, in this order, when an essential tag

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.plugins.agents import Idle
 from tests.plugins.resources import MAJORITY, NODES, Programs, table
 
 pytestmark = pytest.mark.slow
@@ -107,92 +108,25 @@ def test_the_wait_for_a_restart_becomes_an_outage_after_a_minute(serf_cluster):
     assert problems(cluster, "n2") == []
 
 
-class Bystander:
-    def __init__(self, agent):
-        self.agent = agent
-
-
-class Pair:
-    """n1 and n2 alone have the resource; n3 to n5 know nothing of it."""
-
-    def __init__(self, serf_cluster, **settings):
-        self.cluster = cluster = serf_cluster(5)
-        cluster.load(Bystander, on=cluster.names)
-        for node in "n1", "n2":
-            cluster.update_tags(node, role="db")
-        Programs(cluster).load("owner", {"db": table("db", **settings)}, on=["n1", "n2"])
-        cluster.run(30)
-
-    def agent(self, node):
-        return self.cluster.plugin("bystander", on=node).agent
-
-    def outages(self, seconds=5):
-        """Return what `status -all` on n5 says about the resource after some seconds."""
-        self.cluster.run(seconds)
-        found = []
-        self.agent("n5").cluster_status().addCallback(found.append)
-        self.cluster.run(3)
-        return [it.cause for it in found[0].problems if it.is_outage and it.subject == "owner db"]
-
-
-DESERTED = ["owner db has no holder: its candidates have failed (n1, n2)"]
-
-
-@pytest.mark.parametrize("tags", [{"role": "db"}, {}])
-@pytest.mark.parametrize("how", ["fail", "stop"])
-def test_other_members_report_a_resource_whose_candidates_have_all_failed(serf_cluster, tags, how):
-    pair = Pair(serf_cluster, tags=tags)
-    getattr(pair.cluster, how)("n1")
-    assert pair.outages(20) == []
-    getattr(pair.cluster, how)("n2")
-    assert pair.outages(20) == DESERTED
-    pair.cluster.restart("n2")
-    pair.cluster.update_tags("n2", role="db")
-    assert pair.outages(20) == []
-
-
-def test_that_report_outlasts_restarts_and_ends_with_force_leave(serf_cluster):
-    pair = Pair(serf_cluster, tags={"role": "db"})
+@pytest.mark.parametrize("restarts", [False, True])
+def test_all_members_report_the_failed_candidates_and_name_a_sticky_resource(
+    serf_cluster, restarts
+):
+    """n1 and n2 alone have the resource; n3 to n5 know nothing of it but a tag."""
+    cluster, others = serf_cluster(5), ["n3", "n4", "n5"]
+    cluster.load(Idle, on=others)
     for node in "n1", "n2":
-        pair.cluster.fail(node)
-    for node in "n3", "n4", "n5":
-        pair.cluster.restart(node)
-    assert pair.outages(45) == DESERTED
-    for node in "n1", "n2":
-        pair.agent("n5").force_leave(node)
-    assert pair.outages() == []
-
-
-def test_lookouts_that_are_gone_are_replaced(serf_cluster):
-    pair = Pair(serf_cluster, tags={"role": "db"})
-    pair.cluster.leave("n3")
-    pair.cluster.leave("n4")
-    pair.cluster.join("n6")
-    pair.cluster.run(10)
-    for node in "n1", "n2":
-        pair.cluster.fail(node)
-    assert pair.outages() == DESERTED
-
-
-@pytest.mark.parametrize("how", ["maintenance", "removal"])
-def test_a_resource_that_a_person_has_taken_out_is_not_missed(serf_cluster, how):
-    pair = Pair(serf_cluster, tags={"role": "db"})
-    for node in "n1", "n2":
-        if how == "removal":
-            pair.cluster.unload("owner", on=node)
-        else:
-            pair.agent(node).registry.set_maintenance("", enable=True)
-    pair.cluster.run(10)
-    for node in "n1", "n2":
-        pair.cluster.fail(node)
-    assert pair.outages(45) == []
-
-
-def test_a_candidate_that_has_no_lookouts_is_found_before_an_outage_is_reported(serf_cluster):
-    """As one of 0.5.0 does, n5 holds the resource without having told anybody."""
-    pair = Pair(serf_cluster)
-    pair.agent("n5").resources._candidacy.stop()
-    Programs(pair.cluster).load("owner", {"db": table("db")}, on=["n5"])
-    for node in "n1", "n2":
-        pair.cluster.fail(node)
-    assert pair.outages(20) == []
+        cluster.update_tags(node, role="db")
+    cluster.run(5)
+    db = table("db", tags={"role": "db"}, sticky=True, prefer=["n1"])
+    Programs(cluster).load("owner", {"db": db}, on=["n1", "n2"])
+    cluster.run(30)
+    for node in "n2", "n1":
+        cluster.fail(node)
+    for node in others if restarts else ():
+        cluster.restart(node)
+    cluster.run(45)
+    for node in others:
+        outages = cluster.plugin("idle", on=node).agent.outages()
+        causes = [it.cause for it in outages if it.kind == "member"]
+        assert causes == ["n1 has failed; it held db", "n2 has failed"]

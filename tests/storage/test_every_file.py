@@ -139,25 +139,6 @@ def mailbox(name, site, tmp_path):
         assert database.execute("SELECT body FROM letters").fetchall() == [(later,)]
 
 
-def lookout(name, site, tmp_path):
-    path, thing = tmp_path / name, {"gained": "true"}
-    with SerfCluster(2, state_dir=str(tmp_path)) as cluster:
-        cluster.load(Listener)
-        cluster.load("owner", on="n2", things={"a": thing})
-        cluster.run(10)
-        cluster.stop()
-        Json(("state",)).grow(path)
-        cluster.restart("n1")
-        cluster.reload("owner", on="n2", things={"a": thing, "b": thing})
-        cluster.run(10)
-        problems = cluster.plugin("listener").agent.problems()
-        assert [it.kind for it in problems if it.subject == str(path)] == ["format"]
-    stored = json.loads(path.read_text())
-    assert [LATER] in stored["state"]
-    kept = {it["name"]: it.get("later_key") for it in stored["state"] if isinstance(it, dict)}
-    assert (stored["later_key"], kept) == (LATER, {"a": LATER, "b": None})
-
-
 def snapshot(name, site, tmp_path):
     lines = ["#later: 1 2", "# for people", "alive: n2 10.0.0.2:7946"]
     past = replay(lines, rejoin_after_leave=False)
@@ -191,7 +172,6 @@ FILES = {
     "PLUGIN/reports.json": Json(("state",)),
     "last-health.json": Json(("state", "healthy"), WRAPPED),
     "last-instances.json": Json(("state", "healthy", "provider"), WRAPPED),
-    "lookout.json": lookout,
     "members.json": Json(("state", "present"), WRAPPED),
     "votes.json": Json(("state", "memory", "keys"), [*WRAPPED, ("state", "memory")]),
     "rotated-keys.json": rotated_keys,
@@ -223,7 +203,6 @@ WRITERS = {
     "plugins/runner/once.py": ["runner/job-*.json"],
     "plugins/runner/outcomes.py": ["runner/outcomes"],
     "plugins/webhook/alerts.py": ["webhook/alerts.json"],
-    "serfd/agent/outages/lookout.py": ["lookout.json"],
     "serfd/agent/outages/members_file.py": ["members.json"],
     "plugins/webhook/told.py": ["PLUGIN/told.json"],
     "serfd/agent/services/last_health.py": ["last-health.json", "last-instances.json"],

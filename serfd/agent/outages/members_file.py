@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
+from serfd.agent.outages.rules import held_by
 from serfd.agent.running_node import RunningNode
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.watches import Watches
@@ -105,5 +106,5 @@ def _gist(catalog: Catalog, member: Member) -> object:
         (each.id, each.name, each.port, each.address, each.health == "maint")
         for each in catalog.services_of(member)
     ]
-    tags = member.tags
-    return member.addr, tags.get("health") == "maint", tags.get(UNATTENDED_TAG), instances
+    maintenance = member.tags.get("health") == "maint", member.tags.get(UNATTENDED_TAG)
+    return member.addr, maintenance, instances, held_by(member)

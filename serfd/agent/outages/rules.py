@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
-from serfd.events import OVERDUE, UNATTENDED_TAG, Instance, Member
+from serfd.events import OVERDUE, STICKY, UNATTENDED_TAG, Instance, Member
 from serfd.problems import printable
 from serfd.serf.missing import Missing, is_expected_back
 
@@ -122,8 +122,10 @@ class OutageRules:
             state = "has not come back from its maintenance within return_timeout"
         else:
             state = "has not been seen since a restart" if missing.is_presumed else "has failed"
+        held = ", ".join(held_by(member))
+        cause = f"{member.name} {state}; it held {held}" if held else f"{member.name} {state}"
         whole = Outage(
-            kind="member", member=member.name, cause=printable(f"{member.name} {state}"),
+            kind="member", member=member.name, cause=printable(cause),
             remedy=printable(_START_IT.format(member.name)), address=member.address,
             since=member.since, is_pending=is_pending, is_overdue=is_overdue,
         )  # fmt: skip
@@ -135,6 +137,17 @@ class OutageRules:
                     cause=printable(f"{each.service.id} is down, because {member.name} {state}"),
                     address=each.address,
                 )  # fmt: skip
+
+
+def held_by(member: Member) -> list[str]:
+    """Return the names of the sticky resources that a member holds, as far as its tags say.
+
+    If all voters of a resource have failed, these tags are all that other members know of it.
+    """
+    tags = member.tags.items()
+    return sorted(
+        tag.removeprefix(STICKY) for tag, it in tags if tag.startswith(STICKY) and it == "1"
+    )
 
 
 def _time_to_return(member: Member, return_timeout: float) -> float:

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple, Protocol
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from serfd.agent.resources.candidacy import DELAY
 from serfd.agent.resources.questions import Ask, Survey
 from serfd.agent.resources.reports import HELD, RELEASED, Report
 from serfd.net.timer import Timer
@@ -20,6 +19,8 @@ from serfd.problems import NodeProblem, ProblemSet, printable
 
 INTERVAL = 1.0
 """Seconds between two looks at the resources that are down, or have a problem."""
+RELOAD = 5 * INTERVAL
+"""Seconds for which a resource stays down without a lease, so that a reload ends no outage."""
 KEEPERS_MAX = 7
 """The first voters of a resource, which keep its outage listed beside its holder."""
 
@@ -96,7 +97,7 @@ class Downtime:
             if it.is_outage and it.subject in own and not _is_alike(it, listed.get(it.subject))
         }
         self._down = {
-            key: it for key, it in self._down.items() if key in own or now < it.seen_at + DELAY
+            key: it for key, it in self._down.items() if key in own or now < it.seen_at + RELOAD
         }
         for subject, report in own.items():
             is_keeper = self._agent.name in report.voters[:KEEPERS_MAX]

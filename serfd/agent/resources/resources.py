@@ -11,7 +11,6 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from serfd.agent.resources.candidacy import Candidacy
 from serfd.agent.resources.downtime import Downtime
 from serfd.agent.resources.drain_rules import Obstacle, needed_vote, obstacles
 from serfd.agent.resources.questions import Ask, ResourceQuestions, Survey
@@ -35,7 +34,7 @@ from serfd.arguments import checks_arguments
 from serfd.bounded import BoundedMap
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.errors import CommandError
-from serfd.events import Event, Member, Status
+from serfd.events import Member, Status
 from serfd.gossip.leases.votes import Votes
 from serfd.net.wakeup import Wakeup
 from serfd.problems import NodeProblem
@@ -71,7 +70,6 @@ class _Agent(Asker, Protocol):
     def wall_clock(self) -> float: ...
     def problems(self) -> Sequence[NodeProblem]: ...
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
-    def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]: ...
 
 
 @checks_arguments
@@ -86,7 +84,6 @@ class Resources:
         """Is woken when `_reports` or `_given_up` has changed."""
         self._is_drained = False
         self._is_stopping = False
-        self._candidacy = Candidacy(agent, self._reports.values)
         self._given_up: set[int] = set()
         """The sessions that have held since this node was drained, and have no successor yet."""
         self.deciding: set[int] = set()
@@ -109,7 +106,6 @@ class Resources:
     def is_stopping(self, is_stopping: bool) -> None:
         self._is_stopping = is_stopping
         if is_stopping:
-            self._candidacy.stop()
             self._downtime.stop()
 
     def survey(self) -> "Deferred[ResourceList]":
@@ -123,17 +119,6 @@ class Resources:
         CommandError, which names the cause.
         """
         return Deferred.fromCoroutine(self._move(name, to, timeout))
-
-    # For the daemon's lookout.
-
-    async def reports_of(self, members: Iterable[str]) -> Survey:
-        """Ask these members for their reports about all their resources."""
-        return await self._questions.survey(members, Ask())
-
-    @property
-    def digest(self) -> bytes:
-        """A hash of the resources that this node is a candidate for; empty if there are none."""
-        return self._candidacy.digest
 
     # For the daemon's maintenance.
 
@@ -197,15 +182,12 @@ class Resources:
             self._reports.pop(session, None)
             self._given_up.discard(session)
             self._changes.wake()
-            self._candidacy.review()
 
         return end
 
     def report(self, session: int, report: Report) -> None:
         """Replace the report of a lease that follows the orders."""
-        before, self._reports[session] = self._reports.get(session), report
-        if before is None or before.voters != report.voters:
-            self._candidacy.review()
+        self._reports[session] = report
         self._downtime.changed(report)
         self._changes.wake()
         if self._is_drained and report.state != RELEASED:

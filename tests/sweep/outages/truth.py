@@ -116,11 +116,13 @@ class Truth:
         return None if failing else WELL
 
     def _resource(self):
-        hosts = self._site.hosts.values()
+        """Only its candidates know of it. If none is there, their own alerts stand for it."""
+        hosts, candidates = self._site.hosts.values(), tuple(self._site.plan.candidates)
         if holders := [host for host in hosts if host.holds]:
             there = tuple(host.name for host in holders if self._is_there(host))
             return State(is_down=False, hosts=there) if there else None
-        return State(is_down=True, hosts=tuple(self._site.plan.candidates))
+        is_known = any(self._is_there(host) for host in hosts if host.name in candidates)
+        return State(is_down=True, hosts=candidates) if is_known else None
 
     def _job(self, host):
         """After an absence of its daemon, the job may have been missed until it has run again."""
