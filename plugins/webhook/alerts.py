@@ -17,6 +17,7 @@ from typing import Annotated, Any
 from msgspec import convert, to_builtins
 
 from serfd.hooks import (
+    PASSING_TIME,
     Agent,
     BoundedMap,
     ConfigError,
@@ -43,8 +44,19 @@ others resolve it."""
 REPEAT_INTERVAL = 60.0
 """Seconds after which this node posts its alerts again, since Alertmanager may have lost them."""
 LIFETIME = 5 * REPEAT_INTERVAL
-"""Seconds after which Alertmanager ends an alert about a problem unless it is posted again.
+"""Seconds after which Alertmanager ends an alert of `service-changed` unless it is posted again.
 `alert_timeout` must be at least as long, so that an alert outlasts some lost posts."""
+END_DELAY = PASSING_TIME
+"""Seconds for which a problem must be gone before its end is told, so that flapping is one
+message."""
+PROBLEM_REPEAT_INTERVAL = END_DELAY / 3
+"""Seconds after which the reporter posts an alert of `problems` again."""
+PROBLEM_LIFETIME = END_DELAY + 1.5 * PROBLEM_REPEAT_INTERVAL
+"""Seconds after which Alertmanager ends an alert of `problems` unless it is posted again.
+
+All members that know of an alert may be gone when its problem ends. The alert must then expire
+within two minutes, of which this leaves 30 s for a check to pass. But it must also outlast its last
+repetition by more than `END_DELAY`, which is ample time for another reporter to take over."""
 CHANGE_DELAY = RETURN_TIME
 """Seconds until this node posts its alerts again after the plugin's start, or after a change of a
 member that has an alert. By then, a node whose network has returned has met the other members."""
@@ -164,8 +176,9 @@ class Alerts(Format):
             if with_remedies:
                 annotations |= {"cause": notice.cause, "remedy": notice.remedy}
                 annotations |= {"members": names_of(notice.members)} if notice.members else {}
-            lifetime = self._timeout if notice.is_direct and notice.name == MEMBER else LIFETIME
-            ends = now + lifetime if notice.ended is None else notice.ended - BACKDATING
+            ends = (
+                now + self._lifetime(notice) if notice.ended is None else notice.ended - BACKDATING
+            )
             alerts.append(
                 {
                     "labels": notice.labels,
@@ -177,6 +190,11 @@ class Alerts(Format):
         return encode(alerts)
 
     # Alerts.
+
+    def _lifetime(self, notice: Notice) -> float:
+        if not notice.is_direct:
+            return PROBLEM_LIFETIME
+        return self._timeout if notice.name == MEMBER else LIFETIME
 
     def _is_watched(self, member: Member) -> bool:
         return not (self._spares_drained and is_withdrawn(member))

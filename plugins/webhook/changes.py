@@ -5,15 +5,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from serfd.hooks import PASSING_TIME
-
-from .alerts import ALERTS_MAX
+from .alerts import ALERTS_MAX, END_DELAY
 from .findings import Finding
 from .notices import Notice
-
-END_DELAY = PASSING_TIME
-"""Seconds for which a problem must be gone before its end is told, so that flapping is one
-message."""
 
 
 class Changes(NamedTuple):

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from serfd.hooks import PASSING_TIME, Agent, Timer, Trust
 
-from .alerts import REPEAT_INTERVAL, Alerts, is_stale
+from .alerts import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, Alerts, is_stale
 from .changes import Changes, changes_of
 from .duty import Duty
 from .false_alarms import RETURN_TIME
@@ -25,7 +25,7 @@ from .reports import PROBLEMS, Report, new_id
 from .service_alerts import UnheldResources
 from .told import Told
 
-ROUND_INTERVAL = REPEAT_INTERVAL / 6
+ROUND_INTERVAL = PROBLEM_REPEAT_INTERVAL / 2
 """Seconds between two rounds while something is wrong, and between two surveys of the resources."""
 RETRY_INTERVAL = ROUND_INTERVAL / 2
 """Seconds until the next round after a post has failed."""
@@ -66,6 +66,8 @@ class Rounds:
         self.told = Told(agent, self.changed, kept)
         self._timer = Timer.in_plugin(agent, self._round)
         self._is_in_round = False
+        self._is_overtaken = False
+        """Whether the next round has become due during the one that is under way."""
         self._is_in_step = False
         """Whether this node was the reporter in its last round, and so knows all that was told."""
         self._gathered: dict[str, float] = {}
@@ -87,14 +89,14 @@ class Rounds:
 
     async def _round(self) -> None:
         if self._is_in_round:
-            self._timer.set(REACTION_TIME)
+            self._is_overtaken = True
             return
-        self._is_in_round, delay = True, RETRY_INTERVAL
+        self._is_in_round, self._is_overtaken, delay = True, False, RETRY_INTERVAL
         try:
             delay = await self._take_turn()
         finally:
             self._is_in_round = False
-            self._timer.set_within(delay)
+            self._timer.set_within(0 if self._is_overtaken else delay)
 
     async def _take_turn(self) -> float:
         """Do this node's part, as reporter or not; return the seconds until the next round."""
@@ -254,8 +256,8 @@ class Rounds:
         body = alerts.of_notices([*news, *going_on], with_remedies=self._findings.wants_problems)
         if not await self._poster.repeat(body):
             return False
-        due = self._agent.reactor.seconds() + REPEAT_INTERVAL - 1.5 * ROUND_INTERVAL
-        self._repeat_at = {each.key: due for each in (*news, *going_on)}
+        now = self._agent.reactor.seconds()
+        self._repeat_at = {each.key: now + _repeat_after(each) for each in (*news, *going_on)}
         # What an isolated node repeats may have ended, and must then be ended once more.
         if changed := (news if self._agent.trust else [*news, *going_on]):
             self.told.record(changed)
@@ -271,6 +273,11 @@ class Rounds:
             self._failed = None
             self.told.record(news)
         return is_accepted
+
+
+def _repeat_after(notice: Notice) -> float:
+    """Return the seconds after which a round repeats an alert, since the next might be too late."""
+    return (REPEAT_INTERVAL if notice.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
 
 
 def _states(notices: Sequence[Notice]) -> list[tuple[str, bool]]:

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from plugins.webhook.alerts import LIFETIME, REPEAT_INTERVAL
-from plugins.webhook.changes import END_DELAY, changes_of
+from plugins.webhook.alerts import END_DELAY, LIFETIME, REPEAT_INTERVAL
+from plugins.webhook.changes import changes_of
 from plugins.webhook.findings import Findings
 from plugins.webhook.reports import Report
 from plugins.webhook.template import Template
@@ -227,6 +227,45 @@ def test_the_end_of_a_reporter_neither_ends_nor_repeats_what_goes_on(
     assert told(3 * END_DELAY) == ([[("firing", "member", reporter)]] if ending == "crash" else [])
     end()
     assert told(END_DELAY + 2 * SOON) == [[("resolved", "job", "backup")]]
+
+
+def test_an_alert_that_no_living_reporter_knows_of_ends_within_two_minutes(
+    cluster, receiver, table
+):
+    cluster.load("webhook", **table, format="alertmanager")
+    firing = Firing(cluster, receiver)
+    end = cluster.load(Part, on="n4").report(BACKUP)
+    cluster.run(SOON)
+    cluster.fail("n1")
+    assert [each["kind"] for each in firing()] == ["job"]
+    end()
+    cluster.load("webhook", on="n2", **table, format="alertmanager")
+    cluster.run(120)
+    assert [each["alertname"] for each in firing()] == ["SerfMemberFailed"]
+
+
+@pytest.mark.parametrize("change", ["crash", "restart", "refusal", "flapping"])
+@pytest.mark.parametrize("after", [0, 9, 18])
+def test_an_alert_does_not_lapse_while_its_problem_goes_on(cluster, receiver, table, change, after):
+    cluster.load("webhook", on=REPORTERS, **table, format="alertmanager")
+    firing, part = Firing(cluster, receiver), cluster.load(Part, on="n4")
+    end = part.report(BACKUP)
+    cluster.run(SOON + after)
+    reporter = reporter_of(receiver)
+    match change:
+        case "crash":
+            cluster.simulation.kill(reporter)
+        case "restart":
+            cluster.restart(reporter)
+        case "refusal":
+            receiver.refuses = lambda post: post[0]["annotations"]["reporter"] == reporter
+        case "flapping":
+            end()
+    for second in range(150):
+        if change == "flapping" and second == END_DELAY - 2:
+            part.report(BACKUP)
+        assert "job" in [each.get("kind") for each in firing()]
+        cluster.run(1)
 
 
 def test_a_lone_reporter_remembers_what_it_has_told_across_a_restart(cluster, table, told):
