@@ -35,8 +35,6 @@ NAMED_MAX = 32
 
 _PATH_MAX = 107
 """Bytes of the path of a unix socket: unix(7)."""
-_ROUNDING = 0.001
-"""Seconds added to a delay, because the wall clock and the reactor's clock round differently."""
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -195,7 +193,7 @@ class Plugin:
             now=now,
         )
         self._store_records()
-        self._review.set(self._crashes.review_at - now + _ROUNDING)
+        self._review.set_at(self._agent.reactor.seconds() + (self._crashes.review_at - now))
         offers, faults = offers_of(
             {**ended.containers, **running},
             self._address,

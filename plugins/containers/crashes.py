@@ -15,13 +15,21 @@ from .engine import Container
 from .stops import StopSigns
 
 STEADY = 10.0
-"""Seconds for which a container in a restart loop must run before it counts as running. Docker
-takes a start for successful after the same time."""
+"""Seconds for which a container in a restart loop must run before it counts as running. Docker's
+manual ("Start containers automatically") calls a start successful after this time, and Docker then
+resets its delay between restarts. Neither engine reports that as a state."""
+SWARM_RESTART_DELAY = 5.0
+"""Seconds after which a swarm replaces a failed task: the default of its `--restart-delay`."""
+REPLACEMENT = SWARM_RESTART_DELAY + STEADY
+"""Seconds for which a crashed task of a swarm counts: until its replacement has started
+successfully, or has crashed and counts itself. The replacement is another container, perhaps on
+another host, and only a manager of the swarm could be asked about it."""
 PODMAN_DELAY = 2.0
-"""Seconds after a container's end in which Podman may still give the first sign of a stop."""
-REPLACEMENT = 60.0
-"""Seconds for which a crashed task of a swarm counts. The swarm starts another container in its
-place, perhaps on another host, and keeps the old one for its history."""
+"""Seconds after a container's end for which the plugin waits for Podman's sign of a stop.
+
+Podman 4.3 has no state that tells a stop from a crash, and documents no time for the sign (see
+`StopSigns`), so this is a margin. The instance is not served meanwhile. A sign that comes later
+still counts, but the instance has then been listed as crashed for a moment."""
 RECORDS_MAX = 4096
 """Labelled containers with a record. One more displaces the record that changed longest ago."""
 

@@ -203,6 +203,21 @@ def test_a_restart_loop_is_critical_throughout_until_a_run_lasts(host, engine, e
     assert host.health(after=STEADY) == SERVED
 
 
+@pytest.mark.parametrize("earlier_crashes", [0, 3])
+def test_after_a_single_crash_it_is_served_as_soon_as_it_is_healthy(
+    host, engine, either, earlier_crashes
+):
+    for _ in range(earlier_crashes + 1):
+        host.cluster.run(STEADY)
+        engine.end("web-1", 1, state="restarting" if engine.is_docker else "stopped")
+        host.cluster.run(0.1)
+        engine.containers["web-1"]["health"] = "starting"
+        engine.start("web-1", by_policy=True)
+        assert host.health(after=0.2) == DOWN
+        engine.change("web-1", "health_status", health="healthy")
+        assert host.health(after=1.5) == SERVED
+
+
 def test_a_crash_whose_event_is_lost_is_found(host, engine):
     host.use_docker()
     engine.is_silent = True
