@@ -37,7 +37,7 @@ RESTART_WAIT_MAX = 3600.0
 _OWN_KEYS = ("gained", "lost", "timeout", "follows", "repeat_gained")
 """The settings that a resource with `follows` may set itself; it takes all others from the leader
 of its group."""
-_YIELDING_KEYS = ("requires", "give_up_after", "wait_for_restart")
+_YIELDING_KEYS = ("requires", "give_up_after", "wait_for_restart", "assume_restart")
 """The settings that a plugin's subclass of `ResourceSettings` may redefine with a meaning of its
 own. serfd then uses their defaults."""
 
@@ -55,6 +55,10 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     wait_for_restart: Seconds = Seconds(0.0)
     """How long other members leave the resource to a holder whose serfd has stopped in good
     order."""
+
+    assume_restart: bool = False
+    """Whether `wait_for_restart` also holds for members that were stopped when the holder went
+    down."""
 
     follows: str = ""
     """The name of another resource. This one runs on the same member, starts after it and stops
@@ -87,6 +91,8 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
             raise ValueError(
                 f"wait_for_restart is {wait:g} s, expected 0 to {RESTART_WAIT_MAX:g} seconds"
             )
+        if common.assume_restart and not (wait or self.follows):
+            raise ValueError("assume_restart is set, but wait_for_restart is missing")
         for key in ResourceSettings.__struct_fields__ if self.follows else ():
             if key not in _OWN_KEYS and getattr(common, key) != getattr(ResourceSettings(), key):
                 raise ValueError(
@@ -144,6 +150,7 @@ class OwnedResource:
             name, self._lease_changed, self._view_changed, start_max=start_max,
             is_ranked=bool(settings.rank), follows=settings.follows,
             wait_for_restart=common.wait_for_restart, linger=linger,
+            assume_restart=common.assume_restart,
         )  # fmt: skip
         if settings.follows:
             self._lease.set_leader(settings.follows)

@@ -296,6 +296,7 @@ class Owners:
         follows: str,
         wait_for_restart: float = 0.0,
         linger: float = 0.0,
+        assume_restart: bool = False,
     ) -> Lease:
         """Return a lease for `key` as `lease` does, for a resource that may be part of a group.
 
@@ -309,6 +310,7 @@ class Owners:
             awaits_restart=bool(wait_for_restart),
             restart_wait=float(wait_for_restart),
             linger=linger,
+            assumes_restart=assume_restart,
         )
         self._view_changed = view_changed
         return self._add_lease(key, "", changed, start_max)

@@ -317,6 +317,7 @@ def test_a_reload_keeps_a_resource_on_the_last_drained_holder(
     ("settings", "message"),
     [
         ({"requires": [""]}, "requires has an empty name"),
+        ({"assume_restart": True}, "assume_restart is set, but wait_for_restart is missing"),
         ({"wait_for_restart": "2h"}, "wait_for_restart is 7200 s, expected 0 to 3600"),
         ({"requires": ["proxy"], "follows": "db"}, "requires cannot be set together with follows"),
     ],

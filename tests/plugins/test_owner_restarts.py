@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 def programs(request, serf_cluster):
     """n1 holds a sticky group."""
     programs = Programs(serf_cluster(3))
-    leader = table("db", wait_for_restart="30s", sticky=True, **request.param)
+    leader = table("db", wait_for_restart="30s", assume_restart=True, sticky=True, **request.param)
     programs.load("owner", {"db": leader, "ip": table("ip", follows="db")})
     programs.seconds["-db@n1"] = 2
     programs.cluster.run(45)
@@ -112,7 +112,8 @@ def test_the_wait_survives_a_restart_of_all_daemons(programs, order):
 @pytest.mark.parametrize("how", ["crash", "leave"])
 def test_a_voter_that_was_stopped_learns_that_the_holder_is_not_restarting(serf_cluster, how):
     programs = Programs(cluster := serf_cluster(3))
-    programs.load("owner", {"db": table("db", wait_for_restart="10m", **MAJORITY)})
+    settings = table("db", wait_for_restart="10m", assume_restart=True, **MAJORITY)
+    programs.load("owner", {"db": settings})
     cluster.run(45)
     cluster.stop("n2")
     if how == "crash":
@@ -123,3 +124,20 @@ def test_a_voter_that_was_stopped_learns_that_the_holder_is_not_restarting(serf_
     cluster.restart("n2")
     cluster.run(5)
     assert programs.running in ({"db@n2"}, {"db@n3"})
+
+
+@pytest.mark.parametrize(("setting", "running"), [({}, 1), ({"assume_restart": True}, 0)])
+def test_a_crash_that_no_voter_has_seen_is_waited_for_only_on_request(
+    serf_cluster, setting, running
+):
+    programs = Programs(cluster := serf_cluster(3))
+    programs.load("owner", {"db": table("db", wait_for_restart="10m", **setting, **MAJORITY)})
+    cluster.run(45)
+    cluster.stop("n2")
+    cluster.stop("n3")
+    programs.crash("n1")
+    cluster.run(10)
+    cluster.restart("n2")
+    cluster.restart("n3")
+    cluster.run(60)
+    assert len(programs.running) == running

@@ -363,7 +363,7 @@ class LeaseState:
     def _new_ballots(self) -> list[tuple[list[str], Ballot]]:
         known, watermark, duration = self.known, self.watermark, self._duration()
         restart_wait = 0.0
-        if self.phase is Phase.HOLDING:
+        if self.phase is Phase.HOLDING and known.terms.assumes_restart:
             restart_wait = known.terms.restart_wait
         elif self.phase is Phase.STOPPING and known.now < self.restarts_until:
             needed = duration if self.work else max(0.0, self.stuck_until - known.now)

@@ -76,6 +76,8 @@ class Terms(NamedTuple):
     linger: float = 0.0
     """The part of `allowance` that a stop uses only while a quorum still renews the lease. Requests
     leave it out. `memory` keeps it, because the requests of releases up to 0.5.0 include it."""
+    assumes_restart: bool = False
+    """Whether a voter that stops while this member holds is to assume that it restarts too."""
 
     @property
     def step(self) -> float:
