@@ -359,6 +359,11 @@ COMMANDS = {
                 Option(
                     "install", help="grant it, and take back what is no longer needed", flag=True
                 ),
+                Option(
+                    "strict",
+                    help="with -install: fail if polkit will not read its rules",
+                    flag=True,
+                ),
                 Option("dir", "DIR", "the configuration directory", default="/etc/serfd"),
             ),
         ),

@@ -272,16 +272,19 @@ def test_a_polkit_that_reads_no_rules_is_named_if_units_are_controlled(site, ver
     assert site.shown("") == ""
 
 
-def test_with_that_polkit_an_installation_fails_until_the_operator_has_seen_to_it(
+def test_with_that_polkit_a_strict_installation_fails_until_the_operator_has_seen_to_it(
     site, tmp_path, monkeypatch
 ):
     (tmp_path / "systemctl").symlink_to("/bin/true")  # this machine's systemd is left alone
     monkeypatch.setenv("PATH", str(tmp_path))
     give_polkit(site, "0.105")
     with pytest.raises(Failure, match="except the control of units"):
-        installed(site.plan(BALANCER), site.machine)
+        installed(site.plan(BALANCER), site.machine, is_strict=True)
     assert site.at(texts.DROP_IN).exists()
+    report = installed(site.plan(BALANCER), site.machine, is_strict=False)
+    assert report.endswith("except the control of units.\n")
     pkla = site.at("/etc/polkit-1/localauthority/50-local.d/serfd.pkla")
     pkla.parent.mkdir(parents=True)
     pkla.write_text(f"[serfd]\nIdentity=unix-user:{USER.pw_name}\n")
-    assert "Nothing had to be changed" in installed(site.plan(BALANCER), site.machine)
+    report = installed(site.plan(BALANCER), site.machine, is_strict=True)
+    assert report.endswith("Nothing had to be changed.\n")

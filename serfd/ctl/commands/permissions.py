@@ -33,7 +33,7 @@ def permissions(given: Parsed) -> str:
         config = load([folder])
         plan = make_plan(declared_needs(config), machine, folder, _code_dirs(config))
         if given.flag("install"):
-            return installed(plan, machine)
+            return installed(plan, machine, is_strict=given.flag("strict"))
     except ConfigError as error:
         raise Failure(f"{error}; nothing was changed") from None
     if report := texts.report(plan, machine.user):
@@ -55,11 +55,17 @@ def _notes(plan: Plan, machine: Machine) -> str:
     return texts.warnings(plan) + texts.unknown_programs(plan, machine.user)
 
 
-def installed(plan: Plan, machine: Machine) -> str:
-    """Grant a plan and return the report. Raises Failure if polkit will not read its rules."""
+def installed(plan: Plan, machine: Machine, *, is_strict: bool) -> str:
+    """Grant a plan and return the report.
+
+    If polkit will not read its rules, the report ends by saying so; `is_strict` makes it a Failure.
+    """
     report = _install(plan, machine)
     if plan.unread_rules and not machine.has_pkla_for_user():
-        raise Failure(f"{report}\nEverything is granted except the control of units")
+        report += "\nEverything is granted except the control of units"
+        if is_strict:
+            raise Failure(report)
+        return f"{report}.\n"
     return report
 
 
