@@ -22,6 +22,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from copy import copy
 from functools import cached_property
 from itertools import islice
@@ -31,6 +32,7 @@ from serfd.hooks import (
     Agent,
     Backends,
     Catalog,
+    DiskDeadline,
     FilePlugin,
     Instance,
     Member,
@@ -245,6 +247,7 @@ class Plugin(FilePlugin):
     def __init__(self, agent: Agent, settings: Settings) -> None:
         super().__init__(agent, settings)
         self._problems = ProblemSet(agent.report_problem)
+        self._disk = DiskDeadline(agent.reactor, self._report_hanging)
         self.file.on_rendered = self._report_unnamed
         # For `serfd --check`, which renders nothing. No error: the file may be installed later.
         if fault := self._template.fault():
@@ -271,8 +274,10 @@ class Plugin(FilePlugin):
         super().start()
         self.agent.every(POLL_INTERVAL, self._poll)
 
-    def _poll(self) -> None:
-        before, self._seen = self._seen, version(self._path)
+    async def _poll(self) -> None:
+        before = self._seen
+        with suppress(TimeoutError):  # `_report_hanging` has been called
+            self._seen = await self._disk.run(self.agent.in_thread, version, self._path)
         if self._backends.refresh() or self._seen != before:
             self.file.changed()
         problem = None
@@ -281,6 +286,10 @@ class Plugin(FilePlugin):
             remedy = "give each instance a port, and an address that resolves here"
             problem = NodeProblem("file", cause, remedy)
         self._problems.set("left out", problem)
+
+    def _report_hanging(self, why: str) -> None:
+        problem = NodeProblem("file", f"cannot read {self._path}: {why}", "check that disk")
+        self._problems.set("hanging", problem if why else None)
 
     def _report_unnamed(self) -> None:
         self._problems.set("unnamed", self._template.unnamed)

@@ -234,7 +234,9 @@ class ClusterJoin:
             raise ValueError(_NO_PROVIDERS)
         if not target.startswith(_EXEC):
             return [target]
-        command = Deferred.fromCoroutine(printed_addresses(self._reactor, target[len(_EXEC) :]))
+        look_up = self._agent.program_lookups.run
+        printed = printed_addresses(self._reactor, target[len(_EXEC) :], look_up)
+        command = Deferred.fromCoroutine(printed)
         self._commands.add(command)
         try:
             self._printed[target] = await command

@@ -27,9 +27,10 @@ from serfd.events import (
 )
 from serfd.limits import event_lines
 from serfd.metrics import Metrics
-from serfd.net.threads import FILES, ThreadPools, Threads
+from serfd.net.threads import FILES, PROGRAMS, ThreadPools, Threads
 from serfd.problems import NodeProblem
 from serfd.serf.node_view import NodeView
+from serfd.storage.lookups import Lookups
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.text import cut, escape_line
 
@@ -88,6 +89,7 @@ class RunningNode(NodeView):
         self.random = Random()
         """The plugins' source of randomness; a simulated node seeds it."""
         self._pid_files = KeptPidFiles(self.in_thread, reactor)
+        self.program_lookups = Lookups(lambda work: self.threads.run(PROGRAMS, work), reactor)
         self._event_lines = event_lines(_log)
         self._listeners: list[Callable[[Event], None]] = []
         self.built_in_queries = BuiltInQueries(self.respond)
@@ -215,6 +217,7 @@ class RunningNode(NodeView):
             output_max=output_max,
             pid_file=pid_file,
             pid_files=self._pid_files,
+            look_up=self.program_lookups.run,
         )
 
     def running_for(self, pid_file: str, *, adopt: bool = True) -> float | None:

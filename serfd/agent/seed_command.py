@@ -7,7 +7,7 @@ from twisted.internet.process import reapAllProcesses
 from serfd.config.durations import Seconds
 from serfd.net.alarm import repeat
 from serfd.net.resolve import ADDRESSES_MAX
-from serfd.subprocesses.process import inherited_environment, last_lines, run_process
+from serfd.subprocesses.process import LookUp, inherited_environment, last_lines, run_process
 from serfd.text import cut
 from serfd.user_files import SIZE_MAX, decode
 
@@ -16,7 +16,7 @@ TIMEOUT = Seconds(30.0)
 _REAP_INTERVAL = 0.1
 
 
-async def printed_addresses(reactor: Any, command: str) -> list[str]:
+async def printed_addresses(reactor: Any, command: str, look_up: LookUp) -> list[str]:
     """Run a shell command, and return the words of its output.
 
     Raises ValueError, which does not repeat the command, because it may contain credentials.
@@ -30,6 +30,7 @@ async def printed_addresses(reactor: Any, command: str) -> list[str]:
             env=inherited_environment(),
             timeout=TIMEOUT,
             output_max=SIZE_MAX + 1,
+            look_up=look_up,
         )
     except OSError as error:
         raise ValueError(f"cannot run it: {error.strerror}") from None

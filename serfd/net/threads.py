@@ -1,7 +1,7 @@
 """Threads for work that blocks, in separate pools, so that what hangs in one delays no other.
 
-serfd's own files have one pool, and each plugin has its own. Lookups of names use none of them:
-see `serfd.net.system_resolver`.
+serfd's own files have one pool, programs another, and each plugin has its own. Lookups of names use
+none of them: see `serfd.net.system_resolver`.
 """
 
 from collections.abc import Callable
@@ -20,6 +20,8 @@ POOL_SIZE = 32
 """The most threads in one pool. They are started when needed; further calls wait."""
 FILES = "files"
 """The name of the pool for serfd's own files."""
+PROGRAMS = "programs"
+"""The name of the pool that looks up programs before they are started."""
 
 CURRENT_POOL: ContextVar[str] = ContextVar("pool", default="")
 """The pool of the plugin whose code is running, for `asyncio.to_thread` and `deferToThread`, which

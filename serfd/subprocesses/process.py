@@ -9,11 +9,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from msgspec import Struct
-from msgspec.structs import replace
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, execute
 from twisted.internet.error import ConnectionLost, ProcessExitedAlready
 from twisted.internet.interfaces import IDelayedCall, IProcessTransport
 from twisted.internet.process import Process
@@ -23,7 +22,7 @@ from twisted.python.failure import Failure
 from serfd.config.durations import Seconds
 from serfd.denials import permission_hint
 from serfd.subprocesses.pid_file import PidFiles
-from serfd.subprocesses.shebang import diagnosis, with_interpreter
+from serfd.subprocesses.shebang import diagnosis, read_interpreter, script_of, with_interpreter
 from serfd.text import escape_line
 
 KILL_AFTER = Seconds(5.0)
@@ -89,6 +88,10 @@ class ProcessReactor(Protocol):
         """Remove a trigger."""
 
 
+LookUp: TypeAlias = Callable[[str, Callable[[], Any]], Deferred[Any]]
+"""Calls a function that reads the disk on which a path is, and fires with its result."""
+
+
 def run_process(
     reactor: ProcessReactor,
     argv: Sequence[str],
@@ -99,6 +102,7 @@ def run_process(
     output_max: int,
     pid_file: str = "",
     pid_files: PidFiles = _ON_DISK,
+    look_up: LookUp = lambda _, look: execute(look),
 ) -> Deferred[ProcessResult]:
     """Run `argv` with exactly the environment `env`; return how the program ended.
 
@@ -113,30 +117,49 @@ def run_process(
     Fails with ValueError for a NUL byte in an argument or in the environment. A script whose
     interpreter is missing ends with status 127, as in a shell. Fails with BlockingIOError while
     the last program that was started with this `pid_file` still runs.
+
+    The program's files are first read through `look_up`, whose time counts towards `timeout`.
     """
     assert output_max > 0
     run = _Run(reactor, stdin=stdin, timeout=timeout, output_max=output_max)
-    try:
-        program = _find(argv, env.get("PATH", os.defpath))
-        command = (program, *argv[1:])
-        if (interpreted := with_interpreter(command)) != command:
-            program, argv = _find(interpreted, os.defpath), interpreted
+
+    def start(found: _Found | OSError | ValueError) -> None:
+        if not isinstance(found, _Found):
+            raise found
         if pid_file:
             pid_files.check_ended(pid_file, KILL_AFTER)
+        run.diagnosis = found.diagnosis
         process = _GroupLeader(  # type: ignore[no-untyped-call]
-            reactor, program, tuple(argv), env, None, run, childFDs=_CHILD_FILES
+            reactor, found.program, found.argv, env, None, run, childFDs=_CHILD_FILES
         )
-    except (OSError, ValueError):
-        return fail()
-    if pid_file:
-        pid_files.remember(pid_file, process.pid or 0, timeout)
-    return run.result.addCallback(_diagnosed, command, output_max)
+        if pid_file:
+            pid_files.remember(pid_file, process.pid or 0, run.time_left)
+
+    path = (script_of(argv) or argv[0]) if argv else ""
+    run.start_after(look_up(path, partial(_look, tuple(argv), env.get("PATH", os.defpath))), start)
+    return run.result
 
 
-def _diagnosed(result: ProcessResult, argv: Sequence[str], output_max: int) -> ProcessResult:
-    if result.status <= 0:
-        return result
-    return replace(result, stderr=(result.stderr + diagnosis(argv))[-output_max:])
+class _Found(NamedTuple):
+    """What must be read from disk to run a command."""
+
+    program: str
+    argv: tuple[str, ...]
+    diagnosis: bytes
+    """What is added to stderr if the program fails."""
+
+
+def _look(argv: tuple[str, ...], path: str) -> _Found | OSError | ValueError:
+    """Find a command's program in the PATH `path`, or return why it cannot be run."""
+    try:
+        program = _find(argv, path)
+        command = (program, *argv[1:])
+        if (interpreted := with_interpreter(command)) != command:
+            program, argv = _find(interpreted, os.defpath), tuple(interpreted)
+        read_interpreter(program)
+        return _Found(program, argv, diagnosis(command))
+    except (OSError, ValueError) as error:
+        return error
 
 
 def _find(argv: Sequence[str], path: str) -> str:
@@ -226,6 +249,7 @@ def last_lines(output: bytes) -> Iterator[str]:
 
 
 class _State(Enum):
+    NEW = auto()  # the program has not been started
     RUNNING = auto()
     ENDING = auto()  # the group was sent SIGTERM
     KILLED = auto()  # the group was sent SIGKILL
@@ -244,6 +268,8 @@ class _Run(ProcessProtocol):
         output_max: int,
     ) -> None:
         self.result: Deferred[ProcessResult] = Deferred(lambda _: self._end())
+        self.diagnosis = b""
+        """What is added to stderr if the program ends with an error status."""
         self._reactor = reactor
         self._stdin = stdin
         self._timeout = timeout
@@ -252,21 +278,36 @@ class _Run(ProcessProtocol):
         self._began = reactor.seconds()
         self._timers: list[IDelayedCall] = []
         self._status: int | None = None
-        self._state = _State.RUNNING
+        self._state = _State.NEW
         self._timed_out = False
         self._shutdown: Any = None
         """The ID of the trigger for the reactor's shutdown, while the program is running."""
 
+    @property
+    def time_left(self) -> float | None:
+        """Seconds until the timeout, if there is one."""
+        if self._timeout is None:
+            return None
+        return max(0.0, self._began + self._timeout - self._reactor.seconds())
+
+    def start_after(self, looked_up: Deferred[Any], start: Callable[[Any], None]) -> None:
+        """Call `start` with the lookup's result, unless the caller has cancelled the run."""
+        _ = looked_up.addCallback(lambda found: None if self.result.called else start(found))
+        _ = looked_up.addErrback(
+            lambda why: None if self.result.called else self.result.errback(why)
+        )
+
     def connectionMade(self) -> None:
         """Write the input and start the timeout: the program is running."""
+        self._state = _State.RUNNING
         self._group: int = self._process.pid
         self._process.writeToChild(_INPUT, self._stdin)
         self._process.closeChildFD(_INPUT)  # takes effect when everything is written
         self._shutdown = self._reactor.addSystemEventTrigger(
             "before", "shutdown", self._reactor_stops
         )
-        if self._timeout is not None:
-            self._later(self._timeout, self._time_is_up)
+        if (left := self.time_left) is not None:
+            self._later(left, self._time_is_up)
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
         """Keep the end of the output."""
@@ -380,6 +421,8 @@ class _Run(ProcessProtocol):
         if self.result.called:  # the caller has cancelled it
             return
         assert self._status is not None
+        if self._status > 0:
+            self.childDataReceived(_OUTPUTS[1], self.diagnosis)
         stdout, stderr = (bytes(self._output[fd][-self._output_max :]) for fd in _OUTPUTS)
         self.result.callback(
             ProcessResult(

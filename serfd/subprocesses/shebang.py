@@ -39,6 +39,18 @@ def diagnosis(argv: Sequence[str]) -> bytes:
     return b""
 
 
+def script_of(argv: Sequence[str]) -> str:
+    """Return the path whose file the functions here read for a command; empty if there is none."""
+    return _script(argv)[1]
+
+
+def read_interpreter(program: str) -> None:
+    """Wait for the disk of a script's interpreter, so that the start of the script need not."""
+    line = _first_line(program)
+    if line.startswith(b"#!") and (words := line[2:].split()):
+        _first_line(os.fsdecode(words[0]))
+
+
 def _script(argv: Sequence[str]) -> tuple[int, str]:
     """Return the argument that starts with the program, also behind `sh -c`, and its path."""
     match argv:

@@ -75,3 +75,19 @@ def test_a_client_that_asks_for_the_output_of_a_run_is_told_that_the_disk_hangs(
         cluster.run(20 + JOB_TIME + WRITE_TIME_MAX)
         reply = ask(cluster, "GET", f"/v1/runner/runs/{0:016}", token="read")
     assert (reply.status, HANGS in json.dumps(reply.json)) == (503, True)
+
+
+def test_a_template_on_a_hanging_disk_is_a_problem_and_is_followed_afterwards(
+    serf_cluster, tmp_path
+):
+    cluster, template, target = serf_cluster(1), tmp_path / "t.j2", tmp_path / "target"
+    template.write_text("old")
+    agent = cluster.load("template", template=template, target=target).agent
+    cluster.run(1)
+    with hanging(cluster, agent) as disk:
+        template.write_text("newer")
+        cluster.run(60)
+        assert f"cannot read {template}: {HANGS}" in hung_files(agent)
+        assert len(disk._waiting) == 2  # for the template and for the target
+    cluster.run(10)
+    assert (hung_files(agent), target.read_text()) == ([], "newer")
