@@ -13,18 +13,35 @@ from enum import Enum
 from functools import partial, wraps
 from numbers import Number
 from types import FunctionType, NoneType, UnionType
-from typing import Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Any,
+    Literal,
+    NamedTuple,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 from msgspec import Struct, structs
 
 from serfd.config.durations import parse_duration
 from serfd.errors import ArgumentError
+from serfd.events import Member
 from serfd.problems import NodeProblem
 
 C = TypeVar("C", bound=type)
+F = TypeVar("F", bound=Callable[..., Any])
 
-_DURATIONS = frozenset({"timeout", "delay", "interval", "seconds", "since", "healthy_for", "hold"})
+_DURATIONS = frozenset({
+    "timeout", "delay", "interval", "seconds", "since", "healthy_for", "hold", "settle", "lease",
+    "allowance", "alone_after", "start_max", "stop_time", "retry_max",
+})  # fmt: skip
 """The names of the arguments that are numbers of seconds."""
+_NEED_NO_LOOK = (str, bytes, bool, int, float, Member)
+"""The types whose values are all valid, so that an argument of just that type is passed on."""
 _NO = frozenset({"false", "no", "off", "0"})
 """Strings that are true for Python, although their author means the opposite."""
 
@@ -64,8 +81,10 @@ def is_checked(method: object) -> bool:
     return hasattr(method, "checks_arguments")
 
 
-def checked(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a method that checks its arguments. Its annotations are read at its first call."""
+def checked(method: F) -> F:
+    """Return a method or `__init__` that checks its arguments, by annotations read at first use."""
+    is_constructor = method.__name__ == "__init__"
+    title = method.__qualname__.split(".")[-2] if is_constructor else method.__name__
     positional: list[_Parameter] = []
     named: dict[str, _Parameter] = {}
 
@@ -78,7 +97,7 @@ def checked(method: Callable[..., Any]) -> Callable[..., Any]:
             if value is None and not parameter.default:  # `None` for "" or (): nothing is given
                 return parameter.default
             raise ArgumentError(
-                f"{method.__name__}(): {parameter.name}{refused.place} is "
+                f"{title}(): {parameter.name}{refused.place} is "
                 f"{_described(refused.value)}, expected {refused.expected}"
             ) from None
 
@@ -99,7 +118,7 @@ def checked(method: Callable[..., Any]) -> Callable[..., Any]:
         return method(self, *args, **kwargs)
 
     call.__dict__["checks_arguments"] = True
-    return call
+    return cast(F, call)
 
 
 def _has_parameters(method: Any) -> bool:
@@ -143,7 +162,7 @@ def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
     for each in list(inspect.signature(method).parameters.values())[1:]:
         if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
             hint, is_duration = hints.get(each.name, Any), each.name in _DURATIONS
-            plain = (it for it in (hint, *get_args(hint)) if it in (str, bytes, bool, int, float))
+            plain = (it for it in (hint, *get_args(hint)) if it in _NEED_NO_LOOK)
             is_single = get_origin(hint) in (None, Union, UnionType)
             usual = next(plain, None) if is_single and not is_duration else None  # NaN is a float
             convert = _conversion(hint, is_duration=is_duration)
@@ -157,7 +176,9 @@ def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
     origin, parts = get_origin(hint) or hint, get_args(hint)
     if origin in (Union, UnionType):
         options = [_conversion(it, is_duration=is_duration) for it in parts if it is not NoneType]
-        return partial(_any_of, options, NoneType in parts)
+        if [get_origin(it) for it in parts] == [Mapping, Iterable]:  # pairs may repeat a key
+            return lambda value: options[0 if isinstance(value, Mapping) else 1](value)
+        return partial(_any_of, options, parts)
     if origin is Literal:
         return partial(_choice, parts)
     if origin is Callable:
@@ -165,15 +186,19 @@ def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
     if origin is Mapping:
         return partial(_mapping, *map(_conversion, parts))
     if origin in (Sequence, Collection, Iterable):
-        return partial(_sequence, _conversion(parts[0]))
+        return partial(_sequence, parts[0], _conversion(parts[0]))
     if origin is tuple and ... in parts:
         return partial(_items, _conversion(parts[0]))
+    if hint == tuple[str, str]:
+        return _pair
     if hint is float and is_duration:
         return _duration
     if hint in _SIMPLE:
         return _SIMPLE[hint]
     if not isinstance(origin, type) or origin in (Any, object):
         return _provider if hasattr(origin, "providedBy") else _unchanged
+    if origin.__name__ == "PluginAgent":
+        return _agent
     return partial(_member if issubclass(origin, Enum) else _instance, origin)
 
 
@@ -271,6 +296,13 @@ def _provider(value: object) -> object:
     return value
 
 
+def _agent(value: object) -> object:
+    """Accept a plugin's agent, or an object that the plugin has put in front of it."""
+    if not (hasattr(value, "reactor") and hasattr(value, "later")):
+        raise _Refused(value, "the plugin's agent")
+    return value
+
+
 def _choice(choices: tuple[object, ...], value: object) -> object:
     if value not in choices:
         raise _Refused(value, f"one of {', '.join(map(repr, choices))}")
@@ -310,7 +342,9 @@ def _problem(value: Any) -> object:
     return value if problem == value else problem
 
 
-def _sequence(convert: _Convert, value: object) -> object:
+def _sequence(kind: object, convert: _Convert, value: object) -> object:
+    if isinstance(value, list | tuple) and kind is Member and set(map(type, value)) <= {kind}:
+        return value  # the quick way for thousands of members
     items = _items(convert, value)
     return list(items) if isinstance(value, list) else items
 
@@ -322,6 +356,12 @@ def _items(convert: _Convert, value: object) -> tuple[object, ...]:
     if isinstance(value, bytes) or not isinstance(value, Iterable):
         raise _Refused(value, "a list")
     return tuple(_at(f"[{index}]", convert, item) for index, item in enumerate(value))
+
+
+def _pair(value: object) -> object:
+    if not isinstance(value, tuple | list) or len(value) != 2:
+        raise _Refused(value, "a pair of strings")
+    return _items(_text, value)
 
 
 def _mapping(convert_key: _Convert, convert: _Convert, value: Any) -> object:
@@ -339,9 +379,9 @@ def _mapping(convert_key: _Convert, convert: _Convert, value: Any) -> object:
     }
 
 
-def _any_of(options: Sequence[_Convert], may_be_none: bool, value: object) -> object:  # noqa: FBT001
-    if value is None and may_be_none:
-        return None
+def _any_of(options: Sequence[_Convert], kinds: tuple[object, ...], value: object) -> object:
+    if type(value) in (NoneType, str, bytes) and type(value) in kinds:
+        return value
     refusals = []
     for convert in options:
         try:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from hashlib import sha256
 from itertools import count
 
+from serfd.arguments import checked, checks_arguments
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.host.plugin_agent import PluginAgent
 
@@ -21,9 +22,11 @@ STOP_MAX = 3600.0
 _MARK_MAX = 2**53
 
 
+@checks_arguments
 class Backlog:
     """Create it in the plugin's `start`, and close it in `stop`."""
 
+    @checked
     def __init__(self, agent: PluginAgent, answered: Callable[[str, float, bool], object]) -> None:
         """`answered` gets a member, the seconds since it last lost work, and whether it is idle.
 

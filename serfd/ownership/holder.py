@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.view.selection import Selection
+from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
 from serfd.errors import ConfigError
 from serfd.host.plugin_agent import PluginAgent
@@ -120,6 +121,7 @@ class HolderError(Exception):
 class Holder:
     """Takes and releases one resource. Never does both at the same time."""
 
+    @checked
     def __init__(
         self,
         agent: PluginAgent,
@@ -427,9 +429,11 @@ T = TypeVar("T", bound=OwnedThing)
 S = TypeVar("S", bound=OwnedSettings)
 
 
+@checks_arguments
 class OwnedThings(dict[str, T], Generic[S, T]):
     """All resources of a plugin, by name."""
 
+    @checked
     def __init__(self, make: Callable[[str, S], T], settings: Mapping[str, S]) -> None:
         """Create each resource with `make(name, settings)`; it then starts and stops itself."""
         super().__init__({name: make(name, each) for name, each in settings.items()})

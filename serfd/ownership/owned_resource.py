@@ -13,6 +13,7 @@ from functools import partial
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
 from serfd.host.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
@@ -108,9 +109,11 @@ def _common(settings: ResourceSettings) -> ResourceSettings:
     return common_settings(settings, ResourceSettings(), shared)
 
 
+@checks_arguments
 class OwnedResource:
     """Says when this node should run one resource, from its lease, its checks and its group."""
 
+    @checked
     def __init__(
         self,
         agent: PluginAgent,

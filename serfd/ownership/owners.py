@@ -11,6 +11,7 @@ from functools import partial
 
 from twisted.internet.defer import DeferredLock
 
+from serfd.arguments import checked, checks_arguments
 from serfd.events import STICKY, Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.retries import Retries
@@ -40,9 +41,11 @@ BURST = 0.05
 """Seconds for which `Owners` gathers changes of members before it works out the owners again."""
 
 
+@checks_arguments
 class Owners:
     """Elects one member as the owner of each key, a name for a resource or a task."""
 
+    @checked
     def __init__(
         self,
         agent: PluginAgent,

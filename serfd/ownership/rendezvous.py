@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha256
 
 from serfd.agent.view.selection import Selection
+from serfd.arguments import checked, checks_arguments
 from serfd.events import Status
 from serfd.host.plugin_agent import PluginAgent
 
@@ -35,9 +36,11 @@ def hash_of(text: str | bytes) -> int:
     return int.from_bytes(sha256(encoded).digest()[:8])
 
 
+@checks_arguments
 class Rendezvous:
     """Sorts the living members differently for each key, in the order in which `Owners` elects."""
 
+    @checked
     def __init__(self, agent: PluginAgent, tags: Mapping[str, str]) -> None:
         """Only members with matching `tags` are sorted. Raises ValueError."""
         self._selection = Selection(statuses=[Status.ALIVE], tags=tags)

@@ -20,6 +20,7 @@ from twisted.python.failure import Failure
 
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.view.watches import Watch
+from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
 from serfd.denials import permission_hint
 from serfd.events import Member, Trust
@@ -180,9 +181,11 @@ class _Edit(NamedTuple):
     after: int | None
 
 
+@checks_arguments
 class GeneratedFile:
     """A file rendered from the members, and rewritten soon after they change."""
 
+    @checked
     def __init__(self, agent: PluginAgent, settings: FileSettings, render: Render) -> None:
         self._agent = agent
         self._settings = _common(settings)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from serfd.address import is_port, ports_in
 from serfd.agent.view.selection import Selection
+from serfd.arguments import checks_arguments
 from serfd.events import SERVICES_TAG, Instance, Member, Service, Status
 
 KEPT_MAX = 8192
@@ -43,6 +44,7 @@ class ServiceRule(NamedTuple):
         ]  # fmt: skip
 
 
+@checks_arguments
 class Catalog:
     """Immutable. Case is ignored in the names of services.
 

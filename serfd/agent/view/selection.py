@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
+from serfd.arguments import checked
 from serfd.events import Member, Status
 from serfd.serf.patterns import matcher
 
@@ -18,6 +19,7 @@ _STATUSES = {each.text: each for each in Status if each is not Status.NONE}
 class Selection:
     """A hashable value; `selection(member)` says whether a member meets all of its conditions."""
 
+    @checked
     def __init__(
         self,
         *,
