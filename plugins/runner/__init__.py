@@ -456,7 +456,7 @@ class Plugin:
             file = StateFile(path, lambda: boot, agent.in_thread, agent.reactor, encode=bytes)
             self._keep(file)
             # If the disk is full or hangs, the job runs all the same, and the file follows later.
-            await file.save()
+            await file.save_in_time()
             self._begin_occurrence(name, self._now())
 
     def _begin_occurrence(self, name: str, at: float) -> None:

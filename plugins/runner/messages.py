@@ -183,7 +183,7 @@ class Gate:
             raise Refused(f"there were {IDS_MAX} requests within {REMEMBERED} s")
         self._ids[identity] = start.time
         self._arrivals[identity] = self._clock.seconds()
-        return self.file.save()
+        return self.file.save_in_time()
 
     def _forget_expired(self) -> None:
         """Forget the ids of requests that have expired by both the wall clock and the reactor's.

@@ -51,7 +51,7 @@ class Reporter:
 
     async def stored(self) -> None:
         """Wait until the disk has what was written. A failure of the disk is a problem already."""
-        await self._ledger.file.save()
+        await self._ledger.file.save_in_time()
 
     @property
     def newer(self) -> Record | None:

@@ -103,11 +103,10 @@ class StateFile:
     def save(self) -> Deferred[str]:
         """Write the current value; fires with "" on success, else with the error, which is logged.
 
-        A write counts as failed after 5 s, and continues all the same. After `stop`, the result
-        waits for the disk however long that takes.
+        It waits for the disk however long that takes, so prefer `save_in_time` except in a stop.
         """
-        if self._path is None or not self._writer.is_stopped:
-            return self.save_in_time()
+        if self._path is None:
+            return succeed("")
         return self._writer.written().addCallback(self._with_path)
 
     def save_soon(self) -> None:
@@ -116,7 +115,7 @@ class StateFile:
             self._writer.write_now()
 
     def save_in_time(self) -> Deferred[str]:
-        """Write the current value like `save`, but give up waiting after 5 s even after `stop`."""
+        """Write the current value like `save`, but give up waiting after 5 s; the write goes on."""
         if self._path is None:
             return succeed("")
         return self._writer.answered().addCallback(self._with_path)

@@ -5,6 +5,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX, DiskDeadline
+from serfd.storage.state_file import StateFile
 from tests.agent.test_agent import outcome
 
 
@@ -52,3 +53,19 @@ def test_a_caller_that_cancels_leaves_the_work_running(disk, clock, reports):
     clock.advance(WRITE_TIME_MAX)
     assert isinstance(outcome(result), CancelledError)
     assert (work.called, reports) == (False, [HANGS])
+
+
+def test_a_state_files_save_waits_for_a_slow_disk_and_save_in_time_does_not(tmp_path):
+    clock, writes, results = Clock(), [], []
+
+    def in_thread(*_):
+        writes.append(Deferred())
+        return writes[-1]
+
+    file = StateFile(tmp_path / "file", dict, in_thread, clock)
+    file.save().addCallback(results.append)
+    file.save_in_time().addCallback(results.append)
+    clock.advance(WRITE_TIME_MAX)
+    assert [each.endswith(HANGS) for each in results] == [True]
+    writes[0].callback("")
+    assert results[1:] == [""]
