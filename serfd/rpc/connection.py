@@ -247,9 +247,10 @@ class RpcConnection(Protocol):
     async def author(self, claimed: str) -> str:
         """Return the client's user as the kernel reports it, or else the name that it claims.
 
-        Root can become any user, so its claim counts: it names who has typed `sudo`.
+        Root can become any user, so its claim counts: it names who has typed `sudo`. So does any
+        claim where the rules give all users the same rights.
         """
-        if self._caller.uid == 0:
+        if self._caller.uid == 0 or (claimed and not self._clients.rules.tell_users_apart):
             return claimed or "root"
         account = await self._look_up_account()
         return claimed if account is None else account.name

@@ -129,14 +129,21 @@ def test_a_user_whose_reload_closes_rpc_still_gets_the_reply(host):
 
 @pytest.mark.parametrize("command", ["maintenance", "drain", "member-maintenance"])
 @pytest.mark.parametrize(
-    ("uid", "claimed", "author"),
-    [(ADA, "bob", "ada"), (ROOT, "bob", "bob"), (ROOT, "", "root"), (None, "bob", "bob")],
+    ("anonymous", "uid", "claimed", "author"),
+    [
+        (Right.NONE, ADA, "bob", "ada"),
+        (Right.NONE, ROOT, "bob", "bob"),
+        (Right.NONE, ROOT, "", "root"),
+        (Right.ADMIN, None, "bob", "bob"),
+        (Right.ADMIN, ADA, "bob", "bob"),
+        (Right.ADMIN, ADA, "", "ada"),
+    ],
 )
-def test_the_author_of_a_drain_is_the_kernels_user_unless_that_is_root(
-    host, agent, cluster, command, uid, claimed, author
+def test_the_author_of_a_drain_is_the_kernels_user_unless_that_is_root_or_rpc_is_open(
+    host, agent, cluster, command, anonymous, uid, claimed, author
 ):
     body = {"Node": "n1", "Enable": True, "Force": True, "Timeout": 10**10, "By": claimed}
-    host(Rules()).client(uid).ask(command, body)
+    host(CLOSED._replace(anonymous=anonymous)).client(uid).ask(command, body)
     cluster.run(1)
     assert [each.by for each in agent.registry.withdrawals()] == [f"{author} on n1"]
 
