@@ -106,7 +106,7 @@ class Ballot(Struct, frozen=True):
     """The watermark of work that this session is about to begin, or has begun."""
     restart_wait: float = 0.0
     """Seconds at the end of the request that only wait for the member's daemon to restart. A holder
-    says for how long it would be waited for; its `duration` does not include that time."""
+    with `assume_restart` says for how long it would be waited for, beyond its `duration`."""
     local_role: LocalRole | None = None
     """Only for this node's own voter; it is not sent."""
 

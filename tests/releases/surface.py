@@ -96,7 +96,7 @@ def attributes(kind):
         if base.__module__.startswith("serfd"):
             found.update(vars(base), inspect.get_annotations(base))
             if inspect.isfunction(base.__init__):
-                steps = dis.get_instructions(base.__init__)
+                steps = dis.get_instructions(inspect.unwrap(base.__init__))
                 found.update(step.argval for step in steps if step.opname == "STORE_ATTR")
     return {name for name in found if name[0] != "_" or PROTOCOLS.fullmatch(name)}
 
