@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from itertools import accumulate
 
-import tomli
-
 from serfd.text import readable
 from serfd.user_files import syntax_hint
 
@@ -32,6 +30,8 @@ _STRING_OR_COMMENT = (
 
 def read(text: str) -> dict[str, Any]:
     """Parse a file. Raises ValueError."""
+    import tomli  # every daemon writes values, but one without a TOML file needs no parser
+
     _check_outline(text)
     try:
         table = tomli.loads(text)

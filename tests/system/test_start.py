@@ -148,6 +148,13 @@ main(["-rpc-addr=127.0.0.1:0"])
     assert done.stdout == "[]\n", done.stderr
 
 
+def test_a_daemon_without_a_key_or_a_file_loads_neither_openssl_nor_the_parser_of_toml(agents):
+    agent = agents.start("serfd", "n1", env={"PYTHONPROFILEIMPORTTIME": "1"})
+    imported = {line.rpartition("|")[2].strip() for line in agent.log().splitlines()}
+    assert "serfd.agent.agent" in imported
+    assert not imported & {"_hashlib", "_ssl", "cryptography", "tomli"}
+
+
 def test_a_failed_start_leaves_no_socket(tmp_path):
     path = tmp_path / "rpc.sock"
     (tmp_path / "mine.py").write_text("1 / 0")

@@ -6,8 +6,8 @@ second. It has no timer and announces nothing in a cluster without a listener.
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from zlib import crc32
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -143,4 +143,5 @@ def digest_of(problems: Sequence[AgedProblem]) -> str:
         (each.problem.kind, each.problem.subject, each.problem.is_outage, each.problem.may_pass)
         for each in problems
     )
-    return sha256(ascii(keys).encode()).hexdigest()[:8] if keys else ""
+    # Every daemon imports this module, and hashlib would load OpenSSL: 3.7 MiB.
+    return f"{crc32(ascii(keys).encode()):08x}" if keys else ""

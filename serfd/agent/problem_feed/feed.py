@@ -5,8 +5,8 @@ somebody reads, and only if that digest has changed. So a cluster without proble
 """
 
 from collections.abc import Callable, Iterator
-from hashlib import sha256
 from typing import TYPE_CHECKING, Annotated, NamedTuple, Protocol
+from zlib import crc32
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
@@ -180,4 +180,4 @@ def _is_critical(member: Member) -> bool:
 
 
 def _hashed(plugin: str) -> str:
-    return sha256(plugin.encode("utf-8", "surrogateescape")).hexdigest()[:4]
+    return f"{crc32(plugin.encode('utf-8', 'surrogateescape')):08x}"[:4]
