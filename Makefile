@@ -185,14 +185,15 @@ bench: .venv/dev  ## measure an installed serfd beside Serf; another benchmark: 
 	build/bench/bin/pip install --quiet '.[metrics,template]'
 	SERFD_BIN="$(CURDIR)/build/bench/bin" $(BIN)/python bench/$(or $(BENCH),compare).py $(ARGS)
 
-bench-release: .venv/dev  ## measure an installed serfd beside the RELEASE=commit; fails if a row is 10 % worse
+# Each installation may take four minutes and the measurements eleven, so this ends within twenty.
+bench-release: .venv/dev  ## measure an installed serfd beside the RELEASE=commit; fails if a row is worse or undecided
 	rm -rf build/release && mkdir -p build/release/source
 	git archive $(RELEASE) | tar --extract --directory build/release/source
-	$(BIN)/python -m venv build/release/venv
-	build/release/venv/bin/pip install --quiet 'build/release/source[metrics,template]' pytest
-	$(BIN)/python -m venv --clear build/bench
-	build/bench/bin/pip install --quiet '.[metrics,template]' pytest
-	build/bench/bin/python bench/beside_release.py build/release/venv/bin $(ARGS)
+	$(BIN)/python -m venv build/release/earlier
+	timeout 4m build/release/earlier/bin/pip install --quiet 'build/release/source[metrics,template]'
+	$(BIN)/python -m venv build/release/current
+	timeout 4m build/release/current/bin/pip install --quiet '.[metrics,template]'
+	SERFD_BIN="$(CURDIR)/build/release/current/bin" $(BIN)/python bench/beside_release.py build/release/earlier/bin $(ARGS)
 
 storm: .venv/dev  ## attack real daemons for MINUTES=10, then as long with encryption
 	$(BIN)/python -m tests.system.storm $(if $(MINUTES),--minutes $(MINUTES))

@@ -5,7 +5,6 @@ Both have five instances of one service, and are asked in turn. It needs `consul
 
 import json
 import socket
-import statistics
 import subprocess
 import tempfile
 from collections.abc import Callable
@@ -20,6 +19,15 @@ PATH = "/v1/health/service/web?passing"
 QUERY = b"id" + query("web.service.consul", SRV)
 PORTS = range(8000, 8005)
 RUNS, TIMES = 7, 1000
+
+
+def config(*, dns: int, http: int) -> str:
+    """Return the settings of a serfd that has the five instances, and answers at these ports."""
+    return (
+        "".join(f'services.w{port} = {{ name = "web", port = {port} }}\n' for port in PORTS)
+        + f'plugins.dns = {{ listen = "127.0.0.1:{dns}", domain = "consul" }}\n'
+        + f'plugins.http = {{ listen = ["127.0.0.1:{http}"], consul = {{}} }}\n'
+    )
 
 
 def ask_http(port: int, times: int) -> bool:
@@ -57,11 +65,7 @@ def main() -> None:
     ours = {name: free_port() for name in ("dns", "http")}
     theirs = {name: free_port() for name in ("dns", "http", "server", "serf_lan", "serf_wan")}
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "serfd.toml").write_text(
-            "".join(f'services.w{port} = {{ name = "web", port = {port} }}\n' for port in PORTS)
-            + f'plugins.dns = {{ listen = "127.0.0.1:{ours["dns"]}", domain = "consul" }}\n'
-            + f'plugins.http = {{ listen = ["127.0.0.1:{ours["http"]}"], consul = {{}} }}\n'
-        )
+        Path(folder, "serfd.toml").write_text(config(**ours))
         settings = {
             "disable_update_check": True, "log_level": "err", "ports": theirs | {"grpc": -1},
             "services": [{"id": f"w{port}", "name": "web", "port": port} for port in PORTS],
@@ -77,8 +81,7 @@ def main() -> None:
                 for kind, ask, goal in (("dns", ask_dns, "≤ 0.25"), ("http", ask_http, "≤ 0.5")):
                     both = ((consul.pid, theirs[kind]), (agent.process.pid, ours[kind]))
                     runs = [[cost(pid, ask, port) for pid, port in both] for _ in range(RUNS)]
-                    medians = map(statistics.median, zip(*runs, strict=True))
-                    row(f"{kind.upper()}, five instances", *medians, "µs", goal)
+                    row(f"{kind.upper()}, five instances", *zip(*runs, strict=True), "µs", goal)
             finally:
                 consul.kill()
 

@@ -6,10 +6,11 @@ catalog: serfd alone, among members for which one port of this process stands in
 start: until HTTP answers, with the plugins dns, http, template and health.
 
 It needs `consul` in PATH. Consul's values are those of one client agent, without its server. A
-stall is the CPU time of one turn of the reactor. Standard output gets only the table; standard
-error gets the floors, which are what Python needs without serfd.
+stall is the CPU time of one turn of the reactor. A value is the median of several runs, and a ratio
+the median of the pairs' ratios, with their range. Standard output gets only the table.
 """
 
+import argparse
 import json
 import os
 import selectors
@@ -18,7 +19,6 @@ import signal
 import socket
 import struct
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -26,37 +26,18 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from statistics import median
 
-from cluster import BIN, Row, free_port, row, say, until
-from rivals import Rival, bare, consul, cpu_of, isolate, serfd, three
+import page
+from cluster import ROWS, by_field, in_turn, row, say, until
+from rivals import Rival, consul, isolate, serfd, three
 from services import UNPROBED
 from stand_ins import Crowd
 
 KINDS = ("consul", "serfd")
 CONTAINERS = 256
 CHECKS = 200
-CHECK_SECONDS = 8
-BARE_CHECKS = f"""
-import select, socket, sys, time
-port, is_http, poller = int(sys.argv[1]), sys.argv[2] == "http", select.epoll()
-while True:
-    time.sleep(1 / {CHECKS})
-    with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
-        client.connect_ex(("127.0.0.1", port))
-        if is_http:
-            client.send(b"GET /health HTTP/1.1\\r\\nHost: localhost\\r\\n\\r\\n")
-            poller.register(client, select.EPOLLIN)
-            poller.poll()
-            client.recv(4096)
-"""
-BARE_START = """
-import gc, time
-gc.disable()
-from serfd.net.lazy_imports import lean_imports
-with lean_imports():
-    import cryptography.hazmat.primitives.ciphers.aead, jinja2.sandbox
-    import hashlib, msgpack, msgspec, pluggy, sqlite3, tomli
-print(time.process_time())
-"""
+CHECK_SECONDS = 4
+HEALTH_AND_TEMPLATE = """health.checks.own.tcp = "127.0.0.1:9"
+    template = { template = "@/one", target = "@/web", service = "web" }"""
 
 
 def cost(agent: Rival, work: Callable[[], object]) -> float:
@@ -65,10 +46,6 @@ def cost(agent: Rival, work: Callable[[], object]) -> float:
     work()
     agent.rest()
     return 1e3 * (agent.cpu() - before)
-
-
-def say_floor(what: str, theirs: float, floor: float, unit: str) -> None:
-    say(f"  floor, {what}: {floor:.0f} {unit}, {floor / theirs:.2f} times Consul's")
 
 
 # A host of containers.
@@ -141,29 +118,13 @@ def _host(kind: str) -> tuple[float, ...]:
     return fitting, sent / 1e3, added, verdict
 
 
-def _bare_host() -> tuple[float, float]:
-    """CPU milliseconds of a registration and of a verdict in `bare_agent.py`."""
-    first, *peers = (free_port() for _ in range(3))
-    with bare(peers[0]), bare(peers[1]), bare(first, *peers) as own:
-
-        def add(numbers: range) -> None:
-            assert all(register(own, number) for number in numbers)
-
-        cost(own, lambda: add(range(100)))
-        verdict = verdict_cost(own)
-        return cost(own, lambda: add(range(100, 120))) / 20, verdict
-
-
-def host() -> None:
-    fitting, sent, added, verdict = zip(*map(_host, KINDS), strict=True)
+def host(runs: int) -> None:
+    fitting, sent, added, verdict = by_field(in_turn(_host, runs, "host", kinds=KINDS))
     what = f"containers with 11 Traefik labels that a host accepts, of {CONTAINERS}"
     row(what, *fitting, "", f"≥ {CONTAINERS} containers")
     row("bytes sent when one of 100 containers changes", *sent, "kB", "≤ 2")
     row("CPU of a registration beside 100 others", *added, "ms", "≤ 1")
     row("CPU of a check's new verdict there", *verdict, "ms", "≤ 1")
-    bare_added, bare_verdict = _bare_host()
-    say_floor("a registration in bare Twisted", 1e3 * added[0], 1e3 * bare_added, "µs")
-    say_floor("a verdict in bare Twisted", 1e3 * verdict[0], 1e3 * bare_verdict, "µs")
 
 
 # Checks.
@@ -194,73 +155,54 @@ class Target:
 
 
 @contextmanager
-def checker(who: str, kind: str, port: int, server: Rival) -> Iterator[int]:
-    """Run the checks against a port; yields the id of the process."""
+def checker(who: str, kind: str, port: int, server: Rival | None = None) -> Iterator[Rival]:
+    """Yield an agent that runs checks against a port. An agent of Consul needs a `server`."""
     address = f"http://127.0.0.1:{port}/health" if kind == "http" else f"127.0.0.1:{port}"
     if who == "consul":
         check = {kind: address, "interval": "1s"}
         services = [{"name": f"s{n}", "port": 80, "check": check} for n in range(CHECKS)]
         with consul(server, services=services) as agent:
-            yield agent.pid
-    elif who == "serfd":
+            yield agent
+    else:
         table = f'{{ port = 80, check = {{ {kind} = "{address}", interval = "1s" }} }}'
         with serfd("".join(f"services.s{n} = {table}\n" for n in range(CHECKS))) as agent:
-            yield agent.pid
-    else:
-        with subprocess.Popen([BIN / "python", "-c", BARE_CHECKS, str(port), kind]) as process:
-            try:
-                yield process.pid
-            finally:
-                process.kill()
+            yield agent
 
 
 def _checks(kind: str, server: Rival) -> list[float]:
-    """CPU microseconds of a check for Consul, serfd and a bare loop, which run side by side."""
+    """CPU microseconds of a check for Consul and serfd, which run side by side."""
     with ExitStack() as stack:
         targets = {}
-        for who in (*KINDS, "bare"):
+        for who in KINDS:
             target = Target()
             targets[stack.enter_context(checker(who, kind, target.port, server))] = target
         until(lambda: all(it.checks > 4 * CHECKS for it in targets.values()), "the checks settle")
-        before = {pid: (cpu_of(pid), target.checks) for pid, target in targets.items()}
+        before = {agent: (agent.cpu(), target.checks) for agent, target in targets.items()}
         time.sleep(CHECK_SECONDS)
         return [
-            1e6 * (cpu_of(pid) - cpu) / (targets[pid].checks - done)
-            for pid, (cpu, done) in before.items()
+            1e6 * (agent.cpu() - cpu) / (targets[agent].checks - done)
+            for agent, (cpu, done) in before.items()
         ]
 
 
-def checks() -> None:
-    cells = []
+def checks(runs: int) -> None:
     with consul() as server:
-        for kind, goal in (("http", "≤ 1"), ("tcp", "≤ 1.5")):
-            theirs, ours, floor = _checks(kind, server)
-            cells.append(str(Row(kind, theirs, ours, "µs", goal)).strip("| ").split(" | ")[1:])
-            say_floor(f"a loop of the system calls of one {kind} check", theirs, floor, "µs")
-    both = " | ".join(map(" / ".join, zip(*cells, strict=True)))
-    print(f"| CPU of an HTTP / a TCP check | {both} |", flush=True)
+        for kind, name, goal in (("http", "an HTTP", "≤ 1"), ("tcp", "a TCP", "≤ 1.5")):
+            pairs = [_checks(kind, server) for _ in range(runs)]
+            row(f"CPU of {name} check", *zip(*pairs, strict=True), "µs", goal)
 
 
 # The start.
 
 
-def start() -> None:
-    plugins = """health.checks.own.tcp = "127.0.0.1:9"
-        template = { template = "@/one", target = "@/web", service = "web" }"""
-
-    def once(server: Rival) -> tuple[float, float, float]:
-        with consul(server) as agent:
-            theirs = agent.cpu()
-        with serfd(plugins=plugins) as agent:
-            ours = agent.cpu()
-        floor = subprocess.check_output([BIN / "python", "-P", "-c", BARE_START])
-        return theirs, ours, float(floor)
+def start(runs: int) -> None:
+    def once(kind: str) -> float:
+        with consul(server) if kind == "consul" else serfd(plugins=HEALTH_AND_TEMPLATE) as agent:
+            return 1e3 * agent.cpu()
 
     with consul() as server:
-        runs = [once(server) for _ in range(5)]
-    theirs, ours, floor = (1e3 * median(each) for each in zip(*runs, strict=True))
-    row("CPU of a start with dns, http, template and health", theirs, ours, "ms", "≤ 4.5")
-    say_floor("importing the libraries", theirs, floor, "ms")
+        taken = in_turn(once, 3 * runs, "start", kinds=KINDS)  # A start is short, and varies more.
+    row("CPU of a start with dns, http, template and health", *taken.values(), "ms", "≤ 4.5")
 
 
 # A large catalog.
@@ -297,15 +239,14 @@ def change_cost(agent: Rival, crowd: Crowd, read: Callable[[], bytes]) -> float:
     return median([cost(agent, partial(change, port)) for port in range(20_000, 20_008)][1:])
 
 
-def _file_of_all() -> None:
+def _file_of_all() -> float:
     file = 'template = { template = "@/all", target = "@/backends", wait = "20ms" }'
     with among(500, 20, file) as (agent, crowd):
         target = agent.folder / "backends"
         until(target.exists, "the file is written")
         took = change_cost(agent, crowd, target.read_bytes)
         assert target.read_text().count("server ") == 10_000
-    what = "a file of all services, CPU for a change among 10,000 instances"
-    row(what, None, took, "ms", "≤ 200 ms")
+    return took
 
 
 def _dashboard(agent: Rival, crowd: Crowd) -> float:
@@ -327,7 +268,7 @@ def _dashboard(agent: Rival, crowd: Crowd) -> float:
     return took
 
 
-def _last_resort(agent: Rival) -> None:
+def _last_resort(agent: Rival) -> float:
     config = agent.folder / "serfd.toml"
     more = files_of(range(1, 10)).replace("@/", f"{agent.folder}/")
     config.write_text(f"serve_when_all_fail = true\n{config.read_text()}{more}")
@@ -339,27 +280,49 @@ def _last_resort(agent: Rival) -> None:
         report(agent, 0, verdict)
         assert b"shop-app000" in agent.read("/v1/health/service/shop-app000?passing")
         time.sleep(1)
-    what = "the longest stall with `serve_when_all_fail` and ten files, among 50,000"
-    row(what, None, 1e3 * float(agent.read("/v1/stalls")), "ms", "≤ 50 ms")
+    return 1e3 * float(agent.read("/v1/stalls"))
 
 
-def catalog() -> None:
-    _file_of_all()
+def _catalog(_: str) -> tuple[float, float, float]:
+    file = _file_of_all()
     with among(5000, 10, "stalls = {}\n" + files_of([0])) as (agent, crowd):
-        took = _dashboard(agent, crowd)  # first, because the other changes the settings
-        _last_resort(agent)
-    row("CPU for a change with the dashboard open, among 50,000", None, took, "ms", "≤ 20 ms")
+        dashboard = _dashboard(agent, crowd)  # first, because the other changes the settings
+        return file, _last_resort(agent), dashboard
+
+
+def catalog(runs: int) -> None:
+    file, stall, dashboard = by_field(in_turn(_catalog, runs, "catalog", kinds=["serfd"]))
+    what = "a file of all services, CPU for a change among 10,000 instances"
+    row(what, None, *file, "ms", "≤ 200 ms")
+    what = "the longest stall with `serve_when_all_fail` and ten files, among 50,000"
+    row(what, None, *stall, "ms", "≤ 50 ms")
+    what = "CPU for a change with the dashboard open, among 50,000"
+    row(what, None, *dashboard, "ms", "≤ 20 ms")
+
+
+def main() -> None:
+    parts = {each.__name__: each for each in (start, checks, catalog, host)}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("parts", nargs="*", help=f"of {', '.join(parts)} (default: all)")
+    parser.add_argument("--runs", type=int, default=3, help="of each program (default: 3)")
+    parser.add_argument("--page", action="store_true", help="renew the results in docs/")
+    given = parser.parse_args()
+    if unknown := set(given.parts) - parts.keys():
+        parser.error(f"unknown part {min(unknown)!r}, expected one of {', '.join(parts)}")
+    if given.runs < 2:
+        parser.error(f"--runs is {given.runs}, but a range needs at least 2")
+    if not shutil.which("consul") and (given.page or given.parts != ["catalog"]):
+        parser.error("consul is not in PATH")
+    isolate()
+    print("| what | Consul | serfd | ratio | goal |\n|---|---:|---:|---:|---|")
+    for name in given.parts or parts:
+        began = time.monotonic()
+        parts[name](given.runs)
+        say(f"  {name} took {time.monotonic() - began:.0f} s")
+        if given.page:
+            version = subprocess.check_output(["consul", "version"], text=True).splitlines()[0]
+            page.write(page.BESIDE_CONSUL, version, ROWS)
 
 
 if __name__ == "__main__":
-    parts = {each.__name__: each for each in (host, checks, catalog, start)}
-    if not parts.keys() >= set(sys.argv[1:]):
-        sys.exit(__doc__)
-    if not shutil.which("consul") and sys.argv[1:] != ["catalog"]:
-        sys.exit("consul is not in PATH")
-    isolate()
-    began = time.monotonic()
-    print("| what | Consul | serfd | ratio | goal |\n|---|---:|---:|---:|---|")
-    for part in sys.argv[1:] or parts:
-        parts[part]()
-    say(f"This took {time.monotonic() - began:.0f} s.")
+    main()

@@ -1,85 +1,144 @@
 """Compares serfd with an earlier release: `python bench/beside_release.py BIN [NAME ...]`.
 
-BIN is the folder with the earlier release's `serfd` and `python`. The benchmarks are those of
-compare.py, in their quick form and without Serf. The two versions run each one in turn, and a
-benchmark with a row that looks worse is repeated, because the machine's speed varies. The exit
-status is 1 if the median of a row is more than 10 % worse in the end.
+BIN is the folder with the earlier release's `serfd` and `serfctl`. The trials of trials.py run on
+both versions in pairs, and verdict.py judges each row. The next pair always goes to the trial that
+has had the least time among those with an undecided row, until none is left or the time is over.
+The exit status is 0 only if every row is "not worse".
 """
 
 import argparse
-import json
-import statistics
-import subprocess
+import math
+import os
+import signal
 import sys
 import tempfile
-from collections import defaultdict
-from os import environ
+import time
+import traceback
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 
 from cluster import BIN, Row, say
-from compare import BENCHMARKS
+from trials import TRIALS, Trial
+from verdict import LOOKS, Judgement, Verdict, judge
 
-TOLERANCE = 1.1
-ROUNDS_MAX = 5
-COMPARE = Path(__file__).resolve().with_name("compare.py")
-WITHOUT_SERFD = {"floor"}
-
-
-def measure(name: str, programs: Path) -> list[Row]:
-    """Run a benchmark with the serfd in this folder, which is also the one that it imports."""
-    with tempfile.NamedTemporaryFile("r") as rows:
-        subprocess.run(
-            [programs / "python", COMPARE, "--quick", f"--rows={rows.name}", name],
-            env=environ | {"SERFD_BIN": str(programs), "WITHOUT_SERF": "1"},
-            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True,
-        )  # fmt: skip
-        return [Row(*cells) for cells in json.load(rows)]
+TABLE_HEAD = (
+    "| what | earlier | current | ratio (range) | pairs | bounds of the ratio | verdict |\n"
+    "|---|---:|---:|---:|---:|---:|---|"
+)
 
 
-def is_worse(row: Row) -> bool:
-    """Whether the current version is worse than the earlier one, which is in Serf's column."""
-    assert row.serf is not None
-    if row.less_is_better:
-        return row.serfd > TOLERANCE * row.serf
-    return TOLERANCE * row.serfd < row.serf
+class OutOfTime(BaseException):
+    """The time is over. It is no `Exception`, so that no trial takes it for its own failure."""
 
 
-def compare(name: str, earlier: Path, rounds: int) -> list[Row]:
-    """Return the benchmark's rows with the medians of both versions."""
-    values: dict[tuple[Path, str], list[float]] = defaultdict(list)
-    for number in range(1, max(rounds, ROUNDS_MAX) + 1):
-        say(f"{name}, round {number}")
-        for programs in (earlier, BIN) if number % 2 else (BIN, earlier):
-            rows = measure(name, programs)
-            for row in rows:
-                values[programs, row.what].append(row.serfd)
-        medians = [
-            row._replace(
-                serf=statistics.median(values[earlier, row.what]),
-                serfd=statistics.median(values[BIN, row.what]),
-            )
-            for row in rows
+class Series:
+    """The pairs that one trial has measured so far."""
+
+    def __init__(self, name: str, trial: Trial, earlier: Path, *, all_rows: int) -> None:
+        self.name = name
+        self.seconds = 0.0
+        """The time that the trial has had."""
+        self.has_failed = False
+        self._trial, self._all_rows = trial, all_rows
+        self._source = trial.batches(earlier, BIN)
+        self._pairs: list[list[tuple[float, float]]] = []
+        """For each pair of runs, the earlier and the current value of each row."""
+
+    @property
+    def needs_more(self) -> bool:
+        if self.has_failed or len(self._pairs) >= LOOKS[-1]:
+            return False
+        return any(judgement.verdict is Verdict.UNDECIDED for _, judgement in self.judged())
+
+    def measure_more(self) -> None:
+        """Add the next pairs. If a run fails, the trial ends, and the other trials go on."""
+        began = time.monotonic()
+        try:
+            pairs = [list(zip(*pair, strict=True)) for pair in next(self._source)]
+            assert all(0 < cost < math.inf for cost in chain(*chain(*pairs))), pairs
+        except Exception:  # noqa: BLE001 - it must not cost the results of the other trials
+            say(f"{self.name} has failed:\n{traceback.format_exc()}")
+            self.has_failed = True
+            return
+        self._pairs += pairs
+        self.seconds += time.monotonic() - began
+        if len(self._pairs) in LOOKS:
+            verdicts = ", ".join(judgement.verdict.value for _, judgement in self.judged())
+            say(f"{self.name}, {len(self._pairs)} pairs in {self.seconds:.0f} s: {verdicts}")
+
+    def judged(self) -> list[tuple[Row, Judgement]]:
+        rows = [
+            Row(what, *([pair[index][side] for pair in self._pairs] for side in (0, 1)), unit)
+            for index, (what, unit) in enumerate(self._trial.rows.items())
         ]
-        if number >= rounds and not any(map(is_worse, medians)):
-            break
-    return medians
+        return [(row, judge(row.ratios, rows=self._all_rows)) for row in rows]
+
+
+def measure(all_series: Sequence[Series], seconds: float) -> None:
+    """Measure until all rows are decided. After `seconds`, interrupt even a run that hangs."""
+
+    def interrupt(*_: object) -> None:
+        raise OutOfTime
+
+    signal.signal(signal.SIGALRM, interrupt)
+    with suppress(OutOfTime):
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+        waiting = list(all_series)
+        while waiting:
+            series = min(waiting, key=lambda each: each.seconds)
+            series.measure_more()
+            if not series.needs_more:
+                waiting.remove(series)
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def report(all_series: Sequence[Series]) -> bool:
+    """Print the table and a summary. Return whether all trials ran and found nothing worse."""
+    print(TABLE_HEAD)
+    counts: Counter[Verdict] = Counter()
+    again = []
+    for series in all_series:
+        for row, (verdict, low, high) in series.judged():
+            figures = row.figures() if row.ours else ["–"] * 3
+            cells = [row.what, *figures, str(len(row.ours)), f"{low:.2f}–{high:.2f}", verdict.value]
+            print(f"| {' | '.join(cells)} |")
+            counts[verdict] += 1
+            if (verdict is Verdict.UNDECIDED or series.has_failed) and series.name not in again:
+                again.append(series.name)
+    print(f"\nRows: {', '.join(f'{counts[verdict]} {verdict.value}' for verdict in Verdict)}.")
+    if failed := [series.name for series in all_series if series.has_failed]:
+        print(f"These trials have failed, see above: {', '.join(failed)}.")
+    if again:
+        print(f'On an idle machine, repeat: make bench-release ARGS="{" ".join(again)}"')
+    return not (again or counts[Verdict.WORSE])
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("earlier", metavar="BIN", type=lambda text: Path(text).absolute())
-    parser.add_argument("names", nargs="*", help="benchmarks to run (default: all)")
-    parser.add_argument("--rounds", type=int, default=2, help="the least number (default: 2)")
+    parser.add_argument("names", nargs="*", help=f"of {', '.join(TRIALS)} (default: all)")
+    parser.add_argument("--minutes", type=float, default=11, help="the limit (default: 11)")
     given = parser.parse_intermixed_args()
-    if unknown := set(given.names) - BENCHMARKS.keys():
-        parser.error(f"unknown benchmark {min(unknown)!r}, expected one of {', '.join(BENCHMARKS)}")
-    print("| what | earlier | current | ratio | |\n|---|---:|---:|---:|---|", flush=True)
-    worse = 0
-    for name in given.names or [name for name in BENCHMARKS if name not in WITHOUT_SERFD]:
-        for row in compare(name, given.earlier, given.rounds):
-            worse += is_worse(row)
-            print(row.measured(), "worse |" if is_worse(row) else "|", flush=True)
-    return 1 if worse else 0
+    if unknown := set(given.names) - TRIALS.keys():
+        parser.error(f"unknown trial {min(unknown)!r}, expected one of {', '.join(TRIALS)}")
+    if not 0 < given.minutes < math.inf:
+        parser.error(f"--minutes is {given.minutes:g}, expected a number above 0")
+    for folder in (given.earlier, BIN):
+        if not (folder / "serfd").is_file():
+            parser.error(f"{folder} has no program `serfd`")
+    # As with Ctrl-C, end the agents and remove the files before exiting.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    os.chdir(tempfile.gettempdir())
+    chosen = {name: TRIALS[name] for name in given.names or TRIALS}
+    rows = sum(len(trial.rows) for trial in chosen.values())
+    all_series = [Series(*each, given.earlier, all_rows=rows) for each in chosen.items()]
+    began = time.monotonic()
+    measure(all_series, 60 * given.minutes)
+    say(f"This took {time.monotonic() - began:.0f} s.")
+    return 0 if report(all_series) else 1
 
 
 if __name__ == "__main__":

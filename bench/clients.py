@@ -8,17 +8,18 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from cluster import (
-    KINDS,
     Agent,
     Streams,
     Told,
     agents,
     announce,
     both,
+    by_field,
     in_turn,
     row,
     until,
@@ -48,21 +49,21 @@ STUCK = 3.0
 def members_rpc(quick: bool) -> None:
     """CPU time of an agent per `members` request, with 50, 1,000 and 5,000 members."""
     for size in (50, 1000, 5000):
-        requests = (200_000 if quick else 1_000_000) // (size + 200)
-
-        def once(kind: str, size: int = size, requests: int = requests) -> float:
-            with agents(kind, 1) as made:
-                announce(made[0], size - 1)
-                client = made[0].client
-                client.members()
-                before = made[0].cpu()
-                for _ in range(requests):
-                    client.members()
-                return 1e6 * (made[0].cpu() - before) / requests
-
+        requests = (100_000 if quick else 1_000_000) // (size + 200)
         what = f"`members` of {size:,}, CPU of the agent"
-        serf, serfd, _ = both(once, 3 if quick else 5, what)
-        row(what, serf, serfd, "µs", "≤ 1")
+        taken = both(partial(members_cpu, size=size, requests=requests), 3 if quick else 5, what)
+        row(what, *taken, "µs", "≤ 1")
+
+
+def members_cpu(kind: str, *, size: int, requests: int) -> float:
+    """Return the CPU microseconds for each `members` request of an agent with `size` members."""
+    with Agent(kind, "n1") as agent:
+        announce(agent, size - 1)
+        agent.client.members()
+        before = agent.cpu()
+        for _ in range(requests):
+            agent.client.members()
+        return 1e6 * (agent.cpu() - before) / requests
 
 
 class Fanout(NamedTuple):
@@ -83,20 +84,14 @@ def subscribers(quick: bool) -> None:
         ("one after the other", 0.0, 200 if quick else 1000),
         ("every 50 ms", 0.05, 50 if quick else 100),
     ):
-
-        def once(kind: str, count: int = count, interval: float = interval) -> Fanout:
-            return _fan_out(kind, count, interval)
-
         what = f"events to {SUBSCRIBERS} streams, {pace}"
-        runs = in_turn(once, 3, what)
-        serf, serfd = (statistics.median(run.cpu for run in runs[kind]) for kind in KINDS)
-        row(f"{what}: CPU per record", serf, serfd, "µs", "≤ 2")
-        serf, serfd = (max(run.lost for run in runs[kind]) for kind in KINDS)
+        lost, cpu = by_field(in_turn(partial(fan_out, count=count, interval=interval), 3, what))
+        row(f"{what}: CPU per record", *cpu, "µs", "≤ 2")
         of = count * SUBSCRIBERS
-        row(f"{what}: lost out of {of:,}, worst run", serf, serfd, "records", "≤ 0 records")
+        row(f"{what}: lost out of {of:,}, worst run", *map(max, lost), "records", "≤ 0 records")
 
 
-def _fan_out(kind: str, count: int, interval: float) -> Fanout:
+def fan_out(kind: str, count: int, interval: float) -> Fanout:
     with agents(kind, 1) as made, Streams(made * SUBSCRIBERS, "*") as streams:
         before = made[0].cpu()
         for i in range(count):
@@ -145,23 +140,14 @@ def slow_handler(quick: bool) -> None:
                 return _beside(kind, script)
 
             runs = in_turn(once, 3 if quick else 5, handler)
-            medians = {kind: Beside(*map(statistics.median, zip(*runs[kind], strict=True)))
-                       for kind in KINDS}  # fmt: skip
-            for what, goal, serf, serfd in zip(
+            for what, goal, taken in zip(
                 ("`members`", "join seen", "event to a stream"),
                 ("≤ 10 ms", "≤ 0.5", "≤ 10 ms"),
-                *medians.values(), strict=True,
+                by_field(runs), strict=True,
             ):  # fmt: skip
-                row(f"{handler}: {what}", serf, serfd, "ms", goal)
-        taken = in_turn(lambda kind: _flood(kind, hang), 1 if quick else 3, "flood")
-    serf, serfd = (statistics.median(taken[kind]) for kind in KINDS)
-    row(
-        f"handler hangs: events accepted, of {FLOOD:,}",
-        serf,
-        serfd,
-        "events",
-        f"≥ {FLOOD:,} events",
-    )
+                row(f"{handler}: {what}", *taken, "ms", goal)
+        accepted = both(lambda kind: _flood(kind, hang), 3, "flood")
+    row(f"handler hangs: events accepted, of {FLOOD:,}", *accepted, "events", f"≥ {FLOOD:,} events")
 
 
 @contextmanager

@@ -24,15 +24,32 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 from scripts.agent_process import AgentProcess, command_of, free_port
 
 T = TypeVar("T")
+Runs = float | Sequence[float]
+"""The value of a single run, or that of each of several."""
 
 BIN = Path(os.environ.get("SERFD_BIN") or Path(sys.executable).parent)
 """The folder of the `serfd` and `serfctl` to measure."""
 KINDS = ("serf", "serfd")
-WITHOUT_SERF = bool(os.environ.get("WITHOUT_SERF"))
-"""Whether to spare the time of measuring Serf; the rows then have no value for it."""
 LIMIT = 120.0
 """Seconds to wait for a condition; then the run fails."""
 COMPARE = {"≤": operator.le, "<": operator.lt, "≥": operator.ge}
+
+_installations = [BIN]
+
+
+@contextmanager
+def installation(folder: Path) -> Iterator[None]:
+    """Within the block, start the `serfd` and `serfctl` of this folder instead of `BIN`'s."""
+    _installations.append(folder)
+    try:
+        yield
+    finally:
+        _installations.pop()
+
+
+def tool(kind: str) -> str:
+    """Return the program that sends commands to an agent of this kind."""
+    return "serf" if kind == "serf" else str(_installations[-1] / "serfctl")
 
 
 class Agent:
@@ -42,7 +59,7 @@ class Agent:
         self.kind = kind
         self.name = name
         self._child = child = AgentProcess(
-            kind, name, ["setpriv", "--pdeathsig=KILL", *command_of(kind, BIN)],
+            kind, name, ["setpriv", "--pdeathsig=KILL", *command_of(kind, _installations[-1])],
             [f"-profile={profile}", *options],
             folder=Path(), env={}, keeps_log=False, own_group=True,
         )  # fmt: skip
@@ -287,37 +304,42 @@ def say(text: str) -> None:
 
 
 class Row(NamedTuple):
-    """A row of the table."""
+    """A row of a table. Two values at the same index were measured as a pair."""
 
     what: str
-    serf: float | None
-    serfd: float
+    theirs: Sequence[float]
+    """The value of each run of the other program; empty if only serfd was measured."""
+    ours: Sequence[float]
+    """The value of each run of serfd."""
     unit: str
-    goal: str
+    goal: str = ""
     """`≤ 0.5` limits the ratio, `≤ 5 ms` limits serfd's value; empty if there is no goal."""
 
     @property
-    def ratio(self) -> float | None:
-        return self.serfd / self.serf if self.serf else None
-
-    @property
-    def less_is_better(self) -> bool:
-        return self.unit not in ("%", "1/s", "events")
+    def ratios(self) -> list[float]:
+        """serfd's value divided by the other, for each pair in which the other is not 0."""
+        pairs = zip(self.theirs, self.ours, strict=bool(self.theirs))
+        return [ours / theirs for theirs, ours in pairs if theirs]
 
     def __str__(self) -> str:
-        return f"{self.measured()} {self._goal_reached()} |"
+        return f"| {' | '.join([self.what, *self.figures(), self._goal_reached()])} |"
 
-    def measured(self) -> str:
-        """The row without its goal, as the manual shows it."""
-        values = ["–" if each is None else _value(each, self.unit) for each in self[1:3]]
-        ratio = "–" if self.ratio is None else f"{self.ratio:.2f}"
-        return f"| {self.what} | {' | '.join(values)} | {ratio} |"
+    def figures(self) -> list[str]:
+        """Return the medians of the other program, of serfd and of the ratios, as cells.
+
+        The range of the runs follows the ratio, or serfd's value if there is no ratio.
+        """
+        ours = _value(statistics.median(self.ours), self.unit)
+        theirs = _value(statistics.median(self.theirs), self.unit) if self.theirs else "–"
+        if not (ratios := self.ratios):
+            return [theirs, ours + _range(self.ours, _value), "–"]
+        return [theirs, ours, _ratio(statistics.median(ratios)) + _range(ratios, _ratio)]
 
     def _goal_reached(self) -> str:
         if not self.goal:
             return ""
         sign, bound, *of = self.goal.split()
-        measured = self.serfd if of or self.ratio is None else self.ratio
+        measured = statistics.median(self.ours if of else self.ratios or self.ours)
         met = COMPARE[sign](measured, float(bound.replace(",", "")))
         return f"{self.goal}, {'met' if met else 'missed'}"
 
@@ -327,16 +349,30 @@ ROWS: list[Row] = []
 """All rows of this run."""
 
 
-def row(what: str, serf: float | None, serfd: float, unit: str, goal: str) -> None:
+def row(what: str, theirs: Runs | None, ours: Runs, unit: str, goal: str) -> None:
     """Print a row of the table, and keep it."""
-    ROWS.append(Row(what, None if WITHOUT_SERF else serf, serfd, unit, goal))
+    ROWS.append(Row(what, _listed(theirs), _listed(ours), unit, goal))
     print(ROWS[-1], flush=True)
 
 
-def _value(number: float, unit: str) -> str:
+def _listed(runs: Runs | None) -> Sequence[float]:
+    if runs is None:
+        return []
+    return runs if isinstance(runs, Sequence) else [runs]
+
+
+def _value(number: float, unit: str = "") -> str:
     if number == math.inf:
         return "never"
-    return f"{f'{number:,.0f}' if number >= 1000 else f'{number:.3g}'} {unit}".rstrip()
+    return f"{f'{number:,.0f}' if number >= 100 else f'{number:.3g}'} {unit}".rstrip()
+
+
+def _ratio(number: float) -> str:
+    return f"{number:.2f}" if number < 10 else f"{number:.0f}"
+
+
+def _range(numbers: Sequence[float], written: Callable[[float], str]) -> str:
+    return f" ({written(min(numbers))}–{written(max(numbers))})" if len(numbers) > 1 else ""
 
 
 def in_turn(
@@ -344,10 +380,6 @@ def in_turn(
 ) -> dict[str, list[T]]:
     """Results of `measure` for each kind. The kinds alternate, run after run."""
     taken: dict[str, list[T]] = {kind: [] for kind in kinds}
-    if WITHOUT_SERF and "serf" in kinds:
-        # Callers need no second path: `row` drops what they compute from this stand-in.
-        taken["serf"] = taken["serfd"]
-        kinds = [kind for kind in kinds if kind != "serf"]
     for run in range(runs):
         for kind in kinds:
             taken[kind].append(measure(kind))
@@ -361,7 +393,11 @@ def _brief(found: object) -> str:
     return f"{len(found)} measured" if isinstance(found, list) else str(found)
 
 
-def both(measure: Callable[[str], float], runs: int, what: str) -> tuple[float, float, float]:
-    """Returns the medians of serf and serfd, measured in turn, and serfd's worst value."""
-    taken = in_turn(measure, runs, what)
-    return (*(statistics.median(taken[kind]) for kind in KINDS), max(taken["serfd"]))
+def both(measure: Callable[[str], float], runs: int, what: str) -> list[list[float]]:
+    """Return the values of serf's runs and those of serfd's runs, measured in turn."""
+    return list(in_turn(measure, runs, what).values())
+
+
+def by_field(taken: dict[str, list[Sequence[float]]]) -> list[tuple[Sequence[float], ...]]:
+    """Regroup runs that each return several values: for each of those, the runs of each kind."""
+    return list(zip(*(zip(*runs, strict=True) for runs in taken.values()), strict=True))

@@ -3,13 +3,13 @@
 Each benchmark starts its own agents on loopback, the two kinds in turn, and prints rows: the value
 for serf, the value for serfd, the ratio, and whether the goal is met. Run it on a quiet machine.
 SERFD_BIN=/another/bin measures the serfd that is installed there, for example an older version.
-`--quick` makes fewer and shorter runs; `--list` lists the benchmarks; `--page` runs those that
-docs/internals/benchmarks.md shows, and writes their results there, with a plot.
+A value is the median of several runs, and a ratio that of the pairs' ratios, with their range.
+`--quick` makes fewer and shorter runs, at least three; `--list` lists the benchmarks; `--page`
+writes the rows that docs/internals/benchmarks.md shows to that page and to the README.
 """
 
 import argparse
 import gc
-import json
 import os
 import resource
 import shutil
@@ -19,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO
@@ -27,8 +27,6 @@ from typing import BinaryIO
 import page
 from clients import members_rpc, slow_handler, subscribers
 from cluster import (
-    BIN,
-    KINDS,
     LIMIT,
     ROWS,
     TABLE_HEAD,
@@ -36,47 +34,53 @@ from cluster import (
     agents,
     announcement,
     both,
+    by_field,
     in_turn,
     row,
     say,
+    tool,
     until,
 )
 from crowds import intake, merge, storm
-from events import event, events, query
+from events import event, events, query, query_command
 from failures import fail_after, fail_after_simulated
-from floor import floor
 from footprint import connections, ctl, start, stats
 from handlers import plugins, script, unruly
 
 MERGE_STEPS = 300
 """Milliseconds, each with one slice of work, in which a node has merged 10,000 members."""
+ON_THE_PAGE = (
+    "start", "ctl", "intake", "script", "members-rpc", "join", "leave", "event", "query", "idle",
+    "kill", "fail-after", "events", "storm",
+)  # fmt: skip
+"""The benchmarks that have a row on the page, the shortest first."""
 
 
 def idle(quick: bool) -> None:
-    """CPU time of an idle agent in clusters of 5 and 20, and memory of an agent alone."""
-    seconds = 20 if quick else 60
-    for size in (5, 20):
+    """CPU time of an idle agent in clusters of 5 and 20."""
+    for size in (20,) if quick else (5, 20):
         # Both at the same time: together they use less than 1 % of a core.
         with agents("serf", size) as serf, agents("serfd", size) as serfd:
             time.sleep(5)  # no condition: wait until the joins are no longer retransmitted
-            before = [agent.cpu() for agent in (*serf, *serfd)]
-            time.sleep(seconds)
-            used = [
-                (agent.cpu() - cpu) * 60 / seconds
-                for agent, cpu in zip((*serf, *serfd), before, strict=True)
-            ]
-        means = statistics.mean(used[:size]), statistics.mean(used[size:])
-        row(f"idle agent among {size}, CPU per minute", *means, "s", "≤ 0.3")
-    rss = {}
-    for kind in KINDS:
-        with agents(kind, 1) as made:
-            rss[kind] = made[0].rss()
-    row("bare agent, resident memory", rss["serf"], rss["serfd"], "MiB", "≤ 36 MiB")
+            periods = [_idle_cpu((serf, serfd), 10 if quick else 60) for _ in range(3)]
+        what = f"idle agent among {size}, CPU per minute"
+        row(what, *zip(*periods, strict=True), "ms", "≤ 0.3")
+
+
+def _idle_cpu(clusters: Sequence[Sequence[Agent]], seconds: float) -> list[float]:
+    """Wait, and return each cluster's CPU milliseconds per agent and minute meanwhile."""
+
+    def used() -> list[float]:
+        return [statistics.mean(agent.cpu() for agent in cluster) for cluster in clusters]
+
+    before = used()
+    time.sleep(seconds)
+    return [60_000 * (now - then) / seconds for now, then in zip(used(), before, strict=True)]
 
 
 def join(quick: bool) -> None:
     """One more agent joins 9 and 29 others: time until all list each other."""
-    for size in (10, 30):
+    for size in (10,) if quick else (10, 30):
 
         def once(kind: str, size: int = size) -> float:
             with agents(kind, size - 1) as made, Agent(kind, "late") as newcomer:
@@ -84,15 +88,15 @@ def join(quick: bool) -> None:
                 newcomer.join(made[0])
                 for agent in (*made, newcomer):
                     until(lambda a=agent: a.count() == size, f"{agent.name} lists {size}")
-                return time.monotonic() - start
+                return 1000 * (time.monotonic() - start)
 
-        serf, serfd, _ = both(once, 3 if quick else 5, f"join seen by all of {size}")
-        row(f"join seen by all of {size}", serf, serfd, "s", "≤ 0.5")
+        what = f"join seen by all of {size}"
+        row(what, *both(once, 3 if quick else 5, what), "ms", "≤ 0.5")
 
 
 def kill(quick: bool) -> None:
     """One of 10 agents is killed: time until all others list it as failed."""
-    for profile in ("local", "lan"):
+    for profile in ("lan",) if quick else ("local", "lan"):
 
         def once(kind: str, profile: str = profile) -> float:
             with agents(kind, 10, profile=profile) as made:
@@ -104,8 +108,8 @@ def kill(quick: bool) -> None:
                     )
                 return time.monotonic() - start
 
-        serf, serfd, _ = both(once, 3 if quick else 5, f"kill seen by all of 10, {profile}")
-        row(f"kill to failed on all of 10, {profile}", serf, serfd, "s", "≤ 0.8")
+        what = f"kill to failed on all of 10, {profile}"
+        row(what, *both(once, 3 if quick else 5, what), "s", "≤ 0.8")
 
 
 def leave(quick: bool) -> None:
@@ -113,10 +117,9 @@ def leave(quick: bool) -> None:
 
     def once(kind: str) -> tuple[float, float]:
         with agents(kind, 10) as made:
-            tool = [str(BIN / "serfctl"), "leave"] if kind == "serfd" else ["serf", "leave"]
             start = time.monotonic()
             command = subprocess.Popen(
-                [*tool, f"-rpc-addr={made[5].rpc}"], stdout=subprocess.DEVNULL
+                [tool(kind), "leave", f"-rpc-addr={made[5].rpc}"], stdout=subprocess.DEVNULL
             )
             for agent in made[:5] + made[6:]:
                 until(lambda a=agent: a.count("left") == 1, f"{agent.name} lists it as left")
@@ -124,13 +127,9 @@ def leave(quick: bool) -> None:
             assert command.wait(LIMIT) == 0
             return seen, time.monotonic() - start
 
-    runs = in_turn(once, 3 if quick else 5, "leave")
-    for index, what, goal in (
-        (0, "leave seen by all of 10", "≤ 0.15 s"),
-        (1, "leave, until the command returns", "≤ 0.6 s"),
-    ):
-        serf, serfd = (statistics.median(run[index] for run in runs[kind]) for kind in KINDS)
-        row(what, serf, serfd, "s", goal)
+    seen, returned = by_field(in_turn(once, 3 if quick else 5, "leave"))
+    row("leave seen by all of 10", *seen, "s", "≤ 0.15 s")
+    row("leave, until the command returns", *returned, "s", "≤ 0.6 s")
 
 
 def exchange(quick: bool) -> None:
@@ -144,8 +143,7 @@ def exchange(quick: bool) -> None:
         for packed in (False, True):
             took = [_take_in(size, packed=packed) for _ in range(3 if quick else 7)]
             form = "compressed" if packed else "plain"
-            cpu = statistics.median(cpu for cpu, _ in took)
-            stall = statistics.median(stall for _, stall in took)
+            cpu, stall = zip(*took, strict=True)
             goal = "< 25 ms" if size == 1000 else ""
             row(f"push/pull of {size:,} merged, {form}, CPU", None, cpu, "ms", goal)
             goal = "≤ 50 ms" if size == 10_000 else ""
@@ -232,17 +230,13 @@ def simulator(quick: bool) -> None:
     ):
         cluster = Cluster(size=50, seed=7, config=config)
         cluster.run(10)
-        seconds = 60 if quick else 300
-        start = time.process_time()
-        cluster.run(seconds)
-        speed = 50 * seconds / (time.process_time() - start)
-        row(
-            f"simulator, 50 idle nodes, {form}, node-seconds per CPU second",
-            None,
-            speed,
-            "1/s",
-            goal,
-        )
+        seconds, speeds = 20 if quick else 100, []
+        for _ in range(3):
+            start = time.process_time()
+            cluster.run(seconds)
+            speeds.append(50 * seconds / (time.process_time() - start))
+        what = f"simulator, 50 idle nodes, {form}, node-seconds per CPU second"
+        row(what, None, speeds, "1/s", goal)
 
 
 BENCHMARKS = {
@@ -250,8 +244,8 @@ BENCHMARKS = {
     for function in (
         idle, ctl, start, stats, connections, join, storm, intake, merge, kill, leave, exchange,
         simulator, fail_after, fail_after_simulated,
-        events, event, query, members_rpc, subscribers, slow_handler,
-        script, plugins, unruly, floor,
+        events, event, query, query_command, members_rpc, subscribers, slow_handler,
+        script, plugins, unruly,
     )
 }  # fmt: skip
 
@@ -260,15 +254,18 @@ def _summary(benchmark: Callable[[bool], None]) -> str:
     return (benchmark.__doc__ or "").partition("\n")[0]
 
 
+def _serf_version() -> str:
+    """Ask Debian, because `serf version` names an older release."""
+    command = ["dpkg-query", "--show", "--showformat=Debian's serf ${Version}", "serf"]
+    return subprocess.check_output(command, text=True)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help="benchmarks to run (default: all)")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter runs")
     parser.add_argument("--list", action="store_true", help="list the benchmarks")
     parser.add_argument("--page", action="store_true", help="renew the results in docs/")
-    parser.add_argument(
-        "--rows", type=os.path.abspath, help="write the results to this file, as JSON"
-    )
     given = parser.parse_args()
     if given.list:
         for name, function in BENCHMARKS.items():
@@ -277,24 +274,19 @@ def main() -> int:
     unknown = [name for name in given.names if name not in BENCHMARKS]
     if unknown:
         parser.error(f"unknown benchmark {unknown[0]!r}, expected one of {', '.join(BENCHMARKS)}")
-    if given.page and given.names:
-        parser.error("--page chooses the benchmarks itself")
     if shutil.which("serf") is None:
         parser.error("the real `serf` is not installed: apt-get install serf")
     # As with Ctrl-C, end the agents and remove the files before exiting.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     os.chdir(tempfile.gettempdir())
     print(TABLE_HEAD, flush=True)
-    start = time.monotonic()
-    for name in given.names or (page.SHOWN if given.page else BENCHMARKS):
+    for name in given.names or (ON_THE_PAGE if given.page else BENCHMARKS):
         say(f"{name}: {_summary(BENCHMARKS[name])}")
         began = time.monotonic()
         BENCHMARKS[name](given.quick)
         say(f"  {name} took {time.monotonic() - began:.0f} s")
-    if given.rows:
-        Path(given.rows).write_text(json.dumps(ROWS))
-    if given.page:
-        page.write(ROWS, quick=given.quick, minutes=(time.monotonic() - start) / 60)
+        if given.page:  # after each benchmark, so that an interrupted run keeps its results
+            page.write(page.BESIDE_SERF, _serf_version(), ROWS)
     return 0
 
 

@@ -1,13 +1,12 @@
 """Many members at the same time: 100 agents that start together, and clusters that merge."""
 
 import socket
-import statistics
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from cluster import KINDS, Agent, agents, announce, in_turn, row, say, until
+from cluster import KINDS, Agent, agents, announce, by_field, in_turn, row, say, until
 
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
@@ -17,6 +16,8 @@ CROWD = 100
 """Agents that join one seed at the same time."""
 MERGED = 5000
 """Members that an agent learns of at the same time."""
+MERGES = 3
+"""Agents of each kind whose gossip about those members is counted."""
 QUIET = 5.0
 """Seconds without gossip after which an agent has no more to say."""
 MERGE_LIMIT = 1800.0
@@ -35,10 +36,9 @@ class Joined(NamedTuple):
 def storm(quick: bool) -> None:
     """99 agents join one seed at the same moment: time until all 100 list each other, CPU time."""
     what = f"{CROWD} agents join one seed at the same time"
-    runs = in_turn(_storm, 1 if quick else 3, what)
-    for measured, index, unit in (("until all list all", 0, "s"), ("CPU per agent", 1, "ms")):
-        serf, serfd = (statistics.median(run[index] for run in runs[kind]) for kind in KINDS)
-        row(f"{what}: {measured}", serf, serfd, unit, "≤ 1")
+    seconds, cpu = by_field(in_turn(_storm, 3 if quick else 5, what))
+    row(f"{what}: until all list all", *seconds, "s", "≤ 1")
+    row(f"{what}: CPU per agent", *cpu, "ms", "≤ 1")
 
 
 def _storm(kind: str) -> Joined:
@@ -109,16 +109,12 @@ class Intake(NamedTuple):
 def intake(quick: bool) -> None:
     """An agent learns of many members in one state exchange: CPU time and memory until listed."""
     what = f"taking in {MERGED:,} members"
-    runs = in_turn(_take_in, 3 if quick else 9, what)
-    for measured, index, unit, goal in (
-        ("CPU", 0, "ms", "≤ 1.5"),
-        ("memory per member", 1, "B", "≤ 0.5"),
-    ):
-        serf, serfd = (statistics.median(run[index] for run in runs[kind]) for kind in KINDS)
-        row(f"{what}: {measured}", serf, serfd, unit, goal)
+    cpu, memory = by_field(in_turn(take_in, 9 if quick else 21, what))
+    row(f"{what}: CPU", *cpu, "ms", "≤ 1.5")
+    row(f"{what}: memory per member", *memory, "B", "≤ 0.5")
 
 
-def _take_in(kind: str) -> Intake:
+def take_in(kind: str) -> Intake:
     with Crowd() as crowd, Agent(kind, "n1") as agent:
         cpu, memory = agent.cpu(), agent.rss()
         announce(agent, MERGED, port=crowd.port)
@@ -132,12 +128,13 @@ def merge(quick: bool) -> None:
     silent for `QUIET` seconds.
     """
     size = MERGED // 10 if quick else MERGED
-    # Both at the same time, because serf gossips about them for minutes.
-    with ThreadPoolExecutor() as pool:
-        serf, serfd = pool.map(lambda kind: _learn(kind, size), KINDS)
+    # All runs at the same time, because serf gossips about the members for minutes.
+    with ThreadPoolExecutor(2 * MERGES) as pool:
+        runs = {kind: pool.map(_learn, [kind] * MERGES, [size] * MERGES) for kind in KINDS}
+        packets, cpu = by_field({kind: list(each) for kind, each in runs.items()})
     what = f"merge of {size:,} members"
-    row(f"{what}: packets until quiet", serf.packets, serfd.packets, "", "≤ 1")
-    row(f"{what}: CPU until quiet", serf.cpu, serfd.cpu, "s", "≤ 1")
+    row(f"{what}: packets until quiet", *packets, "", "≤ 1")
+    row(f"{what}: CPU until quiet", *cpu, "s", "≤ 1")
 
 
 def _learn(kind: str, size: int) -> Gossip:

@@ -6,7 +6,6 @@ answers at a time. Run it on a quiet machine with at least two cores: the client
 
 import argparse
 import socket
-import statistics
 import struct
 import subprocess
 import tempfile
@@ -15,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster import Agent, announce, free_port, in_turn, row, until
+from cluster import Agent, announce, by_field, free_port, in_turn, row, until
 
 DOMAIN = "serf.internal"
 WINDOW = 32
@@ -133,11 +132,9 @@ def main() -> None:
             lambda kind, asked=asked, seconds=seconds: measure(kind, asked, seconds),
             runs, what, kinds=KINDS,
         )  # fmt: skip
-        used, rate = (
-            [statistics.median(v) for v in zip(*taken[kind], strict=True)] for kind in KINDS
-        )
-        row(f"{what}, CPU an answer", used[0], rate[0], "µs", "≤ 25 µs")
-        row(f"{what}, answers a second", used[1], rate[1], "", "≥ 10,000 a_second")
+        used, rate = by_field(taken)
+        row(f"{what}, CPU an answer", *used, "µs", "≤ 25 µs")
+        row(f"{what}, answers a second", *rate, "", "≥ 10,000 a_second")
 
 
 if __name__ == "__main__":

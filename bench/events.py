@@ -5,12 +5,25 @@ import random
 import statistics
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from itertools import islice
 from typing import NamedTuple
 
-from cluster import BIN, KINDS, LIMIT, Agent, Streams, Told, agents, in_turn, row, until
+from cluster import (
+    KINDS,
+    LIMIT,
+    Agent,
+    Streams,
+    Told,
+    agents,
+    both,
+    by_field,
+    in_turn,
+    row,
+    tool,
+    until,
+)
 
 from serfd.client.connection import Connection
 
@@ -19,7 +32,7 @@ BURST = 1000
 PAYLOAD_SIZE = 100
 BURST_LIMIT = 30.0
 """Seconds from the last request; later events, from a push/pull, are not counted."""
-SINGLES = 20
+SINGLES = 10
 """Events or queries per run."""
 SINGLE_LIMIT = 10.0
 """Seconds after which a single event counts as lost."""
@@ -42,16 +55,23 @@ class Heard(NamedTuple):
 def events(quick: bool) -> None:
     """1,000 user events through one connection to 10 agents: share delivered, CPU time."""
     what = f"{BURST:,} events into {SIZE}"
-    runs = in_turn(_burst, 1 if quick else 3, what, kinds=(*KINDS, "mixed"))
-    _burst_rows(what, runs["serf"], runs["serfd"])
-    _burst_rows(
-        f"{BURST:,} into a serfd of {SIZE // 2} and {SIZE // 2}",
-        *([[node for node in run if node.kind == kind] for run in runs["mixed"]] for kind in KINDS),
-    )
+    _burst_rows(what, in_turn(_burst, 3, what))
+    if not quick:
+        mixed = [_burst("mixed") for _ in range(3)]
+        _burst_rows(
+            f"{BURST:,} into a serfd of {SIZE // 2} and {SIZE // 2}",
+            {kind: [[it for it in run if it.kind == kind] for run in mixed] for kind in KINDS},
+        )
 
 
 def _burst(kind: str) -> list[Heard]:
-    with agents(kind, SIZE) as made, Streams(made, "user") as streams:
+    with agents(kind, SIZE) as made:
+        return burst(made)
+
+
+def burst(made: Sequence[Agent]) -> list[Heard]:
+    """Send `BURST` events to the first agent, and return what each agent has received."""
+    with Streams(made, "user") as streams:
         before = [agent.cpu() for agent in made]
         start = time.monotonic()
         for i in range(BURST):
@@ -77,42 +97,60 @@ def _heard(agent: Agent, told: Sequence[Told], start: float, cpu: float) -> Hear
     return Heard(agent.kind, 100 * len(set(numbers)) / BURST, whole, last, cpu)
 
 
-def _burst_rows(what: str, *by_kind: Sequence[Sequence[Heard]]) -> None:
-    """Print the rows. `by_kind`: the runs of serf's nodes, then the runs of serfd's nodes."""
-    nodes = [[node for run in runs for node in run] for runs in by_kind]
-    shares = [[node.share for node in each] for each in nodes]
-    whole = [statistics.mean(100 * node.whole for node in each) for each in nodes]
-    last = [statistics.median(max(node.last for node in run) for run in runs) for runs in by_kind]
-    cpu = [statistics.mean(node.cpu for node in each) for each in nodes]
-    delivered = [BURST * statistics.mean(each) / 100 for each in shares]
-    each_event = [1e6 * seconds / count for seconds, count in zip(cpu, delivered, strict=True)]
-    for which, (serf, serfd), unit, goal in (
-        ("delivered, mean", map(statistics.mean, shares), "%", ""),
-        ("delivered, worst node", map(min, shares), "%", "≥ 100 %"),
-        ("nodes that receive each once, in order", whole, "%", "≥ 100 %"),
-        ("until the last is received", last, "s", "≤ 1.5 s"),
-        ("CPU per agent", cpu, "s", ""),
-        ("CPU per event delivered", each_event, "µs", "≤ 0.6"),
+def _burst_rows(what: str, runs: dict[str, list[list[Heard]]]) -> None:
+    taken = by_field({kind: list(map(_summary, each)) for kind, each in runs.items()})
+    for (which, unit, goal), values in zip(
+        (
+            ("delivered, mean", "%", ""),
+            ("delivered, worst node", "%", "≥ 100 %"),
+            ("nodes that receive each once, in order", "%", "≥ 100 %"),
+            ("until the last is received", "s", "≤ 1.5 s"),
+            ("CPU per agent", "s", ""),
+            ("CPU per event delivered", "µs", "≤ 0.6"),
+        ),
+        taken,
+        strict=True,
     ):
-        row(f"{what}: {which}", serf, serfd, unit, goal)
+        row(f"{what}: {which}", *values, unit, goal)
+
+
+def _summary(nodes: Sequence[Heard]) -> tuple[float, ...]:
+    """Return one run's value for each row of `_burst_rows`."""
+    share = statistics.mean(node.share for node in nodes)
+    cpu = statistics.mean(node.cpu for node in nodes)
+    return (
+        share,
+        min(node.share for node in nodes),
+        statistics.mean(100 * node.whole for node in nodes),
+        max(node.last for node in nodes),
+        cpu,
+        1e6 * cpu / (BURST * share / 100),
+    )
 
 
 def event(quick: bool) -> None:
     """A single user event: time until each of 9 other agents receives it."""
-    runs = in_turn(_event_times, 1 if quick else 3, "single events")
-    serf, serfd = (sorted(ms for run in runs[kind] for ms in run) for kind in KINDS)
     what = f"event to each of {SIZE - 1} others"
-    row(f"{what}, median", statistics.median(serf), statistics.median(serfd), "ms", "≤ 3 ms")
-    row(f"{what}, p90", serf[len(serf) * 9 // 10], serfd[len(serfd) * 9 // 10], "ms", "")
-    row(f"{what}, max", serf[-1], serfd[-1], "ms", "")
+    _delay_rows(what, event_times, 3 if quick else 7, "≤ 3 ms")
 
 
-def _event_times(kind: str) -> list[float]:
-    """Milliseconds from each event to its arrival at each other agent."""
+def _delay_rows(what: str, times: Callable[..., list[float]], runs: int, goal: str) -> None:
+    def once(kind: str) -> tuple[float, float]:
+        with agents(kind, SIZE) as made:
+            took = times(made, pause=_pause)
+        return statistics.median(took), max(took)
+
+    median, longest = by_field(in_turn(once, runs, what))
+    row(f"{what}, median", *median, "ms", goal)
+    row(f"{what}, max", *longest, "ms", "")
+
+
+def event_times(made: Sequence[Agent], pause: Callable[[], None]) -> list[float]:
+    """Return the milliseconds from each event at the first agent to each other agent."""
     took: list[float] = []
-    with agents(kind, SIZE) as made, Streams(made[1:], "user") as streams:
+    with Streams(made[1:], "user") as streams:
         for i in range(SINGLES):
-            _pause()
+            pause()
             name = f"single-{i}"
             start = time.monotonic()
             made[0].client.event(name, b"." * PAYLOAD_SIZE, coalesce=False)
@@ -126,28 +164,22 @@ def _event_times(kind: str) -> list[float]:
 
 
 def query(quick: bool) -> None:
-    """A query answered by a client of each of 10 agents: time to the last one and to the end."""
-    runs = in_turn(_query_times, 1 if quick else 3, "queries")
-    serf, serfd = (sorted(ms for run in runs[kind] for ms in run) for kind in KINDS)
-    what = f"query, last of {SIZE} answers"
-    row(f"{what}, median", statistics.median(serf), statistics.median(serfd), "ms", "≤ 0.5")
-    row(f"{what}, p90", serf[len(serf) * 9 // 10], serfd[len(serfd) * 9 // 10], "ms", "")
-    ends = in_turn(_query_command, 1 if quick else 3, "query commands")
-    row("query, until the command returns", *map(statistics.median, ends.values()), "s", "≤ 0.5 s")
+    """A query answered by a client of each of 10 agents: time to the last answer."""
+    _delay_rows(f"query, last of {SIZE} answers", query_times, 3 if quick else 7, "≤ 0.5")
 
 
-def _query_times(kind: str) -> list[float]:
-    """Milliseconds from each query to its last answer."""
+def query_times(made: Sequence[Agent], pause: Callable[[], None]) -> list[float]:
+    """Return the milliseconds from each query at the first agent to its last answer."""
     took: list[float] = []
-    with agents(kind, SIZE) as made, Streams(made, "query", answer=b"yes"), ExitStack() as stack:
+    with Streams(made, "query", answer=b"yes"), ExitStack() as stack:
         for _ in range(SINGLES):
             # Does not wait for the end of the query, which a real agent delays.
             client = stack.enter_context(Connection(made[0].rpc))
             client.stats()
-            _pause()
+            pause()
             start = time.monotonic()
-            answers = len(list(islice(_responses(client), SIZE)))
-            took.append(1000 * (time.monotonic() - start) if answers == SIZE else math.inf)
+            answers = len(list(islice(_responses(client), len(made))))
+            took.append(1000 * (time.monotonic() - start) if answers == len(made) else math.inf)
     return took
 
 
@@ -155,12 +187,17 @@ def _responses(client: Connection):
     return (answer for answer in client.query("benchmark") if answer["Type"] == "response")
 
 
+def query_command(quick: bool) -> None:
+    """The same query from the command line: time until the command returns."""
+    what = "query, until the command returns"
+    row(what, *both(_query_command, 3 if quick else 5, what), "s", "≤ 0.5 s")
+
+
 def _query_command(kind: str) -> float:
     """Seconds that the command line tool runs."""
-    tool = [str(BIN / "serfctl")] if kind == "serfd" else ["serf"]
     with agents(kind, SIZE) as made, Streams(made, "query", answer=b"yes"):
         start = time.monotonic()
-        command = [*tool, "query", f"-rpc-addr={made[0].rpc}", "benchmark"]
+        command = [tool(kind), "query", f"-rpc-addr={made[0].rpc}", "benchmark"]
         done = subprocess.run(command, capture_output=True, check=True, timeout=LIMIT)
         took = time.monotonic() - start
     heard = done.stdout.count(b"Response from")

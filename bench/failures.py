@@ -1,16 +1,16 @@
 """`fail_after = "1s"`: how soon a failure is known, and what it costs."""
 
+import itertools
 import logging
 import math
 import random
-import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from cluster import WITHOUT_SERF, Agent, Streams, agents, row, say, until
+from cluster import Agent, Streams, agents, both, row, say, until
 
 from serfd.config.settings import Config
 from serfd.sim.cluster import Cluster
@@ -20,29 +20,34 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 def fail_after(quick: bool) -> None:
     """One of 10 agents, with `fail_after = "1s"`, is killed: time until all others report it."""
-    with tempfile.NamedTemporaryFile("w", suffix=".toml") as config:
-        print('fail_after = "1s"', file=config, flush=True)
-        serf = [math.inf] if WITHOUT_SERF else list(_kills("serf", 3 if quick else 7))
-        serfd = list(_kills("serfd", 10 if quick else 100, f"-config-file={config.name}"))
     what = "`fail_after` 1 s, kill to failed on all of 10"
-    row(f"{what}, median", statistics.median(serf), statistics.median(serfd), "s", "≤ 0.2")
-    row(f"{what}, p99 of {len(serfd)}", None, _p99(serfd), "s", "≤ 1 s")
+    with (
+        tempfile.NamedTemporaryFile("w", suffix=".toml") as config,
+        agents("serf", 9) as serf,
+        agents("serfd", 9) as serfd,
+    ):
+        print('fail_after = "1s"', file=config, flush=True)
+        kills = {"serf": _kills(serf), "serfd": _kills(serfd, f"-config-file={config.name}")}
+        row(what, *both(lambda kind: next(kills[kind]), 3 if quick else 7, what), "s", "≤ 0.2")
+        if not quick:
+            took = list(itertools.islice(kills["serfd"], 100))
+            row(f"{what}, p99 of {len(took)}", None, _p99(took), "s", "≤ 1 s")
 
 
-def _kills(kind: str, trials: int, *options: str) -> Iterator[float]:
-    with agents(kind, 9) as made:
-        for trial in range(trials):
-            with (
-                Agent(kind, f"v{trial}", *options) as victim,
-                Streams(made, "member-failed") as seen,
-            ):
-                victim.join(made[0])
-                time.sleep(random.uniform(1, 1.3))  # to any moment between two heartbeats
-                assert not any(seen.told), "a false failure"
-                start = time.monotonic()
-                victim.end()
-                until(lambda: all(seen.told), "all report the failure", every=0.05)
-                yield max(told[0].at for told in seen.told) - start
+def _kills(made: Sequence[Agent], *options: str) -> Iterator[float]:
+    """Let one victim after another join and die, and yield the seconds until all report it."""
+    for trial in itertools.count():
+        with (
+            Agent(made[0].kind, f"v{trial}", *options) as victim,
+            Streams(made, "member-failed") as seen,
+        ):
+            victim.join(made[0])
+            time.sleep(random.uniform(1, 1.3))  # to any moment between two heartbeats
+            assert not any(seen.told), "a false failure"
+            start = time.monotonic()
+            victim.end()
+            until(lambda: all(seen.told), "all report the failure", every=0.05)
+        yield max(told[0].at for told in seen.told) - start
 
 
 def fail_after_simulated(quick: bool) -> None:

@@ -2,14 +2,14 @@
 
 import os
 import socket
-import statistics
 import subprocess
 import time
 from contextlib import ExitStack
+from functools import partial
 from typing import NamedTuple
 
 import msgpack
-from cluster import BIN, KINDS, Agent, agents, announce, both, in_turn, row
+from cluster import Agent, agents, announce, both, by_field, in_turn, row, tool
 
 from serfd.client.connection import Connection
 
@@ -19,26 +19,26 @@ PIPELINED = 100
 
 def ctl(quick: bool) -> None:
     """CPU time of `serfctl members` and `serf members`, whole processes."""
-    tools = {"serf": "serf", "serfd": str(BIN / "serfctl")}
     for size, runs, goal in ((3, 100, "≤ 2"), (5000, 30, "≤ 1")):
-        with agents("serfd", 1) as made:
-            announce(made[0], size - 1)
-
-            def once(kind: str, agent: Agent = made[0]) -> float:
-                command = [tools[kind], "members", f"-rpc-addr={agent.rpc}"]
-                process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
-                _, status, usage = os.wait4(process.pid, 0)
-                process.returncode = os.waitstatus_to_exitcode(status)
-                assert not process.returncode
-                return 1000 * (usage.ru_utime + usage.ru_stime)
-
+        with Agent("serfd", "n1") as agent:
+            announce(agent, size - 1)
             what = f"`members` of {size:,}, CPU of the whole process"
-            serf, serfd, _ = both(once, runs // 3 if quick else runs, what)
-            row(what, serf, serfd, "ms", goal)
+            taken = both(partial(command_cpu, agent=agent), runs // 3 if quick else runs, what)
+            row(what, *taken, "ms", goal)
+
+
+def command_cpu(kind: str, agent: Agent) -> float:
+    """Return the CPU milliseconds of a process that lists the agent's members."""
+    command = [tool(kind), "members", f"-rpc-addr={agent.rpc}"]
+    process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+    _, status, usage = os.wait4(process.pid, 0)
+    process.returncode = os.waitstatus_to_exitcode(status)
+    assert not process.returncode
+    return 1000 * (usage.ru_utime + usage.ru_stime)
 
 
 class Start(NamedTuple):
-    """How long an agent's start takes, in milliseconds."""
+    """What an agent's start costs. Times are in milliseconds."""
 
     connected: float
     """Until a client can connect."""
@@ -46,41 +46,42 @@ class Start(NamedTuple):
     """Until that client has an answer."""
     cpu: float
     """CPU time until then."""
+    memory: float
+    """Resident MiB at that moment."""
 
 
 def start(quick: bool) -> None:
     """From the start of the process until RPC clients can connect and are answered."""
+    connected, answered, cpu, memory = by_field(in_turn(start_once, 10 if quick else 40, "start"))
+    row("start, until a client can connect", *connected, "ms", "≤ 50 ms")
+    row("start, until it is answered", *answered, "ms", "≤ 180 ms")
+    row("start, CPU until then", *cpu, "ms", "≤ 180 ms")
+    row("bare agent, resident memory", *memory, "MiB", "≤ 36 MiB")
 
-    def once(kind: str) -> Start:
-        started = time.monotonic()
-        with Agent(kind, "n1") as agent:
-            answered, cpu = time.monotonic(), agent.cpu()
-            found = (agent.connected_at - started, answered - started, cpu)
-            return Start(*(1000 * seconds for seconds in found))
 
-    runs = in_turn(once, 10 if quick else 40, "start")
-    for what, goal, serf, serfd in zip(
-        ("until a client can connect", "until it is answered", "CPU until then"),
-        ("≤ 50 ms", "≤ 180 ms", "≤ 180 ms"),
-        *(map(statistics.median, zip(*runs[kind], strict=True)) for kind in KINDS), strict=True,
-    ):  # fmt: skip
-        row(f"start, {what}", serf, serfd, "ms", goal)
+def start_once(kind: str) -> Start:
+    started = time.monotonic()
+    with Agent(kind, "n1") as agent:
+        answered, cpu = time.monotonic(), agent.cpu()
+        times = (agent.connected_at - started, answered - started, cpu)
+        return Start(*(1000 * seconds for seconds in times), agent.rss())
 
 
 def stats(quick: bool) -> None:
     """CPU time of an agent per `stats` request, one at a time and pipelined."""
-    requests = 2000 if quick else 10_000
     for what, at_once, goal in (("one at a time", 1, "≤ 1.2"), ("pipelined", PIPELINED, "≤ 1")):
+        once = partial(stats_cpu, at_once=at_once, requests=2000 if quick else 10_000)
+        taken = both(once, 3 if quick else 7, f"`stats`, {what}")
+        row(f"`stats`, {what}, CPU of the agent", *taken, "µs", goal)
 
-        def once(kind: str, at_once: int = at_once) -> float:
-            with agents(kind, 1) as made:
-                _ask_stats(made[0], at_once, PIPELINED)
-                before = made[0].cpu()
-                _ask_stats(made[0], at_once, requests)
-                return 1e6 * (made[0].cpu() - before) / requests
 
-        serf, serfd, _ = both(once, 3 if quick else 7, f"`stats`, {what}")
-        row(f"`stats`, {what}, CPU of the agent", serf, serfd, "µs", goal)
+def stats_cpu(kind: str, *, at_once: int, requests: int) -> float:
+    """Return a new agent's CPU microseconds for each `stats` request."""
+    with Agent(kind, "n1") as agent:
+        _ask_stats(agent, at_once, PIPELINED)
+        before = agent.cpu()
+        _ask_stats(agent, at_once, requests)
+        return 1e6 * (agent.cpu() - before) / requests
 
 
 def _ask_stats(agent: Agent, at_once: int, requests: int) -> None:
@@ -115,5 +116,5 @@ def connections(quick: bool) -> None:
             before = connect(40)
             return 1024 * (connect(200) - before) / 200
 
-    serf, serfd, _ = both(once, 3 if quick else 7, "memory of an idle connection")
-    row("memory of an idle RPC connection", serf, serfd, "KiB", "≤ 12 KiB")
+    taken = both(once, 3 if quick else 7, "memory of an idle connection")
+    row("memory of an idle RPC connection", *taken, "KiB", "≤ 12 KiB")

@@ -103,12 +103,12 @@ FAULTS = {
 
 def script(quick: bool) -> None:
     """CPU time of an agent and of its script, for an event that the script writes to a file."""
-    serf, serfd, _ = both(_script_cpu, 5 if quick else 15, "script handler")
-    row("script handler, CPU per event with the script's", serf, serfd, "ms", "≤ 1")
+    taken = both(script_cpu, 5 if quick else 15, "script handler")
+    row("script handler, CPU per event with the script's", *taken, "ms", "≤ 1")
 
 
-def _script_cpu(kind: str) -> float:
-    """Milliseconds per event."""
+def script_cpu(kind: str) -> float:
+    """Return the CPU milliseconds of a new agent and of its script, for each event."""
     with tempfile.TemporaryDirectory() as folder:
         program, written = Path(folder, "handler"), Path(folder, "written")
         program.write_text(SCRIPT)
@@ -135,36 +135,36 @@ def plugins(quick: bool) -> None:
     This compares unlike things: Serf can only start a process for each event, while serfd calls a
     plugin. `script` compares a script with a script.
     """
-    rounds = 2 if quick else 5
+    rounds = 3 if quick else 5
     scripts, told, apart = [], [], []
     for _ in range(rounds):
         scripts.append(_scripts_rate())
-        told.append(_plugin_rate())
-        apart.append(_plugin_rate(own_process=True))
+        told.append(plugin_rate())
+        apart.append(plugin_rate(own_process=True))
         say(f"  events per second: script {scripts[-1]:.0f}, plugin {told[-1]:.0f}")
-    serf, serfd = statistics.median(scripts), statistics.median(told)
-    row("events per second: a script of Serf, a plugin of serfd", serf, serfd, "1/s", "≥ 50")
-    row(
-        "events per second: a script of Serf, a plugin in its own process",
-        serf,
-        statistics.median(apart),
-        "1/s",
-        "≥ 10",
-    )
-    delay = statistics.median(_latencies(slow=False, own_process=True))
-    row("event to a plugin's own process, median", None, 1000 * delay, "ms", "≤ 1")
-    with _daemon(own_process=True, stamps=STAMPS) as (agent, _):
-        pages = Path(f"/proc/{agent.client.plugins()[0]['Pid']}/statm").read_text().split()[1]
-        memory = int(pages) * os.sysconf("SC_PAGESIZE") / 2**20
-        row("memory of a plugin's own process", None, memory, "MiB", "≤ 32")
+    row("events per second: a script of Serf, a plugin of serfd", scripts, told, "1/s", "≥ 50")
+    what = "events per second: a script of Serf, a plugin in its own process"
+    row(what, scripts, apart, "1/s", "≥ 10")
+    delay = [1000 * statistics.median(_latencies(own_process=True)) for _ in range(rounds)]
+    row("event to a plugin's own process, median", None, delay, "ms", "≤ 1")
+    memory = [own_process_memory() for _ in range(rounds)]
+    row("memory of a plugin's own process", None, memory, "MiB", "≤ 32")
     alone, beside = [], []
     for _ in range(rounds):
-        alone += _latencies(slow=False)
+        alone += _latencies()
         beside += _latencies(slow=True)
     for name, share in (("median", 0.5), ("p99", 0.99)):
         before, after = (_quantile(taken, share) * 1000 for taken in (alone, beside))
         row(f"event to plugin, {name}, alone", None, before, "ms", "")
         row(f"event to plugin, {name}, beside a slow one", None, after, "ms", "")
+
+
+def own_process_memory() -> float:
+    """Return the resident MiB of the process in which a small plugin runs."""
+    with _daemon(own_process=True, stamps=STAMPS) as (agent, _):
+        pid = until(lambda: agent.client.plugins()[0]["Pid"], "the plugin has a process")
+        pages = Path(f"/proc/{pid}/statm").read_text().split()[1]
+        return int(pages) * os.sysconf("SC_PAGESIZE") / 2**20
 
 
 def unruly(quick: bool) -> None:
@@ -222,7 +222,8 @@ def _scripts_rate() -> float:
             return BACKLOG / ((last.stat().st_mtime_ns - first.stat().st_mtime_ns) / 1e9)
 
 
-def _plugin_rate(*, own_process: bool = False) -> float:
+def plugin_rate(*, own_process: bool = False) -> float:
+    """Return how many queued events a plugin gets in a second."""
     with _daemon(own_process=own_process, counter=COUNTER) as (agent, files):
         _send(agent)
         assert [a["Payload"] for a in agent.client.query("go") if a["Type"] == "response"]
@@ -232,7 +233,7 @@ def _plugin_rate(*, own_process: bool = False) -> float:
         return count / took
 
 
-def _latencies(*, slow: bool, own_process: bool = False) -> list[float]:
+def _latencies(*, slow: bool = False, own_process: bool = False) -> list[float]:
     """Seconds from just before each RPC request to the plugin's hook, one event at a time."""
     with _daemon(own_process=own_process, stamps=STAMPS, **({"slow": SLOW} if slow else {})) as (
         agent,

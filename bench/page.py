@@ -1,88 +1,126 @@
-"""Writes the results of a run to docs/internals/benchmarks.md, with a plot of the ratios."""
+"""Writes results to docs/internals/benchmarks.md, and from there to its plot and the README.
+
+The page decides what it shows: a result replaces the row of the same name, and the other rows keep
+their figures and their version. `python bench/page.py` renews only the plot and the README.
+"""
 
 import math
 import os
 import platform
-import subprocess
-from collections.abc import Sequence
+import re
+from collections.abc import Mapping, Sequence
 from html import escape
 from pathlib import Path
-
-from cluster import Row
+from typing import TYPE_CHECKING
 
 import serfd
 
+if TYPE_CHECKING:
+    from cluster import Row
+
 ROOT = Path(__file__).resolve().parents[1]
+README = ROOT / "README.md"
 PAGE = ROOT / "docs/internals/benchmarks.md"
 PLOT = PAGE.with_suffix(".svg")
-TABLE_HEAD = "| what | serf | serfd | ratio |\n|---|---:|---:|---:|"
-START, END = "<!-- measured: start -->\n", "<!-- measured: end -->\n"
-"""The lines of the page between which `bench/compare.py --page` writes."""
+BESIDE_SERF, BESIDE_CONSUL = "Beside Serf", "Services, beside Consul"
+"""The headings of the sections whose tables are written here."""
+ORIGIN = "Last measured "
+"""How the line of a section begins that names the other program and the machine."""
 
-SHOWN = {
-    "idle": ("idle agent among 20, CPU per minute", "bare agent, resident memory"),
-    "start": ("start, until it is answered",),
-    "ctl": ("`members` of 3, CPU of the whole process",),
-    "join": ("join seen by all of 10",),
-    "storm": ("100 agents join one seed at the same time: until all list all",),
-    "intake": ("taking in 5,000 members: CPU", "taking in 5,000 members: memory per member"),
-    "leave": ("leave seen by all of 10",),
-    "kill": ("kill to failed on all of 10, lan",),
-    "fail-after": ("`fail_after` 1 s, kill to failed on all of 10, median",),
-    "event": ("event to each of 9 others, median",),
-    "events": ("1,000 events into 10: delivered, mean",),
-    "query": ("query, last of 10 answers, median",),
-    "members-rpc": ("`members` of 5,000, CPU of the agent",),
-    "script": ("script handler, CPU per event with the script's",),
+IN_THE_README = {
+    "a join is seen by all 10 members": "join seen by all of 10",
+    "a crash is seen by all 10": "kill to failed on all of 10, lan",
+    'the same with [`fail_after = "1s"`](docs/concepts/fail-after.md)': (
+        "`fail_after` 1 s, kill to failed on all of 10"
+    ),
+    "share delivered of a burst of 1,000 events": "1,000 events into 10: delivered, mean",
+    "startup": "start, until it is answered",
+    "memory, without a key or plugins": "bare agent, resident memory",
+    "an HTTP check": "CPU of an HTTP check",
+    "a registration beside 100 others": "CPU of a registration beside 100 others",
 }
-"""The benchmarks that the page shows, with those of their rows that help a reader choose."""
+"""The rows of the README's tables, each with the row of the page that it repeats."""
 
 LINE, LABELS, BARS = 18, 470, 420
 """Height of a row of the plot, width of its labels and of its bars, in pixels."""
-DECADES = (-2, 1)
-"""The plot reaches from a hundredth of serf's value to ten times as much."""
+DECADES = (-2, 2)
+"""The plot reaches from a hundredth of serf's value to a hundred times as much."""
 LESS, MORE = "#2a9d5c", "#d1603d"
 
 
-def write(measured: Sequence[Row], *, quick: bool, minutes: float) -> None:
-    """Replace the measured part of the page, and the plot."""
-    by_text = {row.what: row for row in measured}
-    rows = [by_text[what] for texts in SHOWN.values() for what in texts]
-    before, _, rest = PAGE.read_text().partition(START)
-    _, end, after = rest.partition(END)
-    assert end, f"{PAGE} does not have the lines {START.strip()!r} and {END.strip()!r}"
-    part = [
-        f"{_origin()} This {'quick ' if quick else ''}run took {minutes:.0f} minutes.",
-        f"![serfd's values divided by serf's]({PLOT.name})",
-        "\n".join([TABLE_HEAD, *map(Row.measured, rows)]),
-    ]
-    PAGE.write_text(before + START + "\n" + "\n\n".join(part) + "\n\n" + end + after)
-    PLOT.write_text(plot(rows))
+def write(heading: str, other: str, rows: Sequence["Row"]) -> None:
+    """Put the rows into the section with this heading. `other` names the other program."""
+    PAGE.write_text(renewed(PAGE.read_text(), heading, rows, origin=_origin(other)))
+    write_copies()
 
 
-def _origin() -> str:
-    """Describe what was measured, and where."""
-    commit = _output("git", "-C", str(ROOT), "describe", "--always", "--dirty", "--exclude=*")
-    package = _output("dpkg-query", "--show", "--showformat=${Version}", "serf")
-    models = [
-        line.partition(": ")[2]
-        for line in Path("/proc/cpuinfo").read_text().splitlines()
-        if line.startswith("model name")
-    ]
+def write_copies() -> None:
+    """Make the plot and the README's tables agree with the page."""
+    page = PAGE.read_text()
+    PLOT.write_text(plot(page))
+    README.write_text(readme(README.read_text(), page))
+
+
+def renewed(page: str, heading: str, rows: Sequence["Row"], *, origin: str) -> str:
+    """Return the page with new figures in those rows of a section that have been measured."""
+    old = _section(page, heading)
+    cells = {
+        row.what: [*row.figures(), f"{serfd.__version__}, {len(row.ours)} runs"] for row in rows
+    }
+    new = re.sub(f"(?m)^{ORIGIN}.*", lambda _: ORIGIN + origin, _with_cells(old, cells))
+    return page.replace(old, new)
+
+
+def readme(text: str, page: str) -> str:
+    """Return the README's text with the page's figures. A dash for the other program stays."""
+    old, figures = table(text), table(page)
+    if missing := IN_THE_README.keys() - old.keys():
+        raise LookupError(f"{README.name} has no row {min(missing)!r}")
+    cells = {
+        row: ["–" if old[row][0] == "–" else figures[what][0], figures[what][1]]
+        for row, what in IN_THE_README.items()
+    }
+    return _with_cells(text, cells)
+
+
+def table(text: str) -> dict[str, list[str]]:
+    """Return the first cell of each row of the text's tables, with the row's other cells."""
+    rows = (line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("| "))
+    return {what: cells for what, *cells in rows}
+
+
+def _section(page: str, heading: str) -> str:
+    _, found, rest = page.partition(f"\n## {heading}\n")
+    if not found:
+        raise LookupError(f"{PAGE.name} has no section {heading!r}")
+    return rest.partition("\n## ")[0]
+
+
+def _with_cells(text: str, cells: Mapping[str, Sequence[str]]) -> str:
+    def replaced(row: re.Match[str]) -> str:
+        return f"| {' | '.join([row[1], *cells[row[1]]])} |" if row[1] in cells else row[0]
+
+    return re.sub(r"(?m)^\| (.+?) \|.*", replaced, text)
+
+
+def _origin(other: str) -> str:
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     return (
-        f"serfd {serfd.__version__} (commit {commit}) on Python {platform.python_version()}, "
-        f"beside Debian's serf {package}.\nMachine: {os.cpu_count()} cores, "
-        f"{models[0] if models else platform.machine()}, Linux {platform.release()}."
+        f"beside {other}, on Python {platform.python_version()}, {os.cpu_count()} cores of "
+        f"{model[1] if model else platform.machine()}, Linux {platform.release()}."
     )
 
 
-def _output(*command: str) -> str:
-    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+def plot(page: str) -> str:
+    """Draw each ratio beside Serf as a bar from 1, and its range as a line.
 
-
-def plot(rows: Sequence[Row]) -> str:
-    """Draw a bar for each row with a ratio in which less is better, from 1 to the left or right."""
-    shown = [row for row in rows if row.ratio is not None and row.less_is_better]
+    A share in percent is left out, because there more is better.
+    """
+    shown = {
+        what: [float(number) for number in re.findall(r"[\d.]+", ratio)]
+        for what, (_, ours, ratio, _) in table(_section(page, BESIDE_SERF)).items()
+        if ratio[0].isdigit() and "%" not in ours
+    }
     low, high = DECADES
     height = LINE * (len(shown) + 2)
 
@@ -99,14 +137,19 @@ def plot(rows: Sequence[Row]) -> str:
         x = place(10.0**decade)
         parts.append(f'<line x1="{x:.0f}" x2="{x:.0f}" y1="{LINE}" y2="{height}" stroke="#ccc"/>')
         parts.append(f'<text x="{x:.0f}" y="13" text-anchor="middle">{10.0**decade:g}</text>')
-    for number, row in enumerate(shown, start=1):
-        assert row.ratio is not None
-        top, one, end = LINE * number + 3, place(1), place(row.ratio)
+    for number, (what, ratios) in enumerate(shown.items(), start=1):
+        ratio, top = ratios[0], LINE * number + 3
+        one, end, left, right = map(place, (1, ratio, min(ratios), max(ratios)))
         parts.append(
             f'<text x="{LABELS - 8}" y="{top + 10}" text-anchor="end">'
-            f"{escape(row.what.replace('`', ''))}</text>"
+            f"{escape(what.replace('`', ''))}</text>"
             f'<rect x="{min(one, end):.1f}" y="{top}" width="{abs(end - one):.1f}" '
-            f'height="{LINE - 6}" fill="{LESS if row.ratio <= 1 else MORE}"/>'
-            f'<text x="{max(one, end) + 4:.1f}" y="{top + 10}">{row.ratio:.2f}</text>'
+            f'height="{LINE - 6}" fill="{LESS if ratio <= 1 else MORE}"/>'
+            f'<line x1="{left:.1f}" x2="{right:.1f}" y1="{top + 6}" y2="{top + 6}" stroke="black"/>'
+            f'<text x="{max(one, right) + 4:.1f}" y="{top + 10}">{ratio:g}</text>'
         )
     return "\n".join([*parts, "</svg>\n"])
+
+
+if __name__ == "__main__":
+    write_copies()

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from changes import STALLS
-from cluster import BIN, Agent, free_port, until
+from cluster import Agent, free_port, until
 
 KEY = "A" * 22 + "=="
 ONE_SERVICE = (
@@ -54,6 +54,11 @@ class Rival:
 
     def cpu(self) -> float:
         return cpu_of(self.pid)
+
+    def rss(self) -> float:
+        """Return the resident memory in MiB."""
+        pages = Path(f"/proc/{self.pid}/statm").read_text().split()[1]
+        return int(pages) * os.sysconf("SC_PAGESIZE") / 2**20
 
     def read(self, path: str) -> bytes:
         """Return the body; nothing if the agent refuses, or does not listen yet."""
@@ -139,20 +144,6 @@ def consul(server: Rival | None = None, **settings: Any) -> Iterator[Rival]:
                 with closing(Rival(process.pid, Path(name), ports["http"], gossip)) as rival:
                     if server is None:
                         until(lambda: b":" in rival.read("/v1/status/leader"), "a leader")
-                    yield rival
-            finally:
-                process.kill()
-
-
-@contextmanager
-def bare(gossip: int, *peers: int) -> Iterator[Rival]:
-    """`bare_agent.py`, given the ports for gossip."""
-    http, program = free_port(), Path(__file__).with_name("bare_agent.py")
-    with tempfile.TemporaryDirectory() as name:
-        command = [BIN / "python", "-P", program, name, *map(str, (http, gossip, *peers))]
-        with subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command]) as process:
-            try:
-                with closing(Rival(process.pid, Path(name), http, f"127.0.0.1:{gossip}")) as rival:
                     yield rival
             finally:
                 process.kill()

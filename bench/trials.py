@@ -1,0 +1,225 @@
+"""The trials with which beside_release.py compares two versions of serfd.
+
+A run takes about a second, so that the two runs of a pair meet the machine at the same speed. Each
+run starts its own daemons, so that pairs are independent. Every value is a cost: less is better.
+
+No trial times a kill, a leave or a crowd that joins. Those times are drawn by the protocol's random
+timers, and hundreds of runs would be needed to see 15 %; the simulator enforces their limits.
+"""
+
+import itertools
+import statistics
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import cache, partial
+from pathlib import Path
+from typing import NamedTuple
+
+import answers
+from beside_consul import CHECKS, HEALTH_AND_TEMPLATE, Target, checker, files_of
+from clients import fan_out, members_cpu
+from cluster import Agent, agents, free_port, installation, until
+from crowds import take_in
+from events import BURST, burst, event_times, query_times
+from footprint import command_cpu, start_once, stats_cpu
+from handlers import own_process_memory, plugin_rate, script_cpu
+from rivals import Rival, serfd
+from services import UNPROBED, daemon
+from stand_ins import Crowd
+
+Costs = Sequence[float]
+"""The result of one run: a value for each row of its trial."""
+Batches = Iterator[Sequence[tuple[Costs, Costs]]]
+"""Each step measures one or more pairs of results, the earlier version's first. It never ends."""
+
+IDLE_SIZE = 8
+IDLE_SECONDS = 10
+SETTLE_SECONDS = 7
+"""Longer than the gossip about the joins, and than the doctor's test 5 s after the start."""
+
+
+class Trial(NamedTuple):
+    """A way to measure some rows."""
+
+    rows: dict[str, str]
+    """The name of each row, with its unit."""
+    batches: Callable[[Path, Path], Batches]
+    """Measures the programs in two folders: those of the earlier and of the current version."""
+
+
+def alternating(run: Callable[[], Costs]) -> Callable[[Path, Path], Batches]:
+    """Make pairs from one run after the other. Each version is first in every other pair."""
+
+    def run_with(folder: Path) -> Costs:
+        with installation(folder):
+            return run()
+
+    def batches(earlier: Path, current: Path) -> Batches:
+        while True:
+            yield [(run_with(earlier), run_with(current))]
+            first = run_with(current)
+            yield [(run_with(earlier), first)]
+
+    return batches
+
+
+def _start() -> Costs:
+    start = start_once("serfd")
+    return start.cpu, start.memory
+
+
+def _start_with_plugins() -> Costs:
+    with serfd(plugins=HEALTH_AND_TEMPLATE) as agent:
+        return 1e3 * agent.cpu(), agent.rss()
+
+
+def _command() -> Costs:
+    with Agent("serfd", "n1") as agent:
+        return [statistics.median(command_cpu("serfd", agent) for _ in range(3))]
+
+
+def _rpc() -> Costs:
+    return stats_cpu("serfd", at_once=1, requests=1000), members_cpu(
+        "serfd", size=1000, requests=40
+    )
+
+
+def _events() -> Costs:
+    pause = partial(time.sleep, 0.01)  # for the daemons to finish with the request before
+    with agents("serfd", 3) as made:
+        event = statistics.median(event_times(made, pause))
+        query = statistics.median(query_times(made, pause))
+        heard = burst(made)
+    delivered = sum(BURST * node.share / 100 for node in heard)
+    return event, query, 1e6 * sum(node.cpu for node in heard) / delivered
+
+
+def _plugins() -> Costs:
+    return 1e6 / plugin_rate(), 1e6 / plugin_rate(own_process=True), own_process_memory()
+
+
+def _answers() -> Costs:
+    dns, http = free_port(), free_port()
+    with daemon("n1", answers.config(dns=dns, http=http)) as agent:
+        pid = agent.process.pid
+        return answers.cost(pid, answers.ask_dns, dns), answers.cost(pid, answers.ask_http, http)
+
+
+_target = cache(Target)
+
+
+def _checks() -> Costs:
+    target = _target()
+
+    def wait_for(checks: int) -> int:
+        before = target.checks
+        until(lambda: target.checks >= before + checks, f"{checks} checks", every=0.02)
+        return target.checks - before
+
+    with checker("serfd", "http", target.port) as agent:
+        wait_for(CHECKS * 3 // 2)  # The first result of a check is a new verdict, which costs more.
+        before = agent.cpu()
+        done = wait_for(CHECKS)
+        return [1e6 * (agent.cpu() - before) / done]
+
+
+def _catalog() -> Costs:
+    members, each, ports = 500, 10, range(20_000, 20_010)
+    with Crowd(members, each) as crowd, serfd(UNPROBED, files_of([0]), key="") as agent:
+        file = agent.folder / "app0"
+
+        def wait_for(text: bytes, count: int) -> None:
+            until(lambda: file.exists() and file.read_bytes().count(text) == count, "the file")
+
+        cpu, memory = agent.cpu(), agent.rss()
+        crowd.introduce(agent.gossip)
+        wait_for(b"server ", each)
+        agent.rest()
+        known, grown = agent.cpu(), agent.rss() - memory
+        for port in ports:
+            crowd.change_port(agent.gossip, port)
+            wait_for(b":%d" % port, 1)
+        change = (agent.cpu() - known) / len(ports)
+        return 1e3 * (known - cpu), 2**20 * grown / (members * each), 1e3 * change
+
+
+def _idle(earlier: Path, current: Path) -> Batches:
+    """Let a cluster of each version idle at the same time, and pair their daemons.
+
+    Idling cannot be measured in a second, but it leaves the machine free for the other version.
+    """
+    for order in itertools.cycle(((0, 1), (1, 0))):
+        clusters: tuple[list[Rival], list[Rival]] = [], []
+        with ExitStack() as stack:
+            for side in order * IDLE_SIZE:
+                cluster = clusters[side]
+                join = f'retry_join = ["{cluster[0].gossip}"]' if cluster else ""
+                with installation((earlier, current)[side]):
+                    cluster.append(stack.enter_context(serfd(join)))
+            time.sleep(SETTLE_SECONDS)
+            before = {agent: agent.cpu() for agent in itertools.chain(*clusters)}
+            time.sleep(IDLE_SECONDS)
+            costs = [
+                [(60e3 * (it.cpu() - before[it]) / IDLE_SECONDS, it.rss()) for it in cluster]
+                for cluster in clusters
+            ]
+        yield list(zip(*costs, strict=True))
+
+
+TRIALS = {
+    "start": Trial({"start, CPU": "ms", "bare agent, resident memory": "MiB"}, alternating(_start)),
+    "start-plugins": Trial(
+        {"start with dns, http, template and health, CPU": "ms", "the same, memory": "MiB"},
+        alternating(_start_with_plugins),
+    ),
+    "ctl": Trial({"`serfctl members`, CPU of the whole process": "ms"}, alternating(_command)),
+    "rpc": Trial(
+        {"`stats`, CPU of the agent": "µs", "`members` of 1,000, CPU of the agent": "µs"},
+        alternating(_rpc),
+    ),
+    "intake": Trial(
+        {"taking in 5,000 members, CPU": "ms", "the same, memory per member": "B"},
+        alternating(partial(take_in, "serfd")),
+    ),
+    "events": Trial(
+        {
+            "event to each of 2 others": "ms",
+            "query, last of 3 answers": "ms",
+            "1,000 events into 3, CPU per event delivered": "µs",
+        },
+        alternating(_events),
+    ),
+    "subscribers": Trial(
+        {"events to 100 streams, CPU per record": "µs"},
+        alternating(lambda: [fan_out("serfd", count=100, interval=0).cpu]),
+    ),
+    "script": Trial(
+        {"script handler, CPU per event with the script's": "ms"},
+        alternating(lambda: [script_cpu("serfd")]),
+    ),
+    "plugins": Trial(
+        {
+            "a queued event to a plugin": "µs",
+            "the same to a plugin in its own process": "µs",
+            "memory of a plugin's own process": "MiB",
+        },
+        alternating(_plugins),
+    ),
+    "answers": Trial(
+        {"DNS answer of five instances, CPU": "µs", "the same over HTTP": "µs"},
+        alternating(_answers),
+    ),
+    "checks": Trial({"HTTP check, CPU": "µs"}, alternating(_checks)),
+    "catalog": Trial(
+        {
+            "taking in 5,000 instances, CPU": "ms",
+            "the same, memory per instance": "B",
+            "a change among them into a file, CPU": "ms",
+        },
+        alternating(_catalog),
+    ),
+    "idle": Trial(
+        {"idle among 8 with dns and http, CPU per minute": "ms", "the same, memory": "MiB"}, _idle
+    ),
+}

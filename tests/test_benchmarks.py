@@ -1,0 +1,121 @@
+"""The benchmarks' own logic: the verdict on a release, ranges, and the published figures."""
+
+import itertools
+import math
+from collections import Counter
+from random import Random
+
+import pytest
+
+import serfd
+from bench import page
+from bench.cluster import Row, by_field
+from bench.verdict import LOOKS, RISK, Verdict, _rank, judge
+
+ROWS = 25
+"""About as many as `make bench-release` judges."""
+
+
+def losses(rng: Random, loss: float, noise: float, pairs: int = 64) -> list[float]:
+    """Pairs on a machine whose speed drifts by a factor of two, and that stalls one run in 20."""
+    phase = rng.uniform(0, math.tau)
+
+    def cost(moment: int) -> float:
+        stall = rng.uniform(1.5, 4) if rng.random() < 0.05 else 1
+        return 2 ** (math.sin(phase + moment / 20) / 2) * rng.lognormvariate(0, noise) * stall
+
+    return [loss * cost(2 * n + 1 - n % 2) / cost(2 * n + n % 2) for n in range(pairs)]
+
+
+def verdicts(loss: float, noise: float, count: int) -> Counter[Verdict]:
+    rng = Random(1)
+    return Counter(judge(losses(rng, loss, noise), rows=ROWS).verdict for _ in range(count))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("noise", [0.05, 0.3])
+def test_equal_code_seldom_has_a_worse_row(noise: float) -> None:
+    comparisons = 60
+    assert verdicts(1, noise, comparisons * ROWS)[Verdict.WORSE] <= RISK * comparisons
+
+
+def test_equal_code_passes_with_the_noise_of_an_idle_machine() -> None:
+    assert verdicts(1, 0.05, 200) == {Verdict.NOT_WORSE: 200}
+
+
+def test_a_loss_of_15_percent_is_found_with_the_noise_of_an_idle_machine() -> None:
+    assert verdicts(1.15, 0.05, 200)[Verdict.WORSE] >= 190
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("noise", [0.05, 0.15, 0.5])
+def test_a_loss_of_15_percent_seldom_passes_whatever_the_noise(noise: float) -> None:
+    assert verdicts(1.15, noise, 400)[Verdict.NOT_WORSE] <= RISK * 400
+
+
+@pytest.mark.parametrize(
+    ("measured", "verdict"),
+    [
+        ([], Verdict.UNDECIDED),
+        ([1.0] * 7, Verdict.UNDECIDED),
+        ([1.0] * 8, Verdict.NOT_WORSE),
+        ([0.5] * 8, Verdict.NOT_WORSE),
+        ([1.09] * 8, Verdict.NOT_WORSE),
+        ([1.11] * 12, Verdict.UNDECIDED),
+        ([1.11] * 16, Verdict.WORSE),
+        ([0.5, 2.0] * 8, Verdict.UNDECIDED),
+        ([1.0] * 8 + [2.0] * 100, Verdict.NOT_WORSE),
+    ],
+)
+def test_a_verdict_needs_enough_pairs_that_agree_and_is_final(measured, verdict) -> None:
+    assert judge(measured, rows=ROWS).verdict is verdict
+
+
+def test_a_row_alone_is_worse_after_fewer_pairs_than_one_among_many() -> None:
+    assert judge([1.2] * LOOKS[0], rows=1) == (
+        Verdict.WORSE,
+        pytest.approx(1.2),
+        pytest.approx(1.2),
+    )
+
+
+@pytest.mark.parametrize("risk", [0.0001, 0.005, 0.025])
+def test_the_rank_of_a_bound_agrees_with_counting_all_signs(risk: float) -> None:
+    sums = sorted(sum(signs) for signs in itertools.product(*((0, n) for n in range(1, 13))))
+    rank = _rank(12, risk)
+    assert sum(it < rank for it in sums) <= risk * len(sums) < sum(it <= rank for it in sums)
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours", "figures"),
+    [
+        ([10, 20, 40], [30, 20, 80], ["20 ms", "30 ms", "2.00 (1.00–3.00)"]),
+        ([], [3, 1, 1500], ["–", "3 ms (1–1,500)", "–"]),
+        ([2], [1], ["2 ms", "1 ms", "0.50"]),
+        ([0], [0], ["0 ms", "0 ms", "–"]),
+    ],
+)
+def test_a_ratio_is_the_median_of_the_pairs_with_their_range(theirs, ours, figures) -> None:
+    assert Row("what", theirs, ours, "ms").figures() == figures
+
+
+def test_runs_with_several_values_are_regrouped_by_value() -> None:
+    taken = {"serf": [(1, 10), (2, 20)], "serfd": [(3, 30), (4, 40)]}
+    assert by_field(taken) == [((1, 2), (3, 4)), ((10, 20), (30, 40))]
+
+
+def test_a_result_replaces_only_its_own_row_and_reaches_the_readme() -> None:
+    old, what = page.PAGE.read_text(), "start, until it is answered"
+    rows = [Row(what, [1, 1], [2, 4], "ms"), Row("not on the page", [1], [1], "s")]
+    new = page.renewed(old, page.BESIDE_SERF, rows, origin="here.")
+    assert set(new.splitlines()) - set(old.splitlines()) == {
+        f"| {what} | 1 ms | 3 ms | 3.00 (2.00–4.00) | {serfd.__version__}, 2 runs |",
+        "Last measured here.",
+    }
+    assert "\n| startup | 1 ms | 3 ms |\n" in page.readme(page.README.read_text(), new)
+
+
+def test_the_readme_and_the_plot_have_the_figures_of_the_page() -> None:
+    figures, readme = page.PAGE.read_text(), page.README.read_text()
+    assert readme == page.readme(readme, figures), "run: python bench/page.py"
+    assert page.PLOT.read_text() == page.plot(figures), "run: python bench/page.py"
