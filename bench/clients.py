@@ -49,7 +49,7 @@ STUCK = 3.0
 def members_rpc(quick: bool) -> None:
     """CPU time of an agent per `members` request, with 50, 1,000 and 5,000 members."""
     for size in (50, 1000, 5000):
-        requests = (100_000 if quick else 1_000_000) // (size + 200)
+        requests = (200_000 if quick else 1_000_000) // (size + 200)
         what = f"`members` of {size:,}, CPU of the agent"
         taken = both(partial(members_cpu, size=size, requests=requests), 3 if quick else 5, what)
         row(what, *taken, "µs", "≤ 1")

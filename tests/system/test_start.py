@@ -148,11 +148,22 @@ main(["-rpc-addr=127.0.0.1:0"])
     assert done.stdout == "[]\n", done.stderr
 
 
-def test_a_daemon_without_a_key_or_a_file_loads_neither_openssl_nor_the_parser_of_toml(agents):
-    agent = agents.start("serfd", "n1", env={"PYTHONPROFILEIMPORTTIME": "1"})
+@pytest.mark.parametrize("has_plugin", [False, True])
+def test_a_daemon_without_a_key_imports_no_large_library_that_it_does_not_use(
+    agents, tmp_path, has_plugin
+):
+    unused, more = {"_hashlib", "_ssl", "cryptography"}, {}
+    if has_plugin:
+        (tmp_path / "small.py").write_text(
+            "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): pass"
+        )
+        more["config"] = {"plugin_dirs": ["."], "plugins": {"small": {}}}
+    else:
+        unused.add("tomli")
+    agent = agents.start("serfd", "n1", env={"PYTHONPROFILEIMPORTTIME": "1"}, **more)
     imported = {line.rpartition("|")[2].strip() for line in agent.log().splitlines()}
-    assert "serfd.agent.agent" in imported
-    assert not imported & {"_hashlib", "_ssl", "cryptography", "tomli"}
+    assert ("serfd.hooks" if has_plugin else "serfd.agent.agent") in imported
+    assert imported & unused == set()
 
 
 def test_a_failed_start_leaves_no_socket(tmp_path):
