@@ -2,6 +2,8 @@
 
 import itertools
 import math
+import subprocess
+import sys
 from collections import Counter
 from random import Random
 
@@ -9,11 +11,27 @@ import pytest
 
 import serfd
 from bench import page
-from bench.cluster import Row, by_field
+from bench.cluster import BIN, Row, by_field
 from bench.verdict import LOOKS, RISK, Verdict, _rank, judge
 
 ROWS = 25
 """About as many as `make bench-release` judges."""
+COMPARISON = """
+import itertools, signal, sys
+import beside_release
+from trials import TRIALS, Trial
+
+def hangs(*_):
+    signal.raise_signal(signal.SIGALRM)  # as the timer does when the time is over
+    yield
+
+def steady(*costs):
+    return lambda *_: itertools.cycle([[([1], [cost])] for cost in costs])
+
+kinds = {"equal": steady(1), "worse": steady(1.15), "noisy": steady(0.5, 2), "broken": steady(0)}
+TRIALS.update({name: Trial({name: "ms"}, it) for name, it in (kinds | {"hangs": hangs}).items()})
+sys.exit(beside_release.main())
+"""
 
 
 def losses(rng: Random, loss: float, noise: float, pairs: int = 64) -> list[float]:
@@ -84,6 +102,25 @@ def test_the_rank_of_a_bound_agrees_with_counting_all_signs(risk: float) -> None
     sums = sorted(sum(signs) for signs in itertools.product(*((0, n) for n in range(1, 13))))
     rank = _rank(12, risk)
     assert sum(it < rank for it in sums) <= risk * len(sums) < sum(it <= rank for it in sums)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("trial", "status", "line"),
+    [
+        ("equal", 0, "Rows: 0 worse, 1 not worse, 0 undecided."),
+        ("worse", 1, "Rows: 1 worse, 1 not worse, 0 undecided."),
+        ("noisy", 1, 'On an idle machine, repeat: make bench-release ARGS="noisy"'),
+        ("broken", 1, "These trials have failed, see above: broken."),
+        ("hangs", 1, "Rows: 0 worse, 0 not worse, 2 undecided."),
+    ],
+)
+def test_a_comparison_succeeds_only_if_every_row_is_not_worse(trial, status, line) -> None:
+    command = [sys.executable, "-c", COMPARISON, BIN, "equal", trial]
+    done = subprocess.run(
+        command, cwd=page.ROOT / "bench", capture_output=True, text=True, timeout=120, check=False
+    )
+    assert (done.returncode, line in done.stdout.splitlines()) == (status, True), done
 
 
 @pytest.mark.parametrize(
