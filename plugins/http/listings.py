@@ -16,7 +16,8 @@ from .router import Refused
 WAITS_MAX = 1024
 """Requests that wait for a change at the same time."""
 WAIT_TIME_MAX = 600
-"""Seconds that a request may wait."""
+"""Seconds that a request may wait. A client that follows a list asks at least this often, so a list
+that nobody has asked for in this time is dropped if it is outdated or empty."""
 KEPT_MAX = 2048
 """The most lists that are kept."""
 KEPT_SIZE_MAX = 64 << 20
@@ -77,6 +78,8 @@ class Listing:
         does not lower it."""
         self.waits: dict[Deferred[Listing], Callable[[Listing], bool] | None] = {}
         """With each request, whether its client has this answer; None if any answer will do."""
+        self.used_at = 0.0
+        """When the latest request began or ended, in seconds on the reactor's clock."""
 
     def may_have(self, name: str) -> bool:
         """Whether a member of this name can have a part."""
@@ -115,7 +118,7 @@ class Listings:
         if listing is None:
             listing = make()
             listing.outdated.update(self._candidates(listing))
-        self._kept[question] = listing
+        self._kept[question], listing.used_at = listing, self._agent.reactor.seconds()
         is_known = is_known if seconds > 0 else None
         if self._advance(listing) and not (is_known and is_known(listing)):
             return respond(listing)
@@ -129,6 +132,7 @@ class Listings:
         def forget(result: Any) -> Any:
             self._waiting -= 1
             del listing.waits[wait]
+            listing.used_at = self._agent.reactor.seconds()
             if timer.active():
                 timer.cancel()
             return result
@@ -167,6 +171,7 @@ class Listings:
                 self._outdate(question, listing, [*listing.parts, *self._candidates(listing)])
         if not (changes and self._kept):
             return
+        self._drop_abandoned()
         by_service = {"": list(changes)}
         listed = {listing.service for listing in self._kept.values()}
         for name, both in changes.items():
@@ -176,6 +181,14 @@ class Listings:
             if names := list(filter(listing.may_have, by_service.get(listing.service, ()))):
                 self._outdate(question, listing, names)
         self._touch(catalog, changes.values())
+
+    def _drop_abandoned(self) -> None:
+        """Drop the lists that no client follows and that describe nothing as it is now."""
+        long_ago = self._agent.reactor.seconds() - WAIT_TIME_MAX
+        for question, listing in tuple(self._kept.items()):
+            is_followed = listing.used_at >= long_ago or listing.waits
+            if not is_followed and (listing.outdated or not listing.parts):
+                self._size -= self._kept.pop(question).size
 
     def _touch(self, catalog: Catalog, changes: Iterable[Sequence[Member | None]]) -> None:
         untouched = [each for each in self._kept.values() if each.topics and not each.is_touched]

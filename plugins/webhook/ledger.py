@@ -1,9 +1,11 @@
 """`Ledger`: the events that this node has seen, and whether some member has posted each."""
 
 import math
+import struct
+from collections.abc import Callable
 from enum import Enum, auto
 from hashlib import sha256
-from typing import Any
+from typing import Any, NamedTuple
 
 from serfd.hooks import BoundedMap, Member, ServiceChange, Struct, UserEvent
 
@@ -12,6 +14,11 @@ from .reports import Round, Subject, name_of
 ENTRIES_MAX = 8192
 """A ledger remembers this many joins, and this many other events. It forgets the oldest first."""
 DIGEST_SIZE = 12
+RETIRED_AT_ONCE = 32
+"""A ledger looks for entries to retire when it has gained this many, or an eighth if that is
+more."""
+BEFORE_START = (0, 0)
+"""The `Entry.place` of the join of each member that was there when the plugin started."""
 
 
 class Stage(Enum):
@@ -74,6 +81,12 @@ class Entry(Struct, eq=False, kw_only=True):
         """Whether the event may still have to be posted."""
         return self.stage not in (Stage.DONE, Stage.IGNORED)
 
+    def receipt(self) -> "Receipt":
+        """Return what must be remembered of this event once it is neither open nor current."""
+        is_done, is_before_start = self.stage is Stage.DONE, self.place == BEFORE_START
+        time = time_of(self.subject) or 0.0
+        return Receipt(self.arrived, self.posted, time, is_done, is_before_start)
+
     def plain(self) -> dict[str, Any]:
         """Return the fields as values that `agent.hand_over` accepts."""
         fields = {name: getattr(self, name) for name in self.__struct_fields__}
@@ -83,6 +96,37 @@ class Entry(Struct, eq=False, kw_only=True):
     def from_plain(cls, fields: dict[str, Any]) -> "Entry":
         """Return the entry whose fields `plain` has turned into these simple values."""
         return cls(**fields | {"stage": Stage[fields["stage"]]})
+
+
+class Receipt(NamedTuple):
+    """What remains of an `Entry` when the ledger has retired it.
+
+    That is enough to recognize the event, and to answer a member that asks about it much later, as
+    one does that returns from a partition or replays a durable mailbox.
+    """
+
+    arrived: float
+    posted: float
+    time: float
+    """What `time_of` returned for the event's subject; 0 if that was unknown."""
+    is_done: bool
+    is_before_start: bool
+
+    def is_for(self, subject: Subject) -> bool:
+        """Whether a delivered change is this event, rather than another that looks the same."""
+        if not (time := time_of(subject)):
+            return True
+        return time == self.time if self.is_before_start else not 0 < self.time < time
+
+
+_RECEIPT = struct.Struct("ddd??")
+
+
+def time_of(subject: Subject) -> float | None:
+    """Return when this node learned of a change, in seconds since 1970; None if unknown."""
+    if isinstance(subject, ServiceChange):
+        return subject.time
+    return subject.since if isinstance(subject, Member) else None
 
 
 def key_of(event: str, subject: Subject) -> bytes:
@@ -109,21 +153,42 @@ def digest_of(event: str, subject: Subject) -> bytes:
 
 
 class Ledger:
-    """Holds recent events, and finds the latest one with a given hash or about a given member."""
+    """Holds recent events, and finds the latest one with a given hash or about a given member.
 
-    def __init__(self) -> None:
+    An entry holds a whole member, instance or payload. So the ledger retires those that are no
+    longer needed, and keeps only a `Receipt` of 38 bytes for each.
+    """
+
+    def __init__(self, receipts: tuple[bytes, bytes] = (b"", b"")) -> None:
+        """`receipts` is what the method of that name returned before a reload."""
+        self._digests, self._receipts = map(bytearray, receipts)
+        """The retired events' digests and their packed receipts, in the same order."""
+        self._retire_at = RETIRED_AT_ONCE
         # Joins are kept apart: a node that starts asks about those of all members, however old.
         self._joins: BoundedMap[bytes, Entry] = BoundedMap(ENTRIES_MAX)
         self._others: BoundedMap[bytes, Entry] = BoundedMap(ENTRIES_MAX)
         self._by_member: BoundedMap[str, Entry] = BoundedMap(ENTRIES_MAX)
 
     def entries(self) -> list[Entry]:
-        """Return the entries of all events that the ledger remembers."""
+        """Return the entries that are not retired."""
         return [*self._joins.values(), *self._others.values()]
 
+    def receipts(self) -> tuple[bytes, bytes]:
+        """Return the receipts of all retired entries, as values that `agent.hand_over` accepts."""
+        return bytes(self._digests), bytes(self._receipts)
+
     def get(self, digest: bytes) -> Entry | None:
-        """Return the entry of the latest event with this digest (see `digest_of`), or None."""
+        """Return the entry of the latest event with this digest; None if unknown or retired."""
         return self._joins.get(digest) or self._others.get(digest)
+
+    def receipt(self, digest: bytes) -> Receipt | None:
+        """Return the receipt of the latest event with this digest, retired or not; else None."""
+        if (entry := self.get(digest)) is not None:
+            return entry.receipt()
+        number, offset = divmod(self._digests.rfind(digest), DIGEST_SIZE)
+        if number < 0 or offset or len(digest) != DIGEST_SIZE:
+            return None
+        return Receipt(*_RECEIPT.unpack_from(self._receipts, number * _RECEIPT.size))
 
     def latest_about(self, member: str) -> Entry | None:
         """Return the entry of the latest event about this member, or None."""
@@ -136,6 +201,26 @@ class Ledger:
         latest = self.latest_about(entry.about)
         if entry.about and (latest is None or latest.place < entry.place):
             self._by_member.renew(entry.about, entry)
+
+    @property
+    def has_grown(self) -> bool:
+        """Whether enough entries were added since the last call of `retire` to call it again."""
+        return len(self._joins) + len(self._others) >= self._retire_at
+
+    def retire(self, is_needed: Callable[[Entry], bool]) -> None:
+        """Replace each entry by its receipt, unless it is open or `is_needed` says so."""
+        for table in (self._joins, self._others):
+            for digest, entry in tuple(table.items()):
+                if not (entry.is_open or is_needed(entry)):
+                    del table[digest]
+                    self._digests += digest
+                    self._receipts += _RECEIPT.pack(*entry.receipt())
+                    if self.latest_about(entry.about) is entry:
+                        del self._by_member[entry.about]
+        del self._digests[: -ENTRIES_MAX * DIGEST_SIZE]
+        del self._receipts[: -ENTRIES_MAX * _RECEIPT.size]
+        left = len(self._joins) + len(self._others)
+        self._retire_at = left + max(RETIRED_AT_ONCE, left // 8)
 
 
 def _bytes(text: str) -> bytes:

@@ -21,11 +21,9 @@ from twisted.internet.defer import DeferredLock
 from serfd.hooks import (
     Agent,
     Backlog,
-    Member,
     MemberEvent,
     Query,
     RetryLater,
-    ServiceChange,
     ServiceEvent,
     Status,
     Timer,
@@ -35,7 +33,7 @@ from serfd.hooks import (
 
 from .alerts import is_stale
 from .false_alarms import RETURN_TIME, FalseAlarms
-from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of
+from .ledger import BEFORE_START, ENTRIES_MAX, Entry, Ledger, Stage, digest_of, time_of
 from .posting import Poster, Yielded
 from .reporters import CLAIM_TIME, UNAWARE_MAX, Reporters
 from .reports import SERVICE_CHANGED, Report, Subject, new_id
@@ -47,8 +45,6 @@ MEMBERS_MAX = 64
 """One post reports the changes of at most this many members."""
 CHANGES_MAX = 1024
 """One post reports at most this many changes of service instances."""
-BEFORE_START = (0, 0)
-"""The `Entry.place` of the join of each member that was there when the plugin started."""
 
 
 class Once:
@@ -63,7 +59,7 @@ class Once:
         poster: Poster,
         tags: Mapping[str, str],
         is_wanted: Callable[[str, Subject], bool],
-        kept: object,
+        kept: Any,
     ) -> None:
         """Begin to follow events.
 
@@ -74,13 +70,14 @@ class Once:
         self._poster = poster
         self._is_wanted = is_wanted
         self._started = agent.reactor.seconds()
-        self._ledger = Ledger()
+        reached, entries, receipts = kept or (0, [], (b"", b""))
+        self._ledger = Ledger(receipts)
         self._backlog = Backlog(agent, self._backlog_answered)
         self.reporters = Reporters(agent, self._ledger, tags, self._backlog, self._decided)
         self.yielding = Yielding(agent, poster)
         self._false_alarms = FalseAlarms(agent, self._backlog)
-        self._numbers = count(1)
-        self._reached = 0
+        self._numbers = count(reached + 1)
+        self._reached: int = reached
         """Events are numbered as they arrive. This is the number of the last one that the plugin's
         mailbox has delivered; later ones are not posted yet."""
         self._own: list[Entry] = []
@@ -89,7 +86,7 @@ class Once:
         """The events and the report of the post that is under way or was interrupted; else None."""
         self._posting = DeferredLock()
         self._timer = Timer.in_plugin(agent, self._post_on_time)
-        self._resume(kept)
+        self._resume(entries)
         agent.follow(self._arrived)
 
     def follow_services(self) -> None:
@@ -102,7 +99,7 @@ class Once:
         self._backlog.close()
         entries = {*self._ledger.entries(), *self.reporters.entries(), *self._own}
         kept = [each.plain() for each in sorted(entries, key=attrgetter("place"))]
-        return self._reached, kept
+        return self._reached, kept, self._ledger.receipts()
 
     async def delivered(self, event: str, subjects: Sequence[Subject]) -> None:
         """Post an event that the mailbox delivers, if this node is the member that must post it.
@@ -110,8 +107,8 @@ class Once:
         Raises RetryLater for as long as the mailbox must keep the event.
         """
         deadline = self._poster.deadline()
-        entries = [self._entry_of(event, subject) for subject in subjects]
-        last = max(each.place[0] for each in entries)
+        entries = [entry for each in subjects if (entry := self._entry_of(event, each))]
+        last = max((each.place[0] for each in entries), default=0)
         if event != SERVICE_CHANGED:  # those wait for each other's reporter, to be one post
             self._reached = max(self._reached, last)
         # The first answers take a round trip; others take too long for a hook.
@@ -129,12 +126,27 @@ class Once:
             if any(each.stage is Stage.OWN for each in entries):
                 raise RetryLater(0)  # each post gets a whole `hook_timeout`
         self._post_later(0)
+        if self._ledger.has_grown:
+            self._retire()
 
     # Entries.
 
-    def _resume(self, kept: Any) -> None:
+    def _retire(self) -> None:
+        """Have the ledger keep only receipts of the events that this node will not post again."""
+        # The latest change of a member is posted again after an older one: see `_posted`.
+        unsettled = {each.about for each in (*self.reporters.entries(), *self._own)}
+
+        def is_needed(entry: Entry) -> bool:
+            is_latest = entry is self._ledger.latest_about(entry.about)
+            if entry.place[0] > self._reached or (is_latest and entry.about in unsettled):
+                return True
+            is_current = is_latest or entry.event == "member-join"
+            return is_current and self._agent.member(entry.about) is not None
+
+        self._ledger.retire(is_needed)
+
+    def _resume(self, entries: Sequence[dict[str, Any]]) -> None:
         """Restore the known events after a reload, and treat present members' joins as posted."""
-        self._reached, entries = kept or (0, [])
         for entry in map(Entry.from_plain, entries):
             self._numbers = count(max(next(self._numbers), max(entry.place) + 1))
             self._ledger.add(entry)
@@ -164,13 +176,14 @@ class Once:
                 entry.is_doubtful = is_cut_off and name == "member-failed"
                 self._enter(entry)
 
-    def _entry_of(self, event: str, subject: Subject) -> Entry:
-        """Return the ledger's entry for a delivered event, adding one if it has none yet."""
-        entry = self._ledger.get(digest_of(event, subject))
-        if entry is None or _is_other_change(entry, subject):
+    def _entry_of(self, event: str, subject: Subject) -> Entry | None:
+        """Return the entry for a delivered event, adding one if it is new; None if retired."""
+        digest = digest_of(event, subject)
+        entry, receipt = self._ledger.get(digest), self._ledger.receipt(digest)
+        if receipt is None or not receipt.is_for(subject):
             entry = self._new_entry(event, subject, place=(self._reached, next(self._numbers)))
             entry.is_replayed, entry.is_doubtful = True, event == "member-failed"
-            if (time := _time_of(subject)) is not None:
+            if (time := time_of(subject)) is not None:
                 entry.arrived -= max(0.0, entry.date - time)
             self._enter(entry, delay=0.0 if self._agent.trust else RETURN_TIME)
         return entry
@@ -180,7 +193,7 @@ class Once:
         return Entry(event=event, subject=subject, date=date, arrived=now, place=place)
 
     def _enter(self, entry: Entry, delay: float = 0.0) -> None:
-        same = self._ledger.get(digest_of(entry.event, entry.subject))
+        same = self._ledger.receipt(digest_of(entry.event, entry.subject))
         if entry.about and same is not None:
             # n3 fails at 10:00 and again at 10:10. A reporter that got the failure before 10:05
             # speaks of the first one.
@@ -340,20 +353,3 @@ class Once:
             latest.overtaken = entry.posted
             if latest.stage is Stage.DONE:
                 self._decided(latest)
-
-
-def _is_other_change(entry: Entry, subject: Subject) -> bool:
-    """Whether a delivered change is a different event from `entry`, which only looks the same."""
-    time, entered = _time_of(subject), _time_of(entry.subject)
-    if not time:
-        return False
-    if entry.place == BEFORE_START:
-        return time != entered
-    return entered is not None and time > entered
-
-
-def _time_of(subject: Subject) -> float | None:
-    """Return when this node learned of a change, in seconds since 1970; None if unknown."""
-    if isinstance(subject, ServiceChange):
-        return subject.time
-    return subject.since if isinstance(subject, Member) else None

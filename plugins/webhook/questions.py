@@ -130,11 +130,11 @@ class Questions:
             return Answer(State.UNKNOWN)
         if entry is not None and entry.is_open:
             return Answer(_STATES[entry.stage])
-        first = self._askers.get(digest, asker)
-        if entry is None or entry.stage is Stage.IGNORED:
+        first, receipt = self._askers.get(digest, asker), self._ledger.receipt(digest)
+        if receipt is None or not receipt.is_done:
             self._askers.renew(digest, first)
             return Answer(State.UNKNOWN, asker=first.encode("utf-8", "surrogateescape"))
-        return Answer(State.DONE, self._age(entry.arrived), self._age(entry.posted))
+        return Answer(State.DONE, self._age(receipt.arrived), self._age(receipt.posted))
 
     def _age(self, time: float) -> int:
         return int(min(self._agent.reactor.seconds() - time, AGE_MAX) * 1000)

@@ -369,6 +369,8 @@ class Reporters:
         for member in list(inquiry.asked):
             self._drop(inquiry, member)
         inquiry.entry.stage, inquiry.due = stage, math.inf
+        if stage is Stage.DONE:  # then it no longer matters who has asked too early
+            self._questions.take_asker(inquiry.digest)
         del self._inquiries[inquiry.entry]
         self._by_digest[inquiry.digest].remove(inquiry)
         if not self._by_digest[inquiry.digest]:
