@@ -21,10 +21,12 @@ import signal
 import sys
 import threading
 import time
+import tokenize
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from itertools import islice
 from types import FrameType
 from typing import ClassVar
 
@@ -412,6 +414,16 @@ def _rung(number: int, frame: FrameType | None) -> None:
 
 def _place(frame: FrameType | None) -> str:
     """Return the innermost frames of a stack as text, without serfd's own that call the plugin."""
-    stack = traceback.extract_stack(frame)
-    own = [n for n, call in enumerate(stack) if call.filename.startswith(_HOST)]
-    return "".join(traceback.format_list(stack[own[-1] + 1 if own else 0 :][-FRAMES_MAX:]))
+    calls = []
+    for each, line in islice(traceback.walk_stack(frame or sys._getframe(1)), FRAMES_MAX):
+        if (file := each.f_code.co_filename).startswith(_HOST):
+            break
+        calls.append((file, line, each.f_code.co_name, _source_line(file, line)))
+    return "".join(traceback.format_list(calls[::-1]))
+
+
+def _source_line(file: str, number: int | None) -> str:
+    """Return a line of a source file, or nothing. `traceback` would keep the whole file forever."""
+    with suppress(OSError, SyntaxError, ValueError), tokenize.open(file) as lines:
+        return next(islice(lines, (number or 0) - 1, None), "")
+    return ""

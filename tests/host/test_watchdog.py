@@ -1,5 +1,6 @@
 """Steps are timed, and the stack of a step that takes too long is recorded."""
 
+import linecache
 import logging
 import signal
 import threading
@@ -41,6 +42,16 @@ def test_a_step_that_takes_too_long_is_reported_with_its_place() -> None:
     spin_until(lambda: step.place)
     assert dog.end(step) >= 0.01
     assert "spin_until" in step.place
+
+
+def test_a_place_has_the_lines_of_its_calls_and_leaves_no_source_file_in_memory() -> None:
+    linecache.clearcache()
+    dog = Watchdog(Authors(), blocking_max=0.01)
+    step = dog.begin("a", CALL, 60)
+    spin_until(lambda: step.place)
+    dog.end(step)
+    assert "    spin_until(lambda: step.place)\n" in step.place
+    assert not linecache.cache
 
 
 def test_a_long_sleep_is_reported_and_not_cut_short() -> None:
