@@ -1,7 +1,6 @@
 """A member as gossip knows it: state, address, versions."""
 
 from enum import IntEnum
-from functools import lru_cache
 from ipaddress import IPv6Address
 
 from serfd.address import unmap_ipv4
@@ -44,8 +43,8 @@ class Peer:
     """One entry of the member table. Only the table changes its state."""
 
     __slots__ = (
-        "addr", "changed_at", "incarnation", "is_known", "meta", "name", "port", "state", "told_by",
-        "versions",
+        "_address", "_address_of", "addr", "changed_at", "incarnation", "is_known", "meta", "name",
+        "port", "state", "told_by", "versions",
     )  # fmt: skip
 
     def __init__(self, name: str, addr: bytes, port: int, meta: bytes, versions: bytes) -> None:
@@ -65,11 +64,18 @@ class Peer:
         """
         self.told_by: Address | None = None
         """Where the last rumour that it is alive came from."""
+        self._address: Address | None = None
+        self._address_of = addr
+        """The `addr` from which `_address` was made."""
 
     @property
     def address(self) -> Address:
         """The address of its socket."""
-        return socket_address(self.addr, self.port)
+        known = self._address
+        if known is None or self._address_of is not self.addr or known.port != self.port:
+            known = self._address = socket_address(self.addr, self.port)
+            self._address_of = self.addr
+        return known
 
     @property
     def protocol_max(self) -> int:
@@ -93,7 +99,6 @@ class Peer:
         )
 
 
-@lru_cache(maxsize=8192)
 def socket_address(addr: bytes, port: int) -> Address:
     """Return the address in the form that sockets need: a string, IPv4 in IPv4 form."""
     addr = unmap_ipv4(addr)

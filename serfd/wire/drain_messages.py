@@ -2,7 +2,6 @@
 
 from collections.abc import Collection
 from enum import IntEnum
-from functools import lru_cache
 from typing import TypeAlias
 from zlib import crc32
 
@@ -32,7 +31,6 @@ def hashes_of(services: Collection[str]) -> frozenset[bytes]:
     return frozenset((_ALL, *map(_hash, services)))
 
 
-@lru_cache(maxsize=4096)
 def decode_trailer(meta: bytes) -> frozenset[bytes] | None:
     """Return the hashes in a member's metadata; None if it does not say what it reads."""
     trailer = after_tags(meta)

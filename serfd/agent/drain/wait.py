@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from itertools import islice
 from math import inf
 
@@ -29,6 +29,9 @@ from serfd.events import Event, MemberEvent, Status, Trust
 from serfd.net.wakeup import Wakeup
 from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Apply, Count, Progress
+
+TRAILERS_MAX = 4096
+"""The most versions of members' metadata that a drain keeps decoded while it waits for readers."""
 
 NAMES_SHOWN_MAX = 20
 """The most members that a drain's progress message lists by name; it only counts the rest."""
@@ -310,10 +313,11 @@ class DrainWait:
             self._readers[apply] = ReaderRound(is_forced=is_forced)
         names = {each.service.name for each in target.instances()} | {target.scope.service}
         hashes = wire.hashes_of(names - {""})
+        decode = lru_cache(TRAILERS_MAX)(wire.decode_trailer)
         while self._holds(is_withdrawn=is_withdrawn):
             if version != (version := node.members_version):
                 for readers in self._readers.values():
-                    readers.update(self._members(hashes))
+                    readers.update(self._members(hashes, decode))
             is_burst = self._ask_readers()
             waiting = {k: why for it in self._readers.values() for k, why in it.waiting.items()}
             if self._kept is None:
@@ -339,9 +343,11 @@ class DrainWait:
                 count += 1
         return count >= BURST_MAX
 
-    def _members(self, hashes: frozenset[bytes]) -> Iterator[tuple[str, Status, bool | None]]:
+    def _members(
+        self, hashes: frozenset[bytes], decode: Callable[[bytes], frozenset[bytes] | None]
+    ) -> Iterator[tuple[str, Status, bool | None]]:
         for name, status, meta in self._node.metadata():
-            reads = wire.decode_trailer(meta)
+            reads = decode(meta)
             if name == self._node.name and reads is None:  # its tags leave no room to say so
                 yield name, status, True
             else:
