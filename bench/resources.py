@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from cluster import Agent, say, until
+from cluster import Agent, row, say, until
 
 NAMES = ("n1", "n2", "n3")
 OWNER = Path(__file__).resolve().parents[1] / "plugins/owner.py"
@@ -114,17 +114,17 @@ def packets_sent() -> int:
     return int(values[names.index("OutDatagrams")])
 
 
-def show(what: str, value: float, unit: str, goal: float) -> None:
-    shown = f"{value:.1f}{unit}" if value < math.inf else "never"
-    print(
-        f"| {what} | {shown} | ≤ {goal}{unit}, {'met' if value <= goal else 'missed'} |", flush=True
-    )
-
-
 # The rows.
 
 
-def idle() -> None:
+def idle(runs: int) -> None:
+    least, used, packets = zip(*(_idle() for _ in range(runs)), strict=True)
+    row("CPU a second with 50 idle resources", least, used, "ms", "≤ 8")
+    row("packets a second that such a daemon sends", None, packets, "", "≤ 20")
+
+
+def _idle() -> tuple[float, float, float]:
+    """Return a daemon's CPU milliseconds without and with resources, and its packets, a second."""
     with closing(Site(50)) as site:
         # Both clusters run at the same time, so that the state of the machine affects both alike.
         with closing(Site(0)) as plain:
@@ -136,20 +136,20 @@ def idle() -> None:
             time.sleep(2 * IDLE_TIME)
             used, least = site.cpu() - before[0], plain.cpu() - before[1]
         scale = 1000 / len(NAMES) / (2 * IDLE_TIME)
-        say(f"  ms of CPU a second: {used * scale:.2f}, and {least * scale:.2f} without resources")
-        show("CPU with 50 idle resources, to that of an idle daemon", used / least, "", 8)
         sent = packets_sent()
         time.sleep(IDLE_TIME)
         rate = (packets_sent() - sent) / IDLE_TIME / len(NAMES)
-        show("packets a second that such a daemon sends", rate, "", 20)
+    return least * scale, used * scale, rate
 
 
-def start() -> None:
-    show("from the first join until 100 resources are held", _start_time(share=1), " s", 5)
+def start(runs: int) -> None:
+    took = [_start_time(share=1) for _ in range(runs)]
+    row("from the first join until 100 resources are held", None, took, "s", "≤ 5")
 
 
-def slow_start() -> None:
-    show("the same with a tenth of a core for each daemon", _start_time(share=0.1), " s", 30)
+def slow_start(runs: int) -> None:
+    took = [_start_time(share=0.1) for _ in range(runs)]
+    row("the same with a tenth of a core for each daemon", None, took, "s", "≤ 30")
 
 
 def _start_time(share: float) -> float:
@@ -172,18 +172,21 @@ ROWS = {"idle": idle, "start": start, "slow-start": slow_start}
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help=f"of {', '.join(ROWS)} (default: all)")
+    parser.add_argument("--runs", type=int, default=3, help="of each benchmark (default: 3)")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     given = parser.parse_args()
     if unknown := set(given.names) - set(ROWS):
         parser.error(f"unknown benchmark {unknown.pop()!r}, expected one of {', '.join(ROWS)}")
+    if given.runs < 1:
+        parser.error(f"--runs is {given.runs}, expected at least 1")
     if os.geteuid():
         parser.error("only root can create the network")
     if not given.inside:
         os.execvp("unshare", ["unshare", "--net", sys.executable, *sys.argv, "--inside"])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    print("| what | serfd | goal |\n|---|---:|---|")
+    print("| what | without resources | with | ratio | goal |\n|---|---:|---:|---:|---|")
     for name in given.names or ROWS:
-        ROWS[name]()
+        ROWS[name](given.runs)
 
 
 if __name__ == "__main__":
