@@ -30,7 +30,7 @@ from serfd.options import Option, OptionError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from typing import Any
 
     from serfd.config.files import Tables
@@ -194,9 +194,7 @@ def _run(argv: Sequence[str], title: str) -> int:
         return _print(_effective_config(given, as_serf=as_serf))
     files = given.texts("config")
     if given.flag("check"):
-        config = read()
-        service = _import_service()(config, read, files=files)
-        return _print(f"{service.check()}\n")
+        return _print(f"{_check(read, files)}\n")
     if title:
         process_title.show_as(title)
     standard_files.pass_on_no_others()
@@ -214,6 +212,19 @@ def _run(argv: Sequence[str], title: str) -> int:
         config = _checked(tables, as_serf=as_serf)
         service = _import_service()(config, read, files=files)
         return service.run(rpc, ignored=given.arguments)
+
+
+def _check(read: Callable[[], Config], files: Sequence[str]) -> str:
+    """Check the configuration, and return a line for the user. Raises SerfdError."""
+    from serfd.daemon import failed_check
+
+    try:
+        config = read()
+        return _import_service()(config, read, files=files).check()
+    except SerfdError as error:
+        if not isinstance(error, DropInsRefused):
+            failed_check.tell_daemon(str(error))
+        raise
 
 
 class _Signalled(SystemExit):

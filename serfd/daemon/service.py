@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred, DeferredLock, TimeoutError, maybeDe
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.config.settings import Config
-from serfd.daemon import systemd
+from serfd.daemon import failed_check, systemd
 from serfd.daemon.assembly import Daemon
 from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.open_access import open_access, unknown_rpc_users
@@ -411,6 +411,7 @@ class Service:
         systemd.reloading()
         _log.info("Reloading configuration...")
         try:
+            failed_check.raise_if_told()
             config = self._read_config()
             tls = server_tls(config)
             use_keys = self._node.prepare_keys()

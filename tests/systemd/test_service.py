@@ -93,6 +93,27 @@ def test_a_reload_applies_new_settings_and_refuses_invalid_ones(one: Machine) ->
     assert "role=db" in one.run("serfctl members")
 
 
+@pytest.mark.parametrize(
+    ("mistake", "cause"),
+    [("event_bufer = 1", "event_bufer"), ('interface = "eth99"', "eth99")],
+    ids=["unknown key", "a setting that only a start applies"],
+)
+def test_a_refused_reload_is_a_problem_until_the_next_success(one: Machine, mistake, cause) -> None:
+    one.configure('tags = { role = "web" }')
+    one.run("systemctl start serfd")
+    one.configure(f'tags = {{ role = "db" }}\n{mistake}')
+    one.fails("systemctl reload serfd")
+    one.until(f"serfctl status -all | grep 'the last reload has failed: .*{cause}'")
+    one.run(f"serfctl history | grep 'reload failed: .*{cause}'")
+    one.until("systemctl show -P ActiveState serfd | grep -x active")
+    assert "role=web" in one.run("serfctl members")
+    one.configure('tags = { role = "db" }')
+    one.run("systemctl reload serfd")
+    one.until("serfctl history | grep 'reload succeeded'")
+    assert "reload has failed" not in one.run("serfctl status -all")
+    assert "role=db" in one.run("serfctl members")
+
+
 def test_an_invalid_configuration_is_not_tried_again(one: Machine) -> None:
     one.configure("event_bufer = 1", unit=QUICKLY)
     one.fails("systemctl start serfd")
