@@ -67,12 +67,10 @@ HEALTHS: tuple[HealthText, ...] = ("passing", "warning", "critical", "maint")
 """The health states of an instance, from best to worst."""
 SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
-UNATTENDED_TAG = "maint~"
-"""The tag that a member has beside health=maint if no person has begun that maintenance."""
-OVERDUE = "overdue"
-"""The value of `UNATTENDED_TAG` on a member whose own `return_timeout` has passed."""
 STICKY = "own-"
 """The holder of a sticky resource has a tag whose name is this prefix and the resource's name."""
+Unattended: TypeAlias = Literal["", "expected", "overdue"]
+"""The values of `Member.unattended`."""
 
 
 class Service(InstanceFields, frozen=True, kw_only=True, gc=False):
@@ -116,6 +114,9 @@ class Member(Struct, frozen=True):
     dates from before this node met the cluster."""
     services: tuple[Service, ...] = ()
     """The member's declared and registered instances; `Catalog` adds those that its tags imply."""
+    unattended: Unattended = ""
+    """Empty unless the member is in maintenance that should end by itself, as for a reboot. Then it
+    is `"expected"`, or `"overdue"` once the member says that its `return_timeout` has passed."""
 
     @property
     def ip(self) -> str:
@@ -181,7 +182,7 @@ class Instance(Struct, frozen=True):
         `return_timeout`, unless the instance is also in maintenance of its own.
         """
         member = self.member
-        if member.tags.get(UNATTENDED_TAG) != OVERDUE or member.status is not Status.ALIVE:
+        if member.unattended != "overdue" or member.status is not Status.ALIVE:
             return False
         return self.health == "maint" and self.service.health != "maint"
 

@@ -23,6 +23,7 @@ from serfd.events import (
     Query,
     Service,
     Status,
+    Unattended,
     UserEvent,
 )
 from serfd.limits import event_lines
@@ -148,6 +149,10 @@ class RunningNode(NodeView):
     def announce_signs(self, value: str) -> None:
         """Gossip this node's encoded `Signs`, unless the daemon is ending."""
         self._driver.tell(self._node.announce_signs, value)
+
+    def mark_maintenance(self, mark: Unattended) -> None:
+        """Gossip `mark` as this node's `Member.unattended`, unless the daemon is ending."""
+        self._driver.tell(self._node.mark_maintenance, mark)
 
     def metadata(self) -> Iterator[tuple[str, Status, bytes]]:
         """Yield each member's name, status, and tags as they are gossiped."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 _HEADINGS = ("NAME", "ADDRESS", "STATUS", "TAGS", "PROTOCOL", "RANGE")
 _SERVICES_TAG = "svc~"
-_RESERVED_TAGS = (_SERVICES_TAG, "deploy~", "maint~")
+_RESERVED_TAGS = (_SERVICES_TAG, "deploy~")
 """How the tags begin that serfd sets for its own use."""
 _BOLD, _PLAIN = "\x1b[1m", "\x1b[0m"
 _COLOURS = {

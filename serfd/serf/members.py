@@ -7,10 +7,11 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from serfd.bounded import BoundedMap
-from serfd.events import Member, MemberEventKind, Service, Status
+from serfd.events import Member, MemberEventKind, Service, Status, Unattended
 from serfd.gossip.member_table import MEMBERS_MAX
 from serfd.gossip.peer import Peer, State
 from serfd.wire.gomsgpack import as_bytes
+from serfd.wire.maintenance_marks import mark_in
 from serfd.wire.serf_messages import decode_tags
 from serfd.wire.swim_messages import name_fault
 
@@ -37,6 +38,11 @@ def tags_of(meta: bytes) -> Mapping[str, str]:
     return MappingProxyType(tags)
 
 
+def unattended_of(tags: Mapping[str, str], meta: bytes) -> Unattended:
+    """Return `Member.unattended` for a member with this metadata, which encodes these tags."""
+    return mark_in(meta) if tags.get("health") == "maint" else ""
+
+
 class Record:
     """One member, as `Members` keeps it; `snapshot` is for everyone else."""
 
@@ -56,15 +62,17 @@ class Record:
     def snapshot(self, old: Peer | None = None) -> Member:
         """Return the member as it is now, or as it was when `old` was its peer."""
         peer = old or self.peer
+        tags = tags_of(peer.meta)
         return Member(
             peer.name,
             peer.addr,
             peer.port,
-            tags_of(peer.meta),
+            tags,
             self.status,
             peer.versions,
             self.since,
             self.services,
+            unattended_of(tags, peer.meta),
         )
 
 

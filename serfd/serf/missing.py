@@ -16,11 +16,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from serfd.bounded import BoundedMap
-from serfd.events import UNATTENDED_TAG, Member, Service, Status
+from serfd.events import Member, Service, Status
 from serfd.gossip.contact import Contact
 from serfd.serf.deadlines import SerfContext
 from serfd.serf.lamport import LEAP_MAX, LamportClock
-from serfd.serf.members import Members, Record, tags_of
+from serfd.serf.members import Members, Record, tags_of, unattended_of
 from serfd.text import is_printable
 from serfd.wire.gomsgpack import as_bytes
 from serfd.wire.missing_messages import (
@@ -74,11 +74,6 @@ class _Leave(NamedTuple):
     at: float
 
 
-def is_expected_back(member: Member) -> bool:
-    """Whether a member is in maintenance that no person has begun, as for a reboot."""
-    return UNATTENDED_TAG in member.tags and member.tags.get("health") == "maint"
-
-
 class MissingMembers:
     """Follows the membership, and merges what other nodes and the node's own file remember."""
 
@@ -125,7 +120,7 @@ class MissingMembers:
         if peer.name == self._own_name:
             return
         member = replace(record.snapshot(), status=Status.FAILED)
-        if record.status is Status.FAILED or is_expected_back(member):
+        if record.status is Status.FAILED or member.unattended:
             self._add(Missing(member, peer.meta, ltime, self._time.now))
         else:
             self._end(peer.name, ltime, self._time.now)
@@ -156,7 +151,7 @@ class MissingMembers:
         """
         if (missing := self.by_name.get(name)) is None:
             return
-        if is_expected_back(missing.member):
+        if missing.member.unattended:
             has_ended = ltime >= missing.ltime and not knows_shutdowns
         else:
             has_ended = ltime + 1 >= missing.ltime  # the peer may have missed the intent itself
@@ -200,7 +195,7 @@ class MissingMembers:
             if it.status in (Status.ALIVE, Status.LEAVING) and it.peer.name != self._own_name
         ]
         alive = [
-            it for it in alive if it.member.status is Status.ALIVE or is_expected_back(it.member)
+            it for it in alive if it.member.status is Status.ALIVE or it.member.unattended
         ]
         memory, room = Memory([], [], self._leave_rows(now)), INSTANCES_MAX
         for each in (*self.by_name.values(), *alive[:MISSING_MAX]):
@@ -277,7 +272,10 @@ class MissingMembers:
         )  # fmt: skip
         since = self._time.date() - row.age
         tags = tags_of(row.meta)
-        member = Member(name, row.addr, row.port, tags, Status.FAILED, bytes(6), since, services)
+        member = Member(
+            name, row.addr, row.port, tags, Status.FAILED, bytes(6), since, services,
+            unattended_of(tags, row.meta),
+        )  # fmt: skip
         return Missing(member, row.meta, row.ltime, self._time.now - row.age, row.is_presumed)
 
     def _is_certain(self, missing: Missing) -> bool:

@@ -13,7 +13,7 @@ from serfd.config.settings import Config
 from serfd.context import Context
 from serfd.effects import Address, Command, Effect, Finish, NonceSource, Notify, StreamId
 from serfd.errors import CommandError
-from serfd.events import Query, QueryDone, Service, Status
+from serfd.events import Query, QueryDone, Service, Status, Unattended
 from serfd.gossip.examiner import Listener, TestPing
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.memberlist import Memberlist
@@ -257,6 +257,13 @@ class Node(NodeView):
         self.layer.tags.set_signs(value)
         self._spread_meta()
         return self._finished("announce signs")
+
+    def mark_maintenance(self, now: float, mark: Unattended) -> Command[None]:
+        """Gossip `mark` as this node's `Member.unattended` whenever it has the tag health=maint."""
+        self._time.now = now
+        self.layer.tags.set_mark(mark)
+        self._spread_meta()
+        return self._finished("mark maintenance")
 
     def _spread_meta(self) -> None:
         memberlist = self._memberlist

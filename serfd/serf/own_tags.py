@@ -4,10 +4,11 @@ from collections.abc import Mapping, Sequence
 
 from serfd.config.settings import SECRET_SETTINGS
 from serfd.errors import CommandError
-from serfd.events import SERVICES_TAG, STICKY
+from serfd.events import SERVICES_TAG, STICKY, Unattended
 from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.serf.members import SIGNS_TAG, tags_of
 from serfd.wire.drain_messages import READS_ALL
+from serfd.wire.maintenance_marks import MARK_SIZE, with_mark
 from serfd.wire.serf_messages import READS_NOTHING, encode_tags
 from serfd.wire.service_messages import READS_WHOLE, with_full_digest
 
@@ -35,6 +36,7 @@ class OwnTags:
         """The tag `svc~`, which announces this node's services. It is gossiped in `meta`, but kept
         out of `tags`, which users set and store."""
         self._signs = ""
+        self._mark: Unattended = ""
         self._full_digest = b""
         """The digest of this node's service definitions including the fields that are newer than
         0.5.0; empty if no instance sets such a field."""
@@ -63,14 +65,17 @@ class OwnTags:
 
     def room(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> int:
         """Return the bytes left for tags after deleting `delete` and setting `tags`; may be < 0."""
-        return self._room_beside(self._announcement | self._merged(tags, delete))
+        return self._spare_beside(self._announcement | self._merged(tags, delete))
 
     def replace(self, tags: Mapping[str, str]) -> None:
         """Replace all of this node's tags. Raises CommandError if too long or named as a secret."""
         meta = self._encode(tags)
+        if len(longer := with_mark(meta, self._mark)) <= META_SIZE_MAX:
+            meta = longer
         if self._signs:
             signed = {**self._own(tags), SIGNS_TAG: self._signs}
-            if len(longer := encode_tags(signed, protocol=self._protocol)) <= META_SIZE_MAX:
+            longer = with_mark(encode_tags(signed, protocol=self._protocol), self._mark)
+            if len(longer) <= META_SIZE_MAX:
                 meta = longer
         full = with_full_digest(meta, self._full_digest) if self._full_digest else meta
         fits = len(full) + len(READS_ALL + READS_WHOLE) <= META_SIZE_MAX
@@ -111,8 +116,18 @@ class OwnTags:
         self._trailers = choices
         self.replace(self.tags)
 
+    def set_mark(self, mark: Unattended) -> None:
+        """Announce `mark` as this node's `Member.unattended` whenever it has health=maint."""
+        self._mark = mark
+        self.replace(self.tags)
+
     def _room_beside(self, tags: Mapping[str, str]) -> int:
         return META_SIZE_MAX - len(encode_tags(tags, protocol=self._protocol))
+
+    def _spare_beside(self, tags: Mapping[str, str]) -> int:
+        """Return the bytes left for `_DISPLACEABLE` tags, which also yield to the mark."""
+        is_marked = self._mark and tags.get("health") == "maint"
+        return self._room_beside(tags) - (MARK_SIZE if is_marked else 0)
 
     def _with_room(self, tags: Mapping[str, str], announcement: dict[str, str]) -> dict[str, str]:
         """Return `tags`, dropping `_DISPLACEABLE` ones until the rest and `announcement` fit."""
@@ -121,7 +136,7 @@ class OwnTags:
             for tag in [
                 it for it in reversed(kept) if it.startswith(prefix) and kept[it] in values
             ]:
-                if self._room_beside(kept | announcement) >= 0:
+                if self._spare_beside(kept | announcement) >= 0:
                     return kept
                 del kept[tag]
         return kept

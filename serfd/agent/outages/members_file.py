@@ -9,9 +9,9 @@ from serfd.agent.outages.rules import held_by
 from serfd.agent.running_node import RunningNode
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.watches import Watches
-from serfd.events import UNATTENDED_TAG, Event, Member, MemberEvent, MemberEventKind, Trust
+from serfd.events import Event, Member, MemberEvent, MemberEventKind, Trust
 from serfd.net.timer import Timer
-from serfd.serf.missing import Memory, is_expected_back
+from serfd.serf.missing import Memory
 from serfd.storage.state_file import StateFile
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ class MembersFile:
     def _stored(self) -> Stored:
         # A node that has left for good may join another cluster, and misses nobody there.
         own = self._node.member(self._node.name)
-        stays = self._node.trust is not Trust.LEFT or (own is not None and is_expected_back(own))
+        stays = self._node.trust is not Trust.LEFT or (own is not None and own.unattended != "")
         memory = self._missing.memory(self._agent.reactor.seconds(), with_present=stays)
         return Stored(memory.present, memory.missing, memory.left, self._agent.wall_clock())
 
@@ -106,5 +106,5 @@ def _gist(catalog: Catalog, member: Member) -> object:
         (each.id, each.name, each.port, each.address, each.health == "maint")
         for each in catalog.services_of(member)
     ]
-    maintenance = member.tags.get("health") == "maint", member.tags.get(UNATTENDED_TAG)
+    maintenance = member.tags.get("health") == "maint", member.unattended
     return member.addr, maintenance, instances, held_by(member)

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
-from serfd.events import OVERDUE, STICKY, UNATTENDED_TAG, Instance, Member
+from serfd.events import STICKY, Instance, Member
 from serfd.problems import printable
-from serfd.serf.missing import Missing, is_expected_back
+from serfd.serf.missing import Missing
 
 GRACE = 30.0
 """Seconds that a new instance has to pass its checks, which begin as critical. A node that has
@@ -117,7 +117,7 @@ class OutageRules:
 
     def _of_missing(self, missing: Missing, *, is_pending: bool) -> Iterator[Outage]:
         """Yield the outage of a missing member, and those of its instances."""
-        member, is_overdue = missing.member, is_expected_back(missing.member)
+        member, is_overdue = missing.member, bool(missing.member.unattended)
         if is_overdue:
             state = "has not come back from its maintenance within return_timeout"
         else:
@@ -152,13 +152,9 @@ def held_by(member: Member) -> list[str]:
 
 def _time_to_return(member: Member, return_timeout: float) -> float:
     """Return the seconds for which a member may be missing before it counts as down."""
-    if member.tags.get("health") != "maint" or _is_overdue(member):
+    if member.tags.get("health") != "maint" or member.unattended == "overdue":
         return -inf
-    return return_timeout if is_expected_back(member) else inf
-
-
-def _is_overdue(member: Member) -> bool:
-    return is_expected_back(member) and member.tags[UNATTENDED_TAG] == OVERDUE
+    return return_timeout if member.unattended else inf
 
 
 def _is_down(instance: Instance) -> bool:

@@ -15,11 +15,7 @@ from serfd.agent.services.provisions import Provisions
 from serfd.agent.services.services_file import StoredMaintenance
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, WithdrawalSet
 from serfd.checks.verdict import one_line
-from serfd.events import OVERDUE
-
-_UNATTENDED = {"shutdown": "shutdown", "deploy": "deploy", "operator": "ending"}
-"""The value of the tag `maint~`, by the author of the node's withdrawal. The tag marks maintenance
-that should end by itself, without an operator."""
+from serfd.events import Unattended
 
 _log = logging.getLogger("serfd.services")
 
@@ -186,10 +182,9 @@ class Maintenance:
 
     def _write_tag(self) -> None:
         withdrawals = self.withdrawals.covering(NODE)
-        unattended = ""
+        unattended: Unattended = ""
         if all(each.is_unattended for each in withdrawals):
-            author = withdrawals[0].author
-            unattended = OVERDUE if self._is_overdue else _UNATTENDED[author]
+            unattended = "overdue" if self._is_overdue else "expected"
         is_lasting = any(each.is_lasting for each in withdrawals)
         self._health.begin_maintenance(is_lasting=is_lasting, unattended=unattended)
 

@@ -1,8 +1,7 @@
-"""`NodeHealth`: nothing else in serfd writes the tags `health`, `health-NAME` and `maint~`."""
+"""`NodeHealth`: nothing else in serfd writes the tags `health` and `health-NAME`."""
 
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from twisted.python.failure import Failure
@@ -11,7 +10,7 @@ from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.checks.verdict import Health
 from serfd.errors import CommandError, NotStored
-from serfd.events import UNATTENDED_TAG
+from serfd.events import Unattended
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 
@@ -55,8 +54,6 @@ class NodeHealth:
         self._plugins: dict[str, PluginResults] = {}
         self._listeners: list[Callable[[str], object]] = []
         self._was_in_maintenance = False
-        self._unattended = ""
-        """The value that the tag `maint~` should have; empty if it should be absent."""
         self._announced: Mapping[str, str] = {}
         self._announced_at: float | None = None
         self._held = Timer(node.reactor, self._review)
@@ -100,27 +97,26 @@ class NodeHealth:
             self._held.cancel()
             self._announced_at = None
 
-    def begin_maintenance(self, *, is_lasting: bool = True, unattended: str = "") -> None:
+    def begin_maintenance(self, *, is_lasting: bool = True, unattended: Unattended = "") -> None:
         """Set the tag health=maint, which is written to the tags file only if `is_lasting`.
 
-        `unattended` is the value of the tag `maint~`, and empty for a person's maintenance.
+        Other members see `unattended` as `Member.unattended`.
         """
-        self._was_in_maintenance, self._unattended = True, unattended
+        self._was_in_maintenance = True
         was_lasting = TAG not in self._node.unstored_tags
-        self._node.unstored_tags = {UNATTENDED_TAG} if is_lasting else {UNATTENDED_TAG, TAG}
-        tags = self._tags_in_maintenance()
-        if tags != self._own_tags(TAG, UNATTENDED_TAG) or is_lasting != was_lasting:
-            self._write(tags, {})
+        self._node.unstored_tags = set() if is_lasting else {TAG}
+        self._node.mark_maintenance(unattended)  # first, so that one rumour carries both
+        if not self.is_in_maintenance or is_lasting != was_lasting:
+            self._write({TAG: MAINTENANCE}, {})
 
     def end_maintenance(self) -> None:
         """Replace health=maint at once with the status of the node's checks."""
-        self._node.unstored_tags, self._unattended = set(), ""
+        self._node.unstored_tags = set()
         was_in_maintenance, self._was_in_maintenance = self._was_in_maintenance, False
         if self.is_in_maintenance or (was_in_maintenance and self.status is not None):
             self._announced_at = None
             self._announce()
-        if UNATTENDED_TAG in self._node.tags:  # somebody has changed the tag `health` by hand
-            self._write({}, {})
+        self._node.mark_maintenance("")
 
     def tags_changed(self) -> None:
         """React to a change of this node's tags, which a person may have made.
@@ -129,10 +125,6 @@ class NodeHealth:
         """
         if self.is_in_maintenance:
             self._was_in_maintenance = True
-            if self._unattended and UNATTENDED_TAG not in self._node.tags:
-                self.begin_maintenance(
-                    is_lasting=TAG not in self._node.unstored_tags, unattended=self._unattended
-                )
         elif self._was_in_maintenance:
             self.end_maintenance()
         elif self.status is not None and (TAG not in self._node.tags or self._lacks_room):
@@ -149,18 +141,6 @@ class NodeHealth:
     @property
     def _registered_text(self) -> str:
         return "" if self._registered is None else self._registered.text
-
-    def _tags_in_maintenance(self) -> dict[str, str]:
-        """Return the tags health=maint and, for unattended maintenance, `maint~` if that fits."""
-        tags = {TAG: MAINTENANCE, UNATTENDED_TAG: self._unattended}
-        with suppress(CommandError):
-            if self._unattended:
-                self._node.check_tags(tags)
-                return tags
-        return {TAG: MAINTENANCE}
-
-    def _own_tags(self, *names: str) -> dict[str, str]:
-        return {tag: value for tag, value in self._node.tags.items() if tag in names}
 
     def _worst_known(self) -> Health | None:
         statuses = [each.worst for each in self._plugins.values()]
@@ -244,7 +224,7 @@ class NodeHealth:
     def _write(self, tags: Mapping[str, str], before: Mapping[str, str]) -> None:
         self._problem.set(self._why_no_room(tags, before))
         self._lacks_room |= self._problem.current is not None
-        written = self._node.update_tags(tags, delete=[*before, UNATTENDED_TAG], store_first=False)
+        written = self._node.update_tags(tags, delete=[*before], store_first=False)
         _ = written.addErrback(self._not_written)
 
     def _why_no_room(

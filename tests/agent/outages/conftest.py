@@ -12,7 +12,6 @@ SHOP_ON_N3 = {
     ("instance", "n3", "shop", "shop"),
     ("service", "", "shop", ""),
 }
-REBOOTING = {"health": "maint", "maint~": "shutdown"}
 
 
 class Follower:

@@ -7,7 +7,6 @@ import pytest
 
 from serfd.agent.outages.rules import GRACE
 from serfd.hooks import Status
-from tests.agent.outages.conftest import REBOOTING
 from tests.sim.clusters import seeds
 
 pytestmark = pytest.mark.slow
@@ -38,7 +37,8 @@ def test_the_missing_members_are_those_that_have_ended_without_a_persons_word(sh
         if step in ("crash", "leave", "reboot"):
             cluster.simulation.run_until(partial(is_known_to_all, shop, name, running), 600)
             if step == "reboot":
-                cluster.update_tags(name, **REBOOTING)
+                shop.agent(name).registry.set_maintenance("", enable=True, until_restart=True)
+                cluster.run(2)
             (cluster.fail if step == "crash" else cluster.leave)(name)
             running.remove(name)
             missed |= set() if step == "leave" else {name}

@@ -41,8 +41,8 @@ class Host:
         return {(each.kind, each.subject): each.cause for each in problems if each.is_outage}
 
     def tags(self):
-        tags = self.cluster.member("n1", seen_by="n2").tags
-        return tags.get("health"), tags.get("maint~")
+        member = self.cluster.member("n1", seen_by="n2")
+        return member.tags.get("health"), member.unattended or None
 
     def healths(self):
         return {it.id: it.health for it in self.cluster.member("n1", seen_by="n2").services}
@@ -55,7 +55,7 @@ def host(serf_cluster, tmp_path):
 
 def test_a_member_that_does_not_pass_after_its_reboot_is_down_until_it_does(host):
     host.reboot()
-    assert (host.outages(after=LIMIT - 15), host.tags()) == ({}, ("maint", "shutdown"))
+    assert (host.outages(after=LIMIT - 15), host.tags()) == ({}, ("maint", "expected"))
     assert "check 'service:web' has no new result" in host.outages(after=20)["return", "member"]
     assert host.tags() == ("maint", "overdue")
     host.registry.report("web")
@@ -119,7 +119,7 @@ def test_a_person_takes_an_overdue_member_out_and_may_ask_for_its_return_in_vain
     host.cluster.run(2 * LIMIT)
     host.registry.report("web", "critical")
     host.registry.end_maintenance_when_passing("")
-    assert (host.outages(after=LIMIT - 5), host.tags()) == ({}, ("maint", "ending"))
+    assert (host.outages(after=LIMIT - 5), host.tags()) == ({}, ("maint", "expected"))
     assert [*host.outages(after=10)] == [("return", "member")]
 
 
@@ -151,7 +151,7 @@ def test_without_a_usable_date_the_limit_counts_from_the_start(host, since):
     assert [*host.outages(after=20)] == [("return", "member")]
 
 
-def test_the_tag_goes_when_a_person_deletes_health(host):
+def test_the_mark_goes_when_a_person_deletes_health(host):
     host.reboot()
     host.cluster.plugin("idle").agent.update_tags({}, delete=["health"])
     host.cluster.run(2)
