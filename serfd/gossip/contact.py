@@ -23,6 +23,7 @@ from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import SILENCE_INTERVALS, Prober
 from serfd.gossip.standing import Standing
 from serfd.gossip.state_requests import StateRequests
+from serfd.limits import Bucket
 from serfd.wire.swim_messages import Ack
 
 CHECKED_MEMBERS = 32
@@ -43,6 +44,9 @@ ABSENT_MAX = 16
 """Members that are not listed as alive, and whose answers to pings are awaited."""
 MISSING_INTERVALS = 3
 """Probe intervals after which a node that has pinged this one is asked, if it is still missing."""
+NOTICES_MAX = 16
+"""Members that are told of their own end in one probe interval. One notice from any node is enough,
+and each further sign of life brings another."""
 
 
 class Contact:
@@ -77,6 +81,7 @@ class Contact:
         self._state_asked_at = -math.inf
         self._missing: tuple[str, Address, float] | None = None
         """One such node, with the time at which it is asked."""
+        self._notices = Bucket(NOTICES_MAX / config.probe_interval, NOTICES_MAX)
 
     @property
     def is_lost(self) -> bool:
@@ -141,6 +146,21 @@ class Contact:
             # All nodes that this one joins may have restarted too.
             if self.standing in (Standing.JOINING, Standing.MEETING):
                 self._requests.ask(source)
+        elif (peer := self._table.get(name)) is not None and peer.state is State.LEFT:
+            self.may_be_back(name)
+
+    def may_be_back(self, name: str) -> None:
+        """There is a sign of life of a member. If it is listed as ended, tell it so.
+
+        n3 leaves, starts again at incarnation 1, and joins n1, which has restarted and does not
+        know of the leave. All others take the rumour that n3 is alive for an old one. No gossip
+        tells n3 of its end, so it could not refute that before its next state exchange.
+        """
+        peer = self._table.get(name)
+        if peer is None or peer.is_present or peer is self._table.local:
+            return
+        if self._notices.take(self._context.time.now):
+            self._prober.tell_of_end(peer)
 
     def count_joins(self, change: int) -> None:
         """A join has begun (1) or ended (-1)."""

@@ -488,6 +488,7 @@ class Memberlist:
             self._acked(message, source)
         elif type(message) is Alive:
             self._rumours.alive(message, source)
+            self.contact.may_be_back(message.node)
         elif type(message) is Dead:
             self._rumours.dead(message, source)
         elif type(message) is Suspect:

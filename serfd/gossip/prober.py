@@ -20,7 +20,7 @@ from serfd.gossip.sender import Sender, takes_crc
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.limits import HostShares
 from serfd.wire import watch_messages
-from serfd.wire.swim_messages import Ack, IndirectPing, Nack, Ping, Suspect, encode
+from serfd.wire.swim_messages import Ack, Dead, IndirectPing, Nack, Ping, Suspect, encode
 
 RELAYS_MAX = 1024
 """Pings on behalf of others that are open at the same time."""
@@ -378,6 +378,17 @@ class Prober:
         ping = self.ping_message(seq, peer.name)
         suspect = Suspect(peer.incarnation, peer.name, self._local.name)
         self._sender.send((encode(ping), encode(suspect)), peer.address, crc=takes_crc(peer))
+
+    def tell_of_end(self, peer: Peer) -> None:
+        """Send a member that has left its own farewell, and one that has failed a suspicion.
+
+        A member that runs refutes either. If another node has the address by now, it learns no more
+        than it would from a state exchange.
+        """
+        notice: Dead | Suspect = Suspect(peer.incarnation, peer.name, self._local.name)
+        if peer.state is State.LEFT:
+            notice = Dead(peer.incarnation, peer.name, peer.name)
+        self._sender.send((encode(notice),), peer.address, crc=takes_crc(peer))
 
     def ping(self, seq: int, name: str, to: Address, *, with_gossip: bool = False) -> None:
         """Send a single ping."""

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from serfd.events import Query, UserEvent
+from serfd.events import Query, Status, UserEvent
 from serfd.serf.handled import DIGESTS_MAX, Handled, digest_of
 from tests.one_node import OneNode
 from tests.serf.messages import query, user_event
 from tests.serf.test_snapshot_writer import written
-from tests.sim.clusters import make
+from tests.sim.clusters import make, seeds
 
 
 def send(cluster, key, name):
@@ -118,3 +118,23 @@ def test_the_second_answer_to_a_join_tells_new_events_from_past_ones():
     cluster.join("n0", "n2")
     cluster.run(60)
     assert handled(process) == ["new"]
+
+
+@pytest.mark.parametrize("seed", seeds(1, 2, 3, 4))
+@pytest.mark.parametrize("end", ["leave", "force-leave"])
+def test_a_member_that_returns_through_one_that_has_missed_its_end_is_listed_at_once(seed, end):
+    cluster = make(8, seed)
+    if end == "leave":
+        cluster.leave("n7")
+        cluster.run(3)
+    cluster.kill("n7")
+    if end == "force-leave":
+        cluster.run_until(lambda: cluster.statuses("n7") == {Status.FAILED}, 30)
+        cluster.force_leave("n0", "n7")
+    cluster.run(5)
+    cluster.restart("n1", rejoin=False)
+    cluster.join("n1", "n0")
+    cluster.run(3)
+    cluster.restart("n7", rejoin=False)
+    cluster.join("n7", "n1")
+    cluster.run_until(cluster.all_list_all, 0.4)  # a state exchange follows after 0.5 s or more

@@ -1,23 +1,15 @@
 """Whatever the order of crashes, leaves and restarts, all members end up missing the same ones."""
 
-from functools import partial
 from random import Random
 
 import pytest
 
 from serfd.agent.outages.rules import GRACE
-from serfd.hooks import Status
 from tests.sim.clusters import seeds
 
 pytestmark = pytest.mark.slow
 
 STEPS = 14
-
-
-def is_known_to_all(shop, name, running):
-    """A member that returns without a snapshot may still be listed as left for a while."""
-    seen = [shop.agent(each).member(name) for each in running]
-    return all(each is not None and each.status is Status.ALIVE for each in seen)
 
 
 @pytest.mark.parametrize("state", [{}, {"state_dir": ""}], ids=["stored", "not stored"])
@@ -35,7 +27,6 @@ def test_the_missing_members_are_those_that_have_ended_without_a_persons_word(sh
         step = rng.choice(steps + ["power cut"] * (not state))
         done.append((step, name))
         if step in ("crash", "leave", "reboot"):
-            cluster.simulation.run_until(partial(is_known_to_all, shop, name, running), 600)
             if step == "reboot":
                 shop.agent(name).registry.set_maintenance("", enable=True, until_restart=True)
                 cluster.run(2)
