@@ -2,17 +2,21 @@
 
 import signal
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import pytest
 
 from tests.system.processes import (
     LOCAL,
+    SERFCTL,
     AgentProcess,
     Agents,
     Kind,
     all_see,
     all_see_exactly,
+    all_see_tags,
+    run,
     until,
 )
 
@@ -99,3 +103,17 @@ def test_a_member_that_failed_returns_with_a_new_address(circles):
 
         until("all see it at its new address", is_back)
         circle.wait_until_complete()
+
+
+def test_serf_sees_no_tag_in_the_mark_of_a_reboot_and_passes_the_mark_on(agents):
+    serf = agents.start("serf", "serf")
+    rebooting = agents.start("serfd", "rebooting", "-tag=role=web")
+    rebooting.join(serf)
+    run(SERFCTL, "maint", "-enable", "-until-restart", f"-rpc-addr={rebooting.rpc_addr}")
+    all_see_tags([serf], "rebooting", {"role": "web", "health": "maint"})
+    watching = agents.start("serfd", "watching", config={"return_timeout": "1s"})
+    watching.join(serf)
+    all_see([watching], rebooting="alive")
+    run(SERFCTL, "leave", f"-rpc-addr={rebooting.rpc_addr}")
+    status = partial(run, SERFCTL, "status", "-all", f"-rpc-addr={watching.rpc_addr}")
+    until("it is overdue", lambda: "rebooting: not back from a reboot" in status().stdout)

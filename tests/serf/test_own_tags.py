@@ -4,6 +4,7 @@ import pytest
 
 from serfd.errors import CommandError
 from serfd.serf.own_tags import OwnTags
+from serfd.wire.maintenance_marks import mark_in
 from serfd.wire.serf_messages import READS_NOTHING, encode_tags
 from serfd.wire.service_messages import READS_WHOLE
 from serfd.wire.swim_messages import Alive
@@ -89,3 +90,30 @@ def test_the_tag_of_the_services_displaces_serfds_other_tags_but_no_users() -> N
     assert set(own.tags) == {"unfit-by-hand", "filler"}
     with pytest.raises(CommandError, match="no room to announce"):
         own.check_announcement("x" * 60)
+
+
+@pytest.mark.parametrize("mark", ["", "expected", "overdue"])
+def test_a_mark_changes_no_tag_and_stays_beside_all_else_in_the_metadata(mark) -> None:
+    tags = OwnTags({"role": "web", "health": "maint"}, protocol=5)
+    tags.set_mark(mark)
+    tags.set_signs("abc")
+    tags.announce("1", bytes(15))
+    assert tags.announced == {"role": "web", "health": "maint", "svc~": "1"}
+    assert mark_in(tags.meta) == mark
+
+
+def test_a_mark_displaces_the_tag_of_a_resource_and_keeps_its_room() -> None:
+    full = {"own-db": "1", "x": "y" * 483}
+    tags = OwnTags(full, protocol=5)
+    assert tags.room({"health": "maint"}, delete=()) == 0
+    tags.set_mark("expected")
+    tags.replace(tags.changed({"health": "maint"}, delete=()))
+    assert ("own-db" in tags.tags, mark_in(tags.meta)) == (False, "expected")
+    assert tags.room({"own-db": "1"}, delete=()) < 0
+
+
+def test_a_mark_leaves_a_value_alone_that_contains_the_bytes_of_the_tag() -> None:
+    given = {"a": "\udca6health\udca5maint", "health": "maint"}
+    tags = OwnTags(given, protocol=5)
+    tags.set_mark("expected")
+    assert tags.announced == given
