@@ -83,6 +83,8 @@ class ReturnLimit:
         """List a problem for each overdue withdrawal, given this node's announced instances.
 
         An instance that is announced as critical needs none, because all members see its outage.
+        They also see that of a standby's instances, whose checks may pass only on the holder. Those
+        were critical before the reboot too, so the standby itself does not count as down.
         """
         self._problems.replace(self._overdue_problems(announced) if self._overdue else ())
 
@@ -114,6 +116,8 @@ class ReturnLimit:
             return
         for each in withdrawals:
             if _key(each) not in self._overdue or self._has_attended_withdrawal(each.scope):
+                continue
+            if self._returns.may_wait_as_standby(each):
                 continue
             instances = withdrawals.instances_in(each.scope)
             away = [

@@ -40,6 +40,12 @@ class Returns:
         """Return why an instance, or `NODE`, cannot come back yet; empty if it can."""
         return next(filter(None, map(self._checks.fault, self.deciding(instance))), "")
 
+    def may_wait_as_standby(self, withdrawal: Withdrawal) -> bool:
+        """Whether the node is back from a reboot, and its instances may only lack a resource."""
+        is_back = withdrawal.author == "shutdown" and withdrawal.is_ending
+        is_node_well = withdrawal.scope == WHOLE_NODE and not self._checks.fault(NODE)
+        return self.may_hold_resources and is_back and is_node_well
+
     def review(self) -> None:
         """End each withdrawal that waits for checks which pass now."""
         for withdrawal in self._maintenance.ending():

@@ -62,6 +62,23 @@ def test_a_member_that_does_not_pass_after_its_reboot_is_down_until_it_does(host
     assert (host.outages(), host.tags()) == ({}, (None, None))
 
 
+def test_a_standby_whose_instance_passes_only_on_the_holder_is_as_down_as_before_its_reboot(host):
+    def down():
+        return host.outages(), [each.key for each in host.cluster.plugin("idle").agent.outages()]
+
+    host.cluster.set_service("n2", "web", port=80)
+    host.registry.report("web", "critical", "this is a replica")
+    before = down()
+    assert before == ({}, [("instance", "n1", "web", "web")])
+    host.reboot()
+    host.registry.note_resource()
+    assert down() == ({}, [])
+    host.cluster.run(LIMIT)
+    assert (down(), host.tags()) == (before, ("maint", "overdue"))
+    host.registry.register_check("", {"id": "disk", "ttl": "1h"})
+    assert [*host.outages()] == [("return", "member")]
+
+
 def test_restarts_do_not_extend_the_limit(host):
     host.reboot(away=LIMIT / 2)
     host.reboot(away=LIMIT / 2)
