@@ -22,6 +22,7 @@ _AUTHORS = {"operator": "an operator", "deploy": "a deploy", "shutdown": "a shut
 _KINDS = ("service", "member", "instance")
 _CRITICAL = "critical instance(s)"
 _START_IT = "start serfd there; if it is gone for good, serfctl force-leave {}"
+_IF_ALONE = "either all other members are down, or this one is cut off: check its network first"
 _UNHEARD = (
     ("silent", "Silent:", "no answer; run serfctl doctor {}"),
     ("failed", "Failed:", _START_IT),
@@ -65,8 +66,11 @@ def cluster_text(status: Mapping[str, Any]) -> str:
     asked = status["answered"] + len(status["silent"]) + len(status["older"])
     rows = [("Cluster:", f"{_summary(status)}; {status['answered']} of {asked} members answered")]
     if doubt := status.get("doubt"):
+        is_alone = asked == 1 and status["failed"]
         rows.append(("Unknown:", f"this node cannot tell what is down; {doubt}"))
-        rows.append(("", "ask again in a few seconds, or ask another member"))
+        rows.append(
+            ("", _IF_ALONE if is_alone else "ask again in a few seconds, or ask another member")
+        )
     rows += _outage_rows(status)
     for each in status["problems"]:
         heading = "Error:" if each["severity"] == "error" else "Warning:"
@@ -111,7 +115,7 @@ def _outage_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     The row `Failed` stands for the failed members, and the problem of a check for its instance.
     """
     checks = {
-        (member, ":".join(each.get("subject", "").split(":")[:2]))
+        (member, each.get("subject"))
         for each in status["problems"]
         if each["kind"] == "check"
         for member in each["members"]
@@ -123,8 +127,8 @@ def _outage_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
         told.append((cause, _filled(_START_IT, overdue)))
     alike: dict[str, list[Mapping[str, Any]]] = {}
     for each in _outages(status, "instance"):
-        is_running = each["since"] is None
-        if is_running and (each["member"], f"service:{each['instance']}") not in checks:
+        is_told = any((each["member"], check) in checks for check in each["checks"])
+        if each["since"] is None and not is_told:
             alike.setdefault(each["service"], []).append(each)
     for first, *others in alike.values():
         places = _names([f"{each['instance']} on {each['member']}" for each in others])

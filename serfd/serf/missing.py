@@ -194,9 +194,7 @@ class MissingMembers:
             for it in (self._members if with_present else ())
             if it.status in (Status.ALIVE, Status.LEAVING) and it.peer.name != self._own_name
         ]
-        alive = [
-            it for it in alive if it.member.status is Status.ALIVE or it.member.unattended
-        ]
+        alive = [it for it in alive if it.member.status is Status.ALIVE or it.member.unattended]
         memory, room = Memory([], [], self._leave_rows(now)), INSTANCES_MAX
         for each in (*self.by_name.values(), *alive[:MISSING_MAX]):
             room -= len(each.member.services)

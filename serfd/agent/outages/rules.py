@@ -19,6 +19,7 @@ restarted has as long to meet the members that it knew before."""
 
 _START_IT = "start serfd there; if it is gone for good, serfctl force-leave {}"
 _LOOK_THERE = "serfctl status on {} shows the check that fails"
+_END_IT = _LOOK_THERE + "; serfctl maint -disable there ends the maintenance"
 
 
 class _Critical(NamedTuple):
@@ -166,10 +167,12 @@ def _of_living(instance: Instance, *, is_pending: bool) -> Outage:
     member, service, id_ = instance.key
     is_overdue = instance.is_overdue
     state = "has not returned within return_timeout" if is_overdue else "is critical"
+    remedy = (_END_IT if is_overdue else _LOOK_THERE).format(member)
     return Outage(
         kind="instance", member=member, service=service, instance=id_,
-        cause=printable(f"{id_} on {member} {state}"), remedy=printable(_LOOK_THERE.format(member)),
-        address=instance.address, is_pending=is_pending, is_overdue=is_overdue,
+        cause=printable(f"{id_} on {member} {state}"), remedy=printable(remedy),
+        address=instance.address, checks=instance.service.checks, is_pending=is_pending,
+        is_overdue=is_overdue,
     )  # fmt: skip
 
 

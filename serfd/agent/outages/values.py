@@ -24,6 +24,9 @@ class Outage(Struct, frozen=True, kw_only=True):
     remedy: str
     address: str = ""
     """The host and port of the member or of the instance; empty for a service."""
+    checks: tuple[str, ...] = ()
+    """The ids of the checks of an instance whose member runs. The member reports each that is
+    critical as a problem of the kind `check`, with the id as its `subject`."""
     since: float | None = None
     """When the member went missing, in seconds since 1970; None if it runs, and for a service."""
     is_pending: bool = False

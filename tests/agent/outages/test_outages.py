@@ -4,7 +4,7 @@ import pytest
 
 from serfd.agent.outages.rules import GRACE
 from serfd.ctl.cluster_output import strict_faults
-from serfd.hooks import NodeProblem
+from serfd.hooks import NodeProblem, ProvidedInstance
 from tests.agent.outages.conftest import SHOP_ON_N3
 
 pytestmark = pytest.mark.slow
@@ -74,6 +74,24 @@ def test_status_names_cause_and_remedy_and_only_strict_fails(shop):
     assert (faults, strict) == ([], ["1 service(s) down", "1 member(s) down", "2 instance(s) down"])
 
 
+@pytest.mark.parametrize("check", ["service:cart", "own-id", "follower:cart"])
+def test_the_problem_of_a_check_stands_for_its_instance_whatever_its_id(shop, check):
+    shop = shop()
+    registry = shop.agent("n2").registry
+    if check == "follower:cart":  # as for a container that has crashed
+        crashed = ProvidedInstance({}, "critical", "it broke", has_ended=True)
+        registry.provide("follower", {"cart": crashed})
+    else:
+        registry.register("cart", {"check": {"id": check, "ttl": "1h"}})
+        registry.report(check, "critical", "it broke")
+    shop.cluster.run(2)
+    lines, _, strict = shop.status()
+    rows = [line for line in lines if line.startswith(("Down:", "Warning:"))]
+    assert rows[0] == "Down: cart has no healthy instance"
+    assert [line.endswith("it broke") for line in rows[1:]] == [True]
+    assert "1 instance(s) down" in strict
+
+
 def test_an_outage_that_a_member_reports_fails_strict_and_a_warning_does_not(shop):
     shop = shop()
     shop.agent("n2").report_problem(NodeProblem("file", "the disk is full", "free it"))
@@ -121,6 +139,20 @@ def test_a_host_that_does_not_return_from_its_reboot_is_down_after_return_timeou
     assert shop.down("n1") == shop.down("n2") == shop.down("n4") == set()
 
 
+def test_a_host_whose_tags_leave_room_only_for_its_health_is_expected_back_too(shop):
+    shop = shop(return_timeout="20s")
+    agent = shop.agent("n3")
+    room = agent.tags_room({"health": "critical", "long": "x" * 300})
+    shop.cluster.update_tags("n3", long="x" * (300 + room))
+    before = dict(shop.cluster.member("n3", seen_by="n1").tags)
+    agent.registry.set_maintenance("", enable=True, until_restart=True)
+    shop.cluster.run(2)
+    assert shop.cluster.member("n3", seen_by="n1").tags == before | {"health": "maint"}
+    shop.cluster.leave("n3")
+    shop.cluster.run(25)
+    assert shop.follower("n1").ever_alerted() == SHOP_ON_N3
+
+
 def test_the_instances_of_a_running_member_are_down_when_it_says_that_it_is_overdue(shop):
     shop = shop(return_timeout="20s")
     shop.agent("n3").drain(until_restart=True, force=True, delay=0)  # but no restart follows
@@ -140,6 +172,19 @@ def test_a_node_that_is_cut_off_judges_nothing(shop):
     shop.cluster.run(10)
     assert (shop.down(), shop.follower("n1").ever_alerted()) == (set(), set())
     assert shop.follower("n1").lists[0] is None
+
+
+def test_a_lone_survivor_names_both_explanations_and_the_members_that_it_misses(shop):
+    shop = shop(3)
+    shop.crash("n2", "n3")
+    shop.cluster.run(60)
+    lines, _, strict = shop.status()
+    assert lines[1:3] == [
+        "Unknown: this node cannot tell what is down; isolated: no other member answers",
+        "either all other members are down, or this one is cut off: check its network first",
+    ]
+    assert any(line.startswith("Failed: n2, n3: start serfd there") for line in lines)
+    assert "unknown what is down" in strict
 
 
 def test_a_node_that_wakes_from_a_pause_judges_nothing_from_its_old_view(shop):
