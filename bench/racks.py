@@ -1,8 +1,8 @@
 """Many members with `fail_after = "1s"`, beside as many Serf agents: `python bench/racks.py`.
 
-Both clusters run at the same time and are encrypted; each serfd has three services. First they
-idle, then single members are killed, then a third at once. 150 of each need 8 GB of memory.
-The last rows show whether the cores have limited how soon that third was known.
+The two kinds take turns, each with a new, encrypted cluster; each serfd has three services. First
+the members idle, then single ones are killed, then a third at once. 150 need 7 GB of memory.
+The last row shows whether the cores have limited how soon that third was known.
 """
 
 import argparse
@@ -14,13 +14,10 @@ import resource
 import statistics
 import tempfile
 import time
-from collections.abc import Sequence
 from contextlib import ExitStack, suppress
-from pathlib import Path
 from typing import NamedTuple
 
-from cluster import KINDS, TABLE_HEAD, Agent, Streams, agents, row, say, until
-from floor import packets_floor
+from cluster import TABLE_HEAD, Agent, Streams, agents, by_field, in_turn, row, say, until
 
 OBSERVERS = 5
 SINGLE_KILLS = 3
@@ -35,12 +32,8 @@ class Wave(NamedTuple):
 
     took: list[float]
     """For each victim, the seconds until all observers knew."""
-    seconds: float
     cpu: float
     """CPU seconds per survivor."""
-    received: int
-    """Packets per survivor. Like `sent`, it includes those of the other, idle cluster."""
-    sent: int
 
 
 class Fleet:
@@ -61,7 +54,7 @@ class Fleet:
         victims = random.sample(self.running[OBSERVERS:], count)
         self._killed |= {victim.name for victim in victims}
         self.running = [agent for agent in self.running if agent not in victims]
-        cpu, packets, start = self.cpu(), _udp_packets(), time.monotonic()
+        cpu, start = self.cpu(), time.monotonic()
         for victim in victims:
             victim.process.kill()
 
@@ -71,11 +64,7 @@ class Fleet:
 
         with suppress(TimeoutError):  # the table then says "never"
             until(lambda: max(took()) < math.inf, "all observers report the failures", every=0.2)
-        received, sent = (
-            (now - then) // len(self.running)
-            for now, then in zip(_udp_packets(), packets, strict=True)
-        )
-        return Wave(took(), time.monotonic() - start, self.cpu() - cpu, received, sent)
+        return Wave(took(), self.cpu() - cpu)
 
     def cpu(self) -> float:
         """Return the mean CPU seconds that the running agents have used so far."""
@@ -98,69 +87,48 @@ class Fleet:
         ]
 
 
-def measure(size: int, idle_seconds: float) -> None:
-    """Print the rows for two clusters of this size."""
-    key = f"-encrypt={base64.b64encode(os.urandom(32)).decode()}"
+def run(kind: str, size: int, idle_seconds: float) -> list[float]:
+    """Start a cluster of one kind, and return its value for each row of `measure`."""
+    options = [f"-encrypt={base64.b64encode(os.urandom(32)).decode()}"]
     with ExitStack() as stack:
-        config = stack.enter_context(tempfile.NamedTemporaryFile("w", suffix=".toml"))
-        print(SERFD, file=config, flush=True)
-        fleets = []
-        for kind, options in zip(KINDS, ([key], [key, f"-config-file={config.name}"]), strict=True):
-            say(f"  starting {size} agents of {kind}")
-            made = stack.enter_context(agents(kind, size, *options, joined=False))
-            (_join_in_turn if kind == "serfd" else _join_twice)(made)
-            streams = stack.enter_context(Streams(made[:OBSERVERS], "member-failed"))
-            fleets.append(Fleet(made, streams))
-        serf, serfd = fleets
-        until(lambda: all(map(_is_watched, serfd.running)), "all are watched", every=1)
+        if kind == "serfd":
+            config = stack.enter_context(tempfile.NamedTemporaryFile("w", suffix=".toml"))
+            print(SERFD, file=config, flush=True)
+            options.append(f"-config-file={config.name}")
+        made = stack.enter_context(agents(kind, size, *options, joined=False))
+        (_join_in_turn if kind == "serfd" else _join_twice)(made)
+        fleet = Fleet(made, stack.enter_context(Streams(made[:OBSERVERS], "member-failed")))
         time.sleep(15)  # no condition: wait until the joins are no longer retransmitted
-        for fleet in fleets:
-            fleet.observe()
-
-        what = f"{size} agents, `fail_after` 1 s"
-        say(f"  idling for {idle_seconds:g} s")
-        idle = _idle_cpu(fleets, idle_seconds)
-        row(f"{what}: idle CPU per agent and minute", *idle, "s", "≤ 2")
-        single = [
-            statistics.median(fleet.kill(1).took[0] for _ in range(SINGLE_KILLS))
-            for fleet in fleets
-        ]
-        row(f"{what}: one killed, until {OBSERVERS} observers know", *single, "s", "≤ 1 s")
-        waves = []
-        for fleet in fleets:
-            waves.append(fleet.kill(size // 3))
-            time.sleep(10)  # no condition: gossip dies down, and false failures may still follow
-        third = [wave.took for wave in waves]
-        killed = f"{what}: {size // 3} killed at once"
-        row(f"{killed}, median", *map(statistics.median, third), "s", "≤ 1.6 s")
-        row(f"{killed}, the last", *map(max, third), "s", "≤ 0.15")
-        row(f"{what}: false failures", serf.false_failures, serfd.false_failures, "", "≤ 0 members")
-    _report_load(killed, waves, survivors=len(serfd.running))
+        fleet.observe()
+        before = fleet.cpu()
+        time.sleep(idle_seconds)
+        idle = (fleet.cpu() - before) * 60 / idle_seconds
+        single = statistics.median(fleet.kill(1).took[0] for _ in range(SINGLE_KILLS))
+        took, cpu = fleet.kill(size // 3)
+        time.sleep(10)  # no condition: false failures may still follow
+        per_core = cpu * len(fleet.running) / len(os.sched_getaffinity(0))
+        return [idle, single, statistics.median(took), max(took), fleet.false_failures, per_core]
 
 
-def _report_load(what: str, waves: Sequence[Wave], *, survivors: int) -> None:
-    """Print what the waves of both kinds have cost, and the floor for serfd's packets."""
-    per_core = survivors / len(os.sched_getaffinity(0))
-    serf, serfd = waves
-    # Serf's packets would be mostly the heartbeats of the idle serfd.
-    row(f"{what}: packets that a survivor gets", None, serfd.received, "", "")
-    row(f"{what}: packets that it sends", None, serfd.sent, "", "")
-    row(f"{what}: its CPU", 1000 * serf.cpu, 1000 * serfd.cpu, "ms", "")
-    busy = per_core * serf.cpu, per_core * serfd.cpu
-    row(f"{what}: CPU of all survivors, divided by the cores", *busy, "s", "")
-    bare = packets_floor(survivors, serfd.seconds, sent=serfd.sent, received=serfd.received)
-    row(f"{what}: the same for bare Python with as many packets", None, per_core * bare, "s", "")
-
-
-def _udp_packets() -> tuple[int, int]:
-    """Return how many datagrams all programs in this network have received and sent."""
-    lines = Path("/proc/net/snmp").read_text().splitlines()
-    names, counts = (line.split() for line in lines if line.startswith("Udp:"))
-    return int(counts[names.index("InDatagrams")]), int(counts[names.index("OutDatagrams")])
+def measure(size: int, idle_seconds: float, runs: int) -> None:
+    """Print the rows for clusters of this size."""
+    what = f"{size} agents, `fail_after` 1 s"
+    killed = f"{what}: {size // 3} killed at once"
+    rows = [
+        (f"{what}: idle CPU per agent and minute", "s", "≤ 2"),
+        (f"{what}: one killed, until {OBSERVERS} observers know", "s", "≤ 1 s"),
+        (f"{killed}, median", "s", "≤ 1.6 s"),
+        (f"{killed}, the last", "s", "≤ 0.15"),
+        (f"{what}: false failures", "", "≤ 0 members"),
+        (f"{killed}: CPU of all survivors, divided by the cores", "s", ""),
+    ]
+    taken = in_turn(lambda kind: run(kind, size, idle_seconds), runs, what)
+    for (name, unit, goal), values in zip(rows, by_field(taken), strict=True):
+        row(name, *values, unit, goal)
 
 
 def _join_in_turn(made: list[Agent]) -> None:
-    """Let each agent join when the one before it is known.
+    """Let each agent join when the one before it is known, and wait until all are watched.
 
     All share a few cores here. If the news of many joins piled up, heartbeats would be late.
     """
@@ -171,6 +139,7 @@ def _join_in_turn(made: list[Agent]) -> None:
             until(lambda a=other, n=joined: a.count() == n, f"{other.name} lists {joined}")
     for agent in made:
         until(lambda a=agent: a.count() == len(made), f"{agent.name} lists all")
+    until(lambda: all(map(_is_watched, made)), "all are watched", every=1)
 
 
 def _join_twice(made: list[Agent]) -> None:
@@ -185,16 +154,11 @@ def _is_watched(agent: Agent) -> bool:
     return not agent.client.call("stats", None)["serf"]["fail_after_fallback"]
 
 
-def _idle_cpu(fleets: Sequence[Fleet], seconds: float) -> list[float]:
-    before = {fleet: fleet.cpu() for fleet in fleets}
-    time.sleep(seconds)
-    return [(fleet.cpu() - then) * 60 / seconds for fleet, then in before.items()]
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--size", type=int, default=150, help="agents of each kind (default: 150)")
-    parser.add_argument("--idle", type=float, default=60, help="seconds of idling (default: 60)")
+    parser.add_argument("--idle", type=float, default=20, help="seconds of idling (default: 20)")
+    parser.add_argument("--runs", type=int, default=5, help="clusters of each kind (default: 5)")
     given = parser.parse_args()
     if given.size - given.size // 3 - SINGLE_KILLS < OBSERVERS:
         parser.error(f"--size {given.size} leaves fewer than {OBSERVERS} observers")
@@ -202,7 +166,7 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # Each agent takes three here.
     os.chdir(tempfile.gettempdir())
     print(TABLE_HEAD, flush=True)
-    measure(given.size, given.idle)
+    measure(given.size, given.idle, given.runs)
 
 
 if __name__ == "__main__":
