@@ -4,7 +4,7 @@ What a reader does not know costs at most the entry that has it, is kept, and is
 `serfctl status`. docs/spec/formats.md states that rule, and this module carries it out.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache, partial
 from types import UnionType
 from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, Union, get_args, get_origin
@@ -163,6 +163,29 @@ class Unknowns:
             _Item(position, _identity(each, names) if isinstance(each, dict) else {})
             for position, each in enumerate(elements)
         ]
+
+
+def ignored_keys(document: Any, known: object, at: _Path) -> Iterator[str]:
+    """Yield a phrase for each key of a message that was ignored when it was decoded to `known`.
+
+    In a record that travels as an array, the keys are the positions. Each phrase begins with `at`.
+    """
+    if not isinstance(known, msgspec.Struct) or not isinstance(document, dict | list):
+        return
+    values = msgspec.structs.astuple(known)
+    config = known.__struct_config__
+    fields: dict[object, object]
+    if isinstance(document, list):
+        document = dict(enumerate(document))
+        fields = dict(enumerate(values if config.tag is None else (config.tag, *values)))
+    else:
+        fields = dict(zip(known.__struct_encode_fields__, values, strict=True))
+        fields[config.tag_field] = config.tag
+    for key, value in document.items():
+        if key in fields:
+            yield from ignored_keys(value, fields[key], (*at, key))
+        else:
+            yield f"{_shown((*at, key))} is ignored"
 
 
 def unknown_in_file(file: object, descriptions: Sequence[str]) -> NodeProblem | None:

@@ -6,12 +6,19 @@ import msgpack
 import pytest
 from msgspec import Struct
 
+from serfd.agent.drain.order_messages import Reply
 from serfd.agent.problem_list import ProblemList
 from serfd.events import Service
-from serfd.hooks import LongTopic, hookimpl
+from serfd.formats import NAMED_MAX
+from serfd.gossip.leases import votes
+from serfd.gossip.questions import Question
+from serfd.gossip.symptoms import SYMPTOM_TIME
+from serfd.hooks import LongTopic, Topic, hookimpl
 from serfd.serf.own_tags import OwnTags
 from serfd.wire import service_messages as wire
+from serfd.wire.ballots import Ballot
 from serfd.wire.serf_messages import after_tags, decode_tags
+from tests.plugins.agents import Idle
 from tests.sim.clusters import make
 
 ROW = ["web", "web", 80, "", [], {}, 1, []]
@@ -55,6 +62,93 @@ def test_an_unknown_part_of_an_answer_costs_at_most_its_entry_and_is_named(serf_
     del other.content[:2]
     cluster.user_event("ask again")
     assert asker.agent.problems() == []
+
+
+def causes(cluster, name):
+    return [it.cause for it in cluster.plugin(on=name).agent.problems()]
+
+
+def send(cluster, topic, message):
+    """Send a question from n2 to n1, and return the answers."""
+    answers, question = [], Question("n1", msgpack.packb(message))
+    daemon = cluster.plugin(on="n2").agent._agent
+    daemon.ask_member(topic, question, lambda _, answer: answers.append(answer))
+    cluster.run(1)
+    return answers
+
+
+ORDER = {"enable": True, "wait": False}
+
+
+@pytest.mark.parametrize(
+    ("topic", "message", "is_answered", "named"),
+    [
+        ("~drain", [3, 1, "web"], True, ""),
+        ("~drain", [3, 1, "web", "later"], True, "drain/3 is ignored"),
+        ("~drain", [99, 1], True, "a message about drain is left out"),
+        ("/maint", [1, 0, 5, ORDER], True, ""),
+        ("/maint", [1, 0, 5, ORDER | {"later": 1}], True, "maint/3/later is ignored"),
+        ("/status", [1, 0, "later"], True, "status/2 is ignored"),
+        ("/check", 5, False, "a message about check is left out"),
+    ],
+)
+def test_the_unknown_part_of_a_question_is_named(serf_cluster, topic, message, is_answered, named):
+    cluster = serf_cluster(2)
+    cluster.load(Idle, on=["n1", "n2"])
+    assert bool(send(cluster, topic, message)) is is_answered
+    expected = f"the messages of n2 have parts that this serfd does not know: {named}"
+    assert (causes(cluster, "n1"), causes(cluster, "n2")) == ([expected] if named else [], [])
+
+
+def test_unknown_parts_of_questions_are_limited_and_forgotten(serf_cluster):
+    cluster = serf_cluster(2)
+    cluster.load(Idle, on=["n1", "n2"])
+    for number in range(2 * NAMED_MAX):
+        send(cluster, "/maint", [1, 0, 5, ORDER | {f"later{number}": 1}])
+    (cause,) = causes(cluster, "n1")
+    assert cause.endswith("maint/3/later2 is ignored; and 1 more")
+    cluster.run(SYMPTOM_TIME)
+    assert causes(cluster, "n1") == []
+    send(cluster, "/status", [1, 0, "later"])
+    assert causes(cluster, "n1")[0].endswith("does not know: status/2 is ignored")
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize(("kind", "is_named"), [(Reply, True), (Ask, False)])
+def test_an_unknown_key_of_an_answer_is_named_unless_its_type_is_a_plugins(
+    serf_cluster, kind, is_named, own_process
+):
+    class Asker(Idle):
+        @hookimpl
+        def start(self):
+            self.agent.answer(Topic("it", bool, dict), lambda *_: {"later": 1})
+
+        @hookimpl
+        async def user_event(self):
+            self.answer = await self.agent.ask("n2", Topic("it", bool, kind), question=True)
+
+    cluster = serf_cluster(2)
+    asker, _ = cluster.load(Asker, on=["n1", "n2"], own_process=own_process)
+    cluster.user_event("ask")
+    assert asker.answer == kind()
+    assert ["asker it/later is ignored" in it for it in causes(cluster, "n1")] == [True] * is_named
+
+
+@pytest.mark.parametrize("further", [0, 1, 5])
+@pytest.mark.parametrize(("what", "reader"), [("ballot", "n1"), ("vote", "n0")])
+def test_further_elements_of_a_ballot_or_vote_are_named(monkeypatch, what, reader, further):
+    def encode_as_a_later_release(*message):
+        content = encode(*message)
+        return content[:2] + msgpack.packb([*msgpack.unpackb(content[2:]), *range(further)])
+
+    encode, heard, cluster = getattr(votes, f"encode_{what}"), [], make(2, 1)
+    monkeypatch.setattr(votes, f"encode_{what}", encode_as_a_later_release)
+    asker, longest = cluster.processes["n0"], Ballot(b"key", 1, 1, 5.0, restart_wait=1.0)
+    cluster.issue(asker, asker.node.ask_votes(cluster.now, ["n1"], longest, heard.append))
+    cluster.run(0.1)
+    problems = ProblemList(cluster.processes[reader].node, 7946, lambda: 0).current([])
+    named = [it.cause.rpartition(": ")[2] for it in problems]
+    assert (len(heard), named) == (1, [f"the end of a {what} is ignored"] if further else [])
 
 
 def test_an_unknown_field_costs_nothing_and_a_further_column_costs_its_instance():

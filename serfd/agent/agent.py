@@ -306,6 +306,10 @@ class Agent(RunningNode):
         follow(Questioner(asked, answered))
         return lambda: follow(None)
 
+    def note_unknown_parts(self, member: str, parts: Sequence[str]) -> None:
+        """List as a problem the parts of a member's question or answer that this release lacks."""
+        self.problem_list.symptoms.sent_unknown(member, parts)
+
     def hand_over(self, plugin: str, value: object) -> None:
         """Keep a value in memory for the plugin that replaces `plugin`, as after a reload."""
         self._handed_over[plugin] = value

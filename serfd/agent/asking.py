@@ -5,9 +5,11 @@ needs: encoding, repetition, a deadline, and the reason why there is no answer.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import Enum
 from functools import partial
+from itertools import islice
 from math import inf
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
@@ -16,7 +18,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
-from serfd.formats import Unknowns
+from serfd.formats import NAMED_MAX, Unknowns, ignored_keys
 from serfd.gossip.questions import Answered, Question
 
 TIMEOUT = 2.0
@@ -24,8 +26,11 @@ TIMEOUT = 2.0
 INTERVAL = 0.25
 """Seconds after which a question is sent again, by default."""
 QUICK_REPEATS = 4
-"""After so many repetitions the cause is hardly a lost packet, and the interval is this many times
-as long."""
+"""A question is repeated this often at its normal interval. Further silence is hardly due to a lost
+packet, so later repetitions come at this many times the interval."""
+
+_OWN_TOPICS = ("/", "~")
+"""The names of the daemon's own topics begin with one of these, unlike those of plugins."""
 
 T = TypeVar("T")
 Q = TypeVar("Q")
@@ -71,7 +76,7 @@ class Topic(Generic[Q, A]):
 
 
 class Carrier(Protocol):
-    """The members of `Agent` that carry questions and answers."""
+    """The methods of `Agent` through which questions and answers are sent and received."""
 
     @property
     def reactor(self) -> Any: ...
@@ -85,6 +90,8 @@ class Carrier(Protocol):
     def follow_questions(
         self, plugin: str, asked: Callable[[Question], None], answered: Answered
     ) -> Callable[[], None]: ...
+
+    def note_unknown_parts(self, member: str, parts: Sequence[str]) -> None: ...
 
 
 def ask(
@@ -105,7 +112,7 @@ def ask(
 def answer(
     carrier: Carrier, topic: Topic[Q, A], reply: Callable[[str, Q], A | NoAnswer]
 ) -> Callable[[], None]:
-    """Answer each question with `reply(member, question)`, until the result is called."""
+    """Answer each question with `reply(member, question)`; return a function that ends this."""
 
     def asked(arrived: Question, question: Q) -> None:
         send_answer(carrier, topic, arrived, reply(arrived.member, question))
@@ -116,11 +123,14 @@ def answer(
 def follow(
     carrier: Carrier, topic: Topic[Q, Any], asked: Callable[[Question, Q], None]
 ) -> Callable[[], None]:
-    """Pass each readable question to `asked`, for `send_answer`, until the result is called."""
+    """Pass each readable question on a topic to `asked`; return a function that ends this.
+
+    `asked` gets the question as it arrived and decoded, and may answer later with `send_answer`.
+    """
 
     def received(arrived: Question) -> None:
         try:
-            question = topic.question.decode(arrived.payload)
+            question = _read(carrier, topic.name, topic.question, arrived)
         except ValueError as error:
             _log.debug("ignoring a question of %r about %r: %s", arrived.member, topic.name, error)
         else:
@@ -139,7 +149,7 @@ def send_answer(
 
 
 class _Asking(Generic[A]):
-    """One call of `ask`. The answer to any repetition of the question counts."""
+    """Repeats one question for `ask`, until any of its copies is answered or the time is up."""
 
     def __init__(
         self, carrier: Carrier, topic: Topic[Any, A], question: Question,
@@ -155,7 +165,10 @@ class _Asking(Generic[A]):
         self._send(0)
 
     def _send(self, repeats: int, intervals: int = 0) -> None:
-        """Send the question, `intervals` after it was first sent."""
+        """Send the question, and set the timer for its next repetition or for giving up.
+
+        It has been sent `repeats` times so far, first at `intervals` times the interval ago.
+        """
         gap = 1 if repeats < QUICK_REPEATS else QUICK_REPEATS
         later = self._carrier.reactor.callLater
         if (intervals + gap) * self._interval < self._timeout:
@@ -170,14 +183,34 @@ class _Asking(Generic[A]):
             return
         outcome: A | NoAnswer = NoAnswer.TOO_OLD if payload is None else NoAnswer.ABSENT
         if payload:
+            name, arrived = self._topic.name, Question(question.member, payload)
             try:
-                outcome = self._topic.answer.decode(payload)
+                outcome = _read(self._carrier, name, self._topic.answer, arrived)
             except ValueError as error:
-                name = self._topic.name
                 _log.debug("ignoring an answer of %r about %r: %s", question.member, name, error)
                 return
         self._timer.cancel()
         self.result.callback(outcome)
+
+
+def _read(carrier: Carrier, topic: str, encoding: Encoding[T], arrived: Question) -> T:
+    """Decode a question or an answer, and report what a later serfd has added to it.
+
+    A plugin's own types are left to the plugin. Raises ValueError if the message is unreadable.
+    """
+    is_readable, label = False, topic.lstrip("".join(_OWN_TOPICS))
+    try:
+        value = encoding.decode(arrived.payload)
+        is_readable = value is not None  # a drain's message of an unknown kind becomes None
+    finally:
+        if not is_readable and topic.startswith(_OWN_TOPICS):
+            carrier.note_unknown_parts(arrived.member, [f"a message about {label} is left out"])
+    if isinstance(value, msgspec.Struct) and type(value).__module__.startswith("serfd."):
+        with suppress(ValueError):  # a plugin's `Encoding` need not use MessagePack
+            keys = ignored_keys(unpack(arrived.payload, object), value, (label,))
+            if parts := list(islice(keys, NAMED_MAX + 1)):
+                carrier.note_unknown_parts(arrived.member, parts)
+    return value
 
 
 def pack(value: object) -> bytes:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from serfd.effects import Address
 from serfd.events import Status, Trust
-from serfd.formats import unknown_in_file
+from serfd.formats import unknown_from_members, unknown_in_file
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.problems import NodeProblem, urgency, with_printable_text
 from serfd.text import cut, escape_line
@@ -195,6 +195,7 @@ class ProblemList:
         words = dict.fromkeys(f"{cut(line.partition(':')[0], 40)} is ignored" for line in lines)
         yield from filter(None, [unknown_in_file("the snapshot", list(words))])
         yield from layer.services.format_problems()
+        yield from filter(None, [unknown_from_members("messages", self.symptoms.unknown_parts)])
 
     def _of_process(self, *, is_slowness_explained: bool) -> Iterator[NodeProblem]:
         if self.is_starved():

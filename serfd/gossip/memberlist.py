@@ -215,6 +215,7 @@ class Memberlist:
             prober=self._prober,
             sender=self._sender,
             dropped=self._dropped,
+            symptoms=self.symptoms,
             listed=delegate.listed_member,
             message_max=self.outbox.message_max,
         )

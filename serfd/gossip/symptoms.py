@@ -2,28 +2,33 @@
 
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from serfd.bounded import BoundedMap
 from serfd.effects import Notify
+from serfd.formats import NAMED_MAX
 from serfd.gossip.deadlines import GossipContext
 from serfd.limits import Bucket
 
 STALL_MIN = 1.0
-"""Seconds by which a timer is late if the process has stalled."""
+"""A timer that fires this many seconds late shows that the process has stalled."""
 STALL_RECENT = 60.0
-"""Seconds after a stall in which it may have caused a verdict."""
-ACCUSATIONS, ACCUSATION_TIME = 3, 300.0
-"""A node that refutes this often within that many seconds keeps being suspected."""
+"""Seconds after a stall of this node in which the explanation of a member's failure names it."""
+SYMPTOM_TIME = 300.0
+"""Seconds for which an accusation, or a message with unknown parts, counts towards a problem."""
+ACCUSATIONS = 3
+"""A node that refutes this many accusations within `SYMPTOM_TIME` keeps being suspected."""
 DEAF_PROBES = 3
 """Probes that only TCP answers, with no packet in between, after which a node counts as deaf."""
 VERDICTS_MAX = 1024
-"""Failures whose explanation is kept until it is taken."""
+"""The most failed members whose explanation is kept until `take_verdict` fetches it."""
+LATER_MEMBERS_MAX = 64
+"""The most members that are remembered to send one-packet messages with unknown parts."""
 
 
 class Symptoms:
-    """The other components report here, and the node's owner reads."""
+    """Collects the signs of faults that gossip's components notice, for the list of problems."""
 
     def __init__(self, context: GossipContext) -> None:
         self._context = context
@@ -36,6 +41,10 @@ class Symptoms:
         self._verdicts: BoundedMap[str, str] = context.sizes.mapping(
             "explained failures", VERDICTS_MAX
         )
+        self._unknown: BoundedMap[str, tuple[float, list[str]]] = context.sizes.mapping(
+            "members with unknown messages", LATER_MEMBERS_MAX
+        )
+        """By member, when it last sent a message with unknown parts, and the first such parts."""
         self._stall = (-math.inf, -math.inf)
         self._notes = Bucket(rate=0.2, burst=10)
 
@@ -53,14 +62,14 @@ class Symptoms:
         self.count += 1
 
     def check_delay(self, due: float | None) -> None:
-        """Notice a stall, given when the earliest timer is due."""
+        """Record a stall of this process if its earliest timer, which was `due` then, is late."""
         now = self._context.time.now
         if due is not None and now - due >= STALL_MIN and due >= self._stall[1]:
             self._stall = due, now
             self._note("stall", f"did not run for {now - due:.1f} s")
 
     def accused(self, accuser: str, how: str) -> None:
-        """This node has refuted a rumour."""
+        """Note that this node has refuted `accuser`, which said that it is suspected or dead."""
         self.count += 1
         self._accusations.append((self._context.time.now, accuser))
         self._note("suspected", f"was {how} by {accuser}, and refuted it")
@@ -69,12 +78,15 @@ class Symptoms:
     def accusers(self) -> list[str]:
         """The members that keep suspecting this node, if any do."""
         recent = [
-            name for at, name in self._accusations if self._context.time.now - at < ACCUSATION_TIME
+            name for at, name in self._accusations if self._context.time.now - at < SYMPTOM_TIME
         ]
         return sorted(set(recent)) if len(recent) == ACCUSATIONS else []
 
     def failed(self, name: str, judge: str, accusers: Sequence[str], *, is_cut_off: bool) -> None:
-        """A member is declared failed; `accusers` in the order in which they were heard."""
+        """Keep an explanation of how the member `name` was declared failed by `judge`.
+
+        `accusers` are the members that suspected it, in the order in which they were heard.
+        """
         if self._listener is None:
             return
         parts = [f"suspected by {accusers[0]}"] if accusers else []
@@ -89,8 +101,21 @@ class Symptoms:
         self._verdicts[name] = text
 
     def take_verdict(self, name: str) -> str:
-        """Return how a member came to be declared failed, once."""
+        """Return and forget the explanation of a member's failure; empty if there is none."""
         return self._verdicts.pop(name, "")
+
+    def sent_unknown(self, member: str, parts: Iterable[str]) -> None:
+        """Note that a member's message had parts that this release lacks; `parts` describe them."""
+        now = self._context.time.now
+        at, earlier = self._unknown.get(member, (now, []))
+        distinct = dict.fromkeys((*earlier, *parts) if now - at < SYMPTOM_TIME else parts)
+        self._unknown.renew(member, (now, list(distinct)[: NAMED_MAX + 1]))
+
+    @property
+    def unknown_parts(self) -> dict[str, list[str]]:
+        """By member, the parts of its recent one-packet messages that this release lacks."""
+        since = self._context.time.now - SYMPTOM_TIME
+        return {name: parts for name, (at, parts) in self._unknown.items() if at > since}
 
     def _note(self, kind: str, text: str) -> None:
         if self._listener is not None and self._notes.take(self._context.time.now):

@@ -278,6 +278,24 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     )  # fmt: skip
 
 
+def is_later_ballot(content: bytes) -> bool:
+    """Whether a ballot that was decoded has further elements, which a later release has added."""
+    return _length(content) > len(_WireBallot.__struct_fields__)
+
+
+def is_later_vote(payload: bytes) -> bool:
+    """Whether a vote that was decoded has further elements, which a later release has added."""
+    return payload.startswith(_VERSION) and _length(payload) > len(_WireVote.__struct_fields__)
+
+
+def _length(content: bytes) -> int:
+    """Return the number of elements in a ballot or vote, from the header of its msgpack array."""
+    head = content[len(_VERSION)]
+    if head < 0xA0:  # up to 15 elements
+        return head - 0x90
+    return int.from_bytes(content[len(_VERSION) + 1 : len(_VERSION) + 3])
+
+
 def _ballot(wire: _WireBallot) -> Ballot:
     fields = list(structs.astuple(wire))
     del fields[-2]  # `further`

@@ -15,6 +15,7 @@ from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer
 from serfd.gossip.prober import Prober
 from serfd.gossip.sender import Sender
+from serfd.gossip.symptoms import Symptoms
 from serfd.wire.ballots import (
     BUNDLE_MAX,
     PART_OVERHEAD,
@@ -26,6 +27,8 @@ from serfd.wire.ballots import (
     encode_ballot,
     encode_vote,
     encode_votes,
+    is_later_ballot,
+    is_later_vote,
 )
 from serfd.wire.swim_messages import Ack, Ping, encode
 
@@ -34,7 +37,7 @@ __all__ = ["Ballot", "Vote", "Votes"]
 ASKED_MAX = 4096
 """Pings with one ballot whose acks a node waits for; beyond that, it forgets the oldest."""
 BUNDLES_MAX = 512
-"""The same for pings with several ballots."""
+"""The most pings with several ballots whose acks a node waits for."""
 BUNDLING_MAX = 1024
 """Voters of which a node remembers that they read bundles."""
 _FIELD_OVERHEAD = 40
@@ -74,6 +77,7 @@ class Votes:
         prober: Prober,
         sender: Sender,
         dropped: DroppedInput,
+        symptoms: Symptoms,
         listed: Callable[[str], Peer | None],
         message_max: int,
     ) -> None:
@@ -86,6 +90,7 @@ class Votes:
         self._prober = prober
         self._sender = sender
         self._dropped = dropped
+        self._symptoms = symptoms
         self._listed = listed
         self._room = message_max - _FIELD_OVERHEAD
         self.voter = Voter(table.local.name, context.time.now)
@@ -96,9 +101,10 @@ class Votes:
             "voters that read bundles", BUNDLING_MAX
         )
         self._unsent: dict[str, _Bundle] = {}
-        """By voter; each is sent when it is full, or at `Due.BALLOTS`."""
+        """The ballots that wait to be sent, by voter. They go when they fill a packet, or at the
+        timer `Due.BALLOTS`."""
         self._listeners: BoundedMap[bytes, Voted] = context.sizes.mapping("own leases", KEYS_MAX)
-        """By key, who gets the votes that this node's voter sends unasked."""
+        """By a lease's key, the function that gets news from this node's voter between ballots."""
         self._is_stopped = False
 
     def ask(self, voters: Iterable[str], ballot: Ballot, voted: Voted) -> None:
@@ -116,7 +122,7 @@ class Votes:
                 self._add(peer, _Question(ballot, voted), encoded)
 
     def send_bundles(self) -> None:
-        """Send the ballots that have been waiting for others."""
+        """Send the ballots that were held back so that several can share one packet."""
         for name in list(self._unsent):
             self._send(name)
 
@@ -126,6 +132,8 @@ class Votes:
         if peer is None:
             return
         ballots, is_bundle = decode_bundle(ping.ballot)
+        if is_later_ballot(ping.ballot):
+            self._symptoms.sent_unknown(peer.name, ["the end of a ballot is ignored"])
         votes = self._votes_for_one_ack(peer, ballots)
         # An ack without a vote tells the asker only that the other ballots need another ping.
         if any(votes) or len(votes) < len(ballots):
@@ -137,7 +145,7 @@ class Votes:
         self._tell_own_leases(self.voter.end_restart_waits(self._context.time.now, name))
 
     def stop(self, now: float) -> Memory:
-        """Vote no more, so that the result is all that this node has promised."""
+        """Stop voting, and return the voter's memory, to which no promise can be added now."""
         self._is_stopped = True
         return self.voter.memory(now)
 
@@ -219,4 +227,6 @@ class Votes:
 
     def _pass_on(self, voter: str, question: _Question, payload: bytes) -> None:
         vote = decode_vote(voter, question.ballot, payload)
+        if is_later_vote(payload):
+            self._symptoms.sent_unknown(voter, ["the end of a vote is ignored"])
         self._context.effects.append(Notify(partial(question.voted, vote)))
