@@ -144,6 +144,7 @@ def test_a_table_without_a_dropped_file_gets_the_next_step(folder, table, step):
 
 def test_an_import_that_hangs_is_ended_without_load_timeout(folder, agent, monkeypatch):
     monkeypatch.setattr(time, "pass_the_limit", lambda: agent.block(31), raising=False)
+    # The sleep is the hang. The watchdog interrupts it, so the test does not wait for its end.
     folder.drop("a.py", "import time; time.pass_the_limit(); time.sleep(20)")
     assert folder.load(watchdog=Watchdog(Authors(), lambda: agent.time)) == []
     assert "its import blocked the daemon" in folder.refused["a"]

@@ -24,7 +24,7 @@ class Recorder:
         if self.failures:
             self.failures -= 1
             if event.name == "hang":
-                await self.agent.sleep(1000)
+                await self.agent.sleep(1000)  # hangs, on virtual time, until `hook_timeout`
             raise OSError("the database is locked")
         self.rows.append(event.name)
 

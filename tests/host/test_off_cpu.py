@@ -43,6 +43,7 @@ for _ in range(3):
 print(json.dumps([found, dog.is_starved]))
 """
 CONTINUE = "until grep -q 'State:.T' /proc/$PPID/status; do :; done; sleep 0.3; kill -CONT $PPID"
+"""Keeps its parent stopped for longer than the 0.1 s of a stall, which only real time can do."""
 
 
 @pytest.mark.slow
@@ -53,7 +54,7 @@ CONTINUE = "until grep -q 'State:.T' /proc/$PPID/status; do :; done; sleep 0.3; 
             f"subprocess.Popen({CONTINUE!r}, shell=True); os.kill(os.getpid(), {signal.SIGSTOP})",
             False,
         ),
-        ("time.sleep(0.3)", True),
+        ("time.sleep(0.3)", True),  # a plugin that blocks; the kernel counts only real time
         ("end = time.thread_time() + 0.15\nwhile time.thread_time() < end: pass", True),
     ],
     ids=["stopped", "sleeps", "computes"],

@@ -63,6 +63,7 @@ def test_a_command_that_fails_unawaited_is_logged(run):
 
 
 def test_what_is_awaited_in_any_way_is_not_logged(run):
+    # The sleeps are on virtual time. They let a command end before the plugin awaits it.
     cluster = run(
         "early = agent.sleep(1)\nagent.sleep(1).addCallback(str)\nawait agent.sleep(2)\n"
         "await early\nagent.update_tags({'a': 'b'})\n"

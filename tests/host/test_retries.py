@@ -26,7 +26,7 @@ def follower(kind, times, errors):
             if errors[-1:] == ["hang"]:
                 times.append(self.agent.reactor.seconds())
                 errors.pop()
-                await self.agent.sleep(1000)
+                await self.agent.sleep(1000)  # hangs, on virtual time, until `hook_timeout`
             self.now()
 
     return Follower

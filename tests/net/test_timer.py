@@ -69,7 +69,7 @@ def test_a_plugins_timer_awaits_its_function_and_ends_with_the_plugin(serf_clust
             self.timer.set(10)
 
         async def tick(self):
-            await self.agent.sleep(1)
+            await self.agent.sleep(1)  # on virtual time; the timer must await a coroutine
             calls.append(None)
             self.timer.set(10)
 

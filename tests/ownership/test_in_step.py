@@ -45,7 +45,7 @@ class Outside:
                 outside.overlaps += bool(outside.running)
                 outside.running.add(self)
                 try:
-                    await asyncio.sleep(outside.takes)
+                    await asyncio.sleep(outside.takes)  # the work, on virtual time
                 except asyncio.CancelledError:
                     outside.cancelled += 1
                     raise

@@ -122,14 +122,16 @@ def test_a_crash_is_critical_also_after_a_restart_of_serfd_and_a_stop_is_not(sit
             "$ set -o pipefail; serfctl services | awk '{print $5, $3}' | sort\n" + lines
         )
 
+    # The sleeps pace the loops in the containers, which handle a signal only between commands.
     engine, stubborn = site.engine, "trap 'exit 1' TERM; while :; do sleep 0.1; done"
     run("stopped", stubborn)
     run("killed", stubborn)
     run("stopped-unseen", stubborn)
+    # It ends a second after /crash appears, so that the `exec` which creates that file succeeds.
     run("crashed-unseen", "until test -e /crash; do sleep 0.1; done; sleep 1; exit 4")
     run("finished", "true")
     run("crashed", "exit 3")
-    run("looping", "sleep 0.3; exit 1", "--restart=always")
+    run("looping", "sleep 0.3; exit 1", "--restart=always")  # each run lasts a moment
     engine("run", "--name=attached", "-p=80", WEB, IMAGE, "sh", "-c", "exit 5", check=False)
     engine("stop", "stopped")
     engine("kill", "killed")
