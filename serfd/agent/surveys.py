@@ -20,8 +20,8 @@ from serfd.formats import NAMED_MAX, Unknowns, unknown_from_members
 from serfd.net.wakeup import Wakeup
 from serfd.problems import ProblemSlot, Report
 
-ANSWER_TIME = 1.25
-"""Seconds after which a member counts as silent."""
+ANSWER_TIME = (asking.QUICK_REPEATS + 1) * asking.INTERVAL
+"""Seconds after which a member counts as silent: the time for a question and its quick repeats."""
 PART_SIZE = 1000
 """Bytes of an answer that travel in one packet."""
 ANSWER_SIZE_MAX = 1 << 20

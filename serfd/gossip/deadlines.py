@@ -9,6 +9,9 @@ from msgspec import Struct
 from serfd.context import Context
 from serfd.effects import StreamId
 
+SLICE_GAP = 0.001
+"""Seconds from one slice of work to the next: one iteration of the reactor."""
+
 
 class Due(Enum):
     """Recurring work."""

@@ -5,7 +5,7 @@ from typing import Protocol
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address, Close, Connect, StreamId, Write
 from serfd.errors import WireError
-from serfd.gossip.deadlines import GossipContext, StreamOverdue, StreamReadable
+from serfd.gossip.deadlines import SLICE_GAP, GossipContext, StreamOverdue, StreamReadable
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.exchange import Exchange, Fetch, Inbound, Purpose, PushPull, StreamTest, TcpPing
 from serfd.gossip.join import JoinRun
@@ -26,8 +26,6 @@ from serfd.wire.swim_messages import (
     encode_user_stream,
 )
 
-READ_GAP = 0.001
-"""Seconds from reading one slice of a stream to the next: one iteration of the reactor."""
 KEY_UNKNOWN = "o installed keys could decrypt the message"
 """Part of the error for a stream that no key decrypts; old agents start it with a capital N."""
 OPENED_MAX = 64
@@ -270,7 +268,7 @@ class Exchanges:
                 return
         if exchange.reader.pending:
             self._context.timers.set(
-                StreamReadable(exchange.stream), self._context.time.now + READ_GAP
+                StreamReadable(exchange.stream), self._context.time.now + SLICE_GAP
             )
         elif exchange.end is not None:
             self._ended(exchange)

@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.contact import Contact
-from serfd.gossip.deadlines import Due, GossipContext
+from serfd.gossip.deadlines import SLICE_GAP, Due, GossipContext
 from serfd.gossip.disputes import Dispute
 from serfd.gossip.exchange import Exchange, Inbound, PushPull
 from serfd.gossip.incarnations import LEAP_MAX
@@ -27,8 +27,6 @@ STEP = 20
 """Of these, the ones merged between two checks of how much they have changed."""
 SLICE_CHANGES = 400
 """Changes of the table after which a slice ends early; a new member makes three. 5 ms."""
-SLICE_GAP = 0.001
-"""Seconds from one slice of work to the next: one iteration of the reactor."""
 MERGES_MAX = 64
 """States waiting to be merged; further ones are dropped, and the next exchange brings them
 again."""

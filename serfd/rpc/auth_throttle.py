@@ -11,7 +11,8 @@ FORGIVEN_AFTER: Final = 30.0
 DELAY_FIRST: Final = 0.25
 """Seconds for the first wrong key that is not free; doubled with each further one."""
 DELAY_MAX: Final = 4.0
-"""Seconds; well below the time limit of clients, since the right key has to wait as well."""
+"""The most seconds for which the answer to a key is delayed after wrong keys. The right key has to
+wait as well, so this is well below the time limit of clients."""
 _DELAYS: Final = Backoff(first=DELAY_FIRST, longest=DELAY_MAX)
 
 

@@ -9,9 +9,9 @@ from serfd.config.instance_fields import later_values
 from serfd.config.settings import GossipConfig
 from serfd.events import HEALTHS, SERVICES_TAG, Service
 from serfd.formats import unknown_from_members
+from serfd.gossip.deadlines import SLICE_GAP
 from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.gossip.memberlist import Memberlist
-from serfd.gossip.merges import SLICE_GAP
 from serfd.problems import NodeProblem
 from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.members import Members, Record, tags_of

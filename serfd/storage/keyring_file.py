@@ -18,14 +18,12 @@ from serfd.errors import ConfigError
 from serfd.formats import Unknowns, unknown_in_file
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import write_atomically
-from serfd.storage.writer import InThread, Writer
+from serfd.storage.writer import RETRY_AFTER, InThread, Writer
 from serfd.user_files import read_text, syntax_hint, why_unreadable
 from serfd.wire.sealing import key_digest
 
 ROTATED_KEYS = "rotated-keys.json"
 """The file in `state_dir`."""
-RETRY_AFTER = 30.0
-"""Seconds between two attempts when writing fails."""
 
 _log = logging.getLogger("serfd.agent")
 

@@ -16,13 +16,11 @@ from serfd.metrics import Metrics
 from serfd.problems import ProblemSlot, unwritable
 from serfd.storage.atomic_file import sync_directory
 from serfd.storage.line_file import LineFile, reason
-from serfd.storage.writer import InThread, Writer
+from serfd.storage.writer import RETRY_AFTER, InThread, Writer
 from serfd.wire.gomsgpack import as_bytes
 
 FLUSH_WITHIN = 0.1
 """Seconds until an appended line is written."""
-RETRY_AFTER = 30.0
-"""Seconds between two attempts when writing fails."""
 
 _log = logging.getLogger("serfd.serf")
 

@@ -17,6 +17,9 @@ from serfd.storage.disk_deadline import WRITE_TIME_MAX as WRITE_TIME_MAX
 from serfd.storage.disk_deadline import DiskDeadline
 from serfd.storage.patience import Patience
 
+RETRY_AFTER = 30.0
+"""Seconds between two attempts to write the snapshot or the keyring, while that fails."""
+
 InThread: TypeAlias = Callable[..., Deferred[Any]]
 """Calls a function with its arguments in another thread; fires with its result in this one."""
 

@@ -7,14 +7,14 @@ docs/spec/draining.md has the rules.
 from collections.abc import Iterable, Mapping
 from math import inf
 
-from serfd.agent.asking import NoAnswer
+from serfd.agent.asking import INTERVAL, QUICK_REPEATS, NoAnswer
 from serfd.events import Status
 from serfd.wire.drain_messages import Counted, Message, Outcome, Progress
 
-ROUND_INTERVAL = 0.25
+ROUND_INTERVAL = INTERVAL
 """Seconds until more peers are asked, and until a reader is asked for the second time."""
-RENEWAL = 1.0
-"""Seconds between later questions to a reader."""
+RENEWAL = QUICK_REPEATS * INTERVAL
+"""Seconds between later questions to a reader: the slow pace of any question's repetitions."""
 SPARE_PEERS = 2
 """Peers that are asked besides those that would suffice, since some may not answer."""
 BURST_MAX = 128

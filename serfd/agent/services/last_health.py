@@ -25,9 +25,10 @@ T = TypeVar("T")
 FILE = "last-health.json"
 STOP_TIME_MAX = 60.0
 """The most seconds that serfd may be down and still trust the check results of its last run."""
-RENEWAL = 15.0
+RENEWAL = STOP_TIME_MAX / 4
 """Seconds between two writes that refresh the timestamp in a file of check results. After a crash,
-that timestamp tells the next run for how long serfd was down."""
+that timestamp tells the next run for how long serfd was down, so it must be much younger than
+`STOP_TIME_MAX`."""
 
 
 class _Stored(Struct, Generic[T], frozen=True):
