@@ -40,7 +40,8 @@ from serfd.hooks import (
 )
 
 SERVICE_CHANGED, SERVICE_UPDATED = _ONLY_BY_NAME = "service-changed", "service-updated"
-"""Serf has no such events, so scripts get them only by these names: not by `*`, nor in `all`."""
+"""The events about services. Serf lacks them, so a script runs for them only if its filter or its
+directory names them; the filter `*` and the directory `all` do not."""
 _FILTERS = (
     "*", "member-join", "member-leave", "member-failed", "member-update", "member-reap", "user",
     "query", *_ONLY_BY_NAME,
@@ -50,9 +51,7 @@ OUTPUT_MAX = 8192
 SLOW = Seconds(1.0)
 """The log names a script that runs longer than this, once per run."""
 LAST_START = Seconds(1.0)
-"""When serfd stops, waiting scripts have this long to start."""
-MAILBOX_POLL = Seconds(0.1)
-"""Updates of instances look this often whether earlier events have left the mailbox."""
+"""Seconds that waiting scripts get to start when serfd stops."""
 
 _SHELL = ("/bin/sh", "-c")
 # What the script of a query writes to stderr is part of the answer, in the order of writing.
@@ -91,11 +90,11 @@ class Run(QueuedRun):
     """The kind of event in Serf's words: `member-join`, `user`, `query`."""
     what: Sequence[Member] | ServiceEvent | UserEvent | Query
     ended: Deferred[None] | None = None
-    """To be fired when this script for a query has ended and responded."""
+    """For the last script of a query: fires when the script has ended and sent its answer."""
 
     @property
     def input(self) -> bytes:
-        """The script's standard input. spec/agent 6."""
+        """The script's standard input, as section 6 of docs/spec/agent.md defines it."""
         if isinstance(self.what, ServiceEvent):
             lines = (_change_line(change, self.event) for change in self.what.changes)
             return "".join(lines).encode("utf-8", "surrogateescape")
@@ -106,7 +105,7 @@ class Run(QueuedRun):
 
     @property
     def variables(self) -> dict[str, str]:
-        """The environment variables for this kind of event. spec/agent 6."""
+        """The environment variables that name a user event or query, and its Lamport time."""
         match self.what:
             case UserEvent(ltime=ltime, name=name):
                 return {"SERF_USER_EVENT": name, "SERF_USER_LTIME": str(ltime)}
@@ -122,7 +121,7 @@ class ScriptDirectories:
     def __init__(self, root: str) -> None:
         self._root = root
         self._logged: dict[str, str] = {}
-        """The logged reason for leaving out each path."""
+        """By path, why a script or directory does not run; kept so that the log says it once."""
 
     def scripts(self, event: str, name: str) -> Iterator[tuple[str, str]]:
         """Yield directory and path of each script, sorted by name within a directory."""
@@ -147,7 +146,7 @@ class ScriptDirectories:
         return names if self._is_usable(folder, why) else []
 
     def _is_usable(self, path: str, why: str) -> bool:
-        """Whether there is no reason `why` to leave the path out; log a new reason once."""
+        """Return whether `why`, the reason to skip a path, is empty; log the reason if new."""
         if not why:
             self._logged.pop(path, None)
         elif self._logged.get(path) != why:
@@ -208,7 +207,7 @@ class Plugin:
         self._events = RunQueues(self._invoke_for_event, settings.for_events, log)
         self._queries = RunQueues(self._invoke_for_query, settings.for_queries, log)
         self._updates: dict[object, ServiceChange] = {}
-        """The last update of each instance, while earlier events wait in the mailbox."""
+        """The last update of each service instance, held back while events wait in the mailbox."""
         self._take(settings)
         agent.follow_services(self._services_updated, updates=True)
 
@@ -223,7 +222,7 @@ class Plugin:
     @staticmethod
     @hookimpl
     def needed_permissions(needs: Needs, settings: Settings) -> None:
-        """Run the handlers. What a script's file calls is not known."""
+        """Declare that the plugin runs each handler's command; it does not read the scripts."""
         for spec in settings.handlers:
             needs.run(parse_handler(spec).script, "runs a handler")
 
@@ -279,6 +278,7 @@ class Plugin:
     def events_lost(self, count: int) -> None:
         """Log the loss: no script runs for these events."""
         log.warning("%d user events were dropped, no scripts run for them", count)
+        self._review_updates()
 
     @hookimpl
     def reload(self, settings: Settings) -> None:
@@ -307,17 +307,22 @@ class Plugin:
             log.info("%d scripts are left running", running)
 
     def _services_updated(self, event: ServiceEvent) -> None:
-        if not self._updates:
-            self._agent.later(0, self._put_updates_in_turn)
         self._updates |= {change.instance.key: change for change in event.changes}
+        self._review_updates()
+
+    def _review_updates(self) -> None:
+        """Check soon whether the mailbox is empty, if updates wait. Each event must call this."""
+        if self._updates:
+            self._agent.later(0, self._put_updates_in_turn)
 
     def _put_updates_in_turn(self) -> None:
-        """Let no update overtake an event in the mailbox, which may have the old port."""
+        """Queue the scripts for `service-updated`, unless events still wait in the mailbox.
+
+        Such an event may be older, and would then tell a script the old port after the new one.
+        """
         if not self._updates:
             return
-        if any(it.waiting for it in self._agent.plugins() if it.name == self._agent.plugin):
-            self._agent.later(MAILBOX_POLL, self._put_updates_in_turn)
-        else:
+        if not any(it.waiting for it in self._agent.plugins() if it.name == self._agent.plugin):
             self._put_updates()
 
     def _put_updates(self, before: float = math.inf) -> None:
@@ -335,6 +340,7 @@ class Plugin:
         ended: Deferred[None] | None = None,
     ) -> bool:
         """Queue the scripts for an event, if it has any; `ended` fires after the last one."""
+        self._review_updates()
         found: list[tuple[str, Sequence[str], str]] = []
         for number, handler in enumerate(self._handlers):
             # The script is part of the name: after a reload the number may be another handler's.
@@ -478,7 +484,10 @@ def _member_line(member: Member) -> str:
 
 
 def _change_line(change: ServiceChange, event: str) -> str:
-    """No field is empty, because a shell's `read` takes two tabs for one."""
+    """Return the line of a script's input that describes one change of a service instance.
+
+    No field is empty, because a shell's `read` takes two tabs for one.
+    """
     fields = ["none" if each is None else str(each) for each in change.as_json().values()]
     if event == SERVICE_UPDATED:
         fields.append(",".join(change.instance.service.tags) or "none")

@@ -45,6 +45,7 @@ from serfd.hooks import (
     StateFile,
     Status,
     Struct,
+    Timer,
     UserEvent,
     hookimpl,
     permission_hint,
@@ -62,16 +63,13 @@ from .rolling import Deploys
 from .showing import shown
 from .slots import Slots
 from .successes import Successes
-from .view_wait import ViewWait
+from .view_wait import VIEW_WAIT, ViewWait
 
 ANSWER_MAX: Final = 800
 """The most bytes of an answer to a query, so that it fits into a packet with its envelope."""
 BEFORE_DEADLINE: Final = 1.0
 """Seconds before the end of a query at which a job that is still running is reported as such."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
-HANDOVER_WAIT: Final = 5.0
-"""Seconds that a request to run a job with `once` waits for the job's lease to reach this
-member."""
 LOG_PAUSE: Final = 10.0
 """Seconds after a refused request is logged during which further refusals are only counted."""
 
@@ -118,9 +116,9 @@ class Plugin:
         self._selections = {name: Selection(tags=job.tags) for name, job in settings.jobs.items()}
         self._running: dict[str, str] = {}
         """By job name, the id of the run that is in progress or waiting for this member's turn."""
-        self._awaited: set[str] = set()
-        """The names of the jobs with `once` for which a request waits until this member gets the
-        lease."""
+        self._awaited: dict[str, Timer] = {}
+        """By the name of a job with `once`, the timer of the request that waits until this member
+        gets the job's lease."""
         self._refused = 0
         """How many requests have been refused since the last log line about refusals."""
         self._files: list[StateFile] = []
@@ -182,6 +180,7 @@ class Plugin:
                     pid_file=str(self._file(name, "pid")),
                 )  # fmt: skip
                 self._keep(self._once[name].file)
+                self._once[name].owners.on_change(partial(self._owner_changed, name))
             elif job.runs_at_boot:
                 self._agent.later(0, self._run_after_boot, name)
             elif job.runs_by_itself:
@@ -295,7 +294,7 @@ class Plugin:
             return ""
 
         def begin(error: str) -> None:
-            deadline = self._agent.reactor.seconds() + HANDOVER_WAIT
+            deadline = self._agent.reactor.seconds() + VIEW_WAIT
 
             def go_on() -> None:
                 if self._deploys is not None and job.drain:
@@ -337,15 +336,19 @@ class Plugin:
         elif owner is not None and agent.reactor.seconds() < deadline and name not in self._awaited:
 
             def again() -> None:
-                self._awaited.remove(name)
+                del self._awaited[name]
                 self._begin_if_here(identity, name, argv, answer, deadline)
 
-            self._awaited.add(name)
-            agent.later(HANDOVER_WAIT / 50, again)
+            self._awaited[name] = Timer.in_plugin(agent, again)
+            self._awaited[name].set_at(deadline)
         else:
             why = agent.trust.reason or "it has not been handed over to this member"
             agent.logger.warning("Job %r is not run here: %s", name, why)
             answer({"id": identity, "skipped": why})
+
+    def _owner_changed(self, name: str) -> None:
+        if name in self._awaited:
+            self._awaited[name].set(0)
 
     def _checked(self, payload: bytes) -> tuple[Start, Job, bool]:
         """Decode and verify a request to run a job; return it, its job, and whether it is signed.
@@ -535,6 +538,8 @@ class Plugin:
         `record` is None if the result is lost.
         """
         job, outcome = self._settings.jobs[name], self._outcomes[name]
+        if self._deploys is not None:
+            self._deploys.review()  # the program may have kept this member from catching up
         is_latest = outcome.succeeded_at <= date
         if not (job.runs_by_itself and not job.drain and is_latest):
             if record is None and not job.drain:  # an interrupted deploy has its own entry

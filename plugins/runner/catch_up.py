@@ -10,41 +10,37 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Topic
+from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Topic, Watch
 
 from .exchange import Exchange
 from .jobs import Job
 from .ledger import Ledger
 from .messages import Gate, Refused, Start
 from .records import EXPECTED, Record
+from .roll_call import ASK_INTERVAL
 from .steps import Step
 from .turn import REQUEST_TIME_MAX
 from .withdrawals import Withdrawals
-
-REVIEW_INTERVAL: Final = 1.0
-"""Seconds between two comparisons while a member waits to catch up."""
-RETRY_PAUSE: Final = 10.0
-"""Seconds until a member drains again, if its drain has failed and the job has not run."""
 
 PENDING: Final = Topic("catch-up", str, bool)
 """The question is a service's name; the answer is whether the member has yet to catch up."""
 
 
 class Deployer(Protocol):
-    """What `CatchUp` needs of `Deploys`."""
+    """The methods of `Deploys` that `CatchUp` calls."""
 
     def is_target(self, job: Job) -> bool:
         """Whether a deploy with this job would include this member."""
 
     def is_busy(self, service: str) -> bool:
-        """Whether a part, a program that has outlived its part, or the stop prevents a deploy."""
+        """Whether another deploy, a job's program or the plugin's stop prevents a deploy now."""
 
     async def run_alone(self, record: Record, argv: list[str]) -> str:
         """Take this member through the steps of a deploy; return why that has failed, or ""."""
 
 
 class CatchUp:
-    """Watches one service on this member."""
+    """Notices that this member lacks the wanted version of one service, and may install it."""
 
     def __init__(
         self, agent: Agent, service: str, jobs: Mapping[str, Job], deployer: Deployer,
@@ -57,15 +53,21 @@ class CatchUp:
         self._problem = ProblemSlot(agent.report_problem)
         self._timer = Timer.in_plugin(agent, self._review)
         self._patient_until = agent.reactor.seconds() + REQUEST_TIME_MAX
-        self._retry_at = 0.0
+        """The reactor time until which a member that has just started keeps the service withdrawn
+        while it has not heard from the others."""
+        self._members: Watch | None = None
+        """Reports each change of a member while this member waits to catch up; otherwise None."""
+        self._failed_in_round = -1
+        """The value of `Exchange.rounds` when an attempt last failed before it had run the job. The
+        next attempt waits for a later round, so the service is not drained without a pause."""
         self._obstacle = ""
-        """Why the last attempt has ended before the job could run."""
+        """Why the last attempt to catch up has ended before the job could run."""
         self._is_attempting = False
         self.is_pending = False
         """Whether this member is going to run the job by itself, or is doing so."""
 
     def review_soon(self) -> None:
-        """Compare again, because a record, this member or its trust has changed."""
+        """Compare the installed deploy with the wanted one in the reactor's next iteration."""
         self._timer.set_within(0)
 
     def hold_back(self) -> None:
@@ -99,6 +101,7 @@ class CatchUp:
         installed = ledger.installed(service)
         has_tried = wanted is not None and installed.id == wanted.id and installed.is_catch_up
         self.is_pending = self._is_attempting or bool(cause and argv and not has_tried)
+        may_begin = self.is_pending and is_informed and job is not None and self._may_begin(job)
         if self.is_pending:
             remedy = "wait: it catches up by itself" + (self._obstacle and f"; {self._obstacle}")
         elif has_tried:
@@ -106,16 +109,28 @@ class CatchUp:
         subject = f"version of {service}"
         problem = NodeProblem("deploy", cause, remedy, subject=subject, may_pass=self.is_pending)
         self._problem.set(problem if cause else None)
-        if self.is_pending or self._withdrawals.is_held(service):
-            self._timer.set_within(REVIEW_INTERVAL)
+        is_held = self._withdrawals.is_held(service)
+        self._watch_members(is_waiting=self.is_pending or is_held)
+        if is_held and not is_decided and not self._timer.is_set:
+            self._timer.set_at(self._patient_until)
         if not self.is_pending:
-            self._obstacle, self._retry_at = "", 0.0
-        elif wanted and job and argv and is_informed and self._may_begin(job):
+            self._obstacle, self._failed_in_round = "", -1
+        elif wanted and argv and may_begin:
             self._is_attempting = True
             _ = agent.as_task(self._attempt(wanted, argv))
 
+    def _watch_members(self, *, is_waiting: bool) -> None:
+        """Follow the other members only while their instances decide when this one may go on."""
+        if is_waiting and self._members is None:
+            self._members = self._agent.watch(
+                lambda _: True, lambda _: self.review_soon(), trusted=False
+            )
+        elif not is_waiting and self._members is not None:
+            self._members.close()
+            self._members = None
+
     def _difference(self, wanted: Record, *, converges: bool) -> str:
-        """Return how this member differs from the wanted deploy, for people; "" if it does not."""
+        """Return a sentence on how the installed deploy differs from the wanted one, or ""."""
         ledger, service = self._ledger, self._service
         installed = ledger.installed(service)
         if ledger.has_missed(wanted):
@@ -162,21 +177,21 @@ class CatchUp:
             return False
         is_expected = any(agent.name in it.unfinished for it in self._ledger.of(self._service))
         is_busy = self._is_attempting or is_expected or self._deployer.is_busy(self._service)
-        return not is_busy and agent.reactor.seconds() >= self._retry_at
+        return not is_busy and self._exchange.rounds > self._failed_in_round
 
     async def _attempt(self, wanted: Record, argv: list[str]) -> None:
-        agent, pause = self._agent, REVIEW_INTERVAL
         try:
             before = self._ledger.installed(self._service)
-            if await self._is_turn_of_others(wanted) or self._deployer.is_busy(self._service):
+            if await self._is_turn_of_others(wanted):
+                await self._agent.sleep(ASK_INTERVAL)  # no event announces the end of their turn
                 return
-            if self._ledger.installed(self._service) == before:  # or a deploy has come in between
+            is_overtaken = self._ledger.installed(self._service) != before  # by a new deploy
+            if not (is_overtaken or self._deployer.is_busy(self._service)):
                 self._obstacle = await self._deployer.run_alone(wanted, argv)
-                if self._obstacle and self._ledger.installed(self._service) == before:
-                    pause = RETRY_PAUSE
+                if self._ledger.installed(self._service) == before:
+                    self._failed_in_round = self._exchange.rounds
         finally:
             self._is_attempting = False
-            self._retry_at = agent.reactor.seconds() + pause
             self.review_soon()
 
     async def _is_turn_of_others(self, wanted: Record) -> bool:
@@ -196,7 +211,10 @@ class CatchUp:
         return [await each for each in asked].count(True) >= places
 
     def _adopt_parts_of_an_older_serfd(self) -> None:
-        """Count as installed what this member has deployed before serfd was upgraded here."""
+        """Count as installed the deploys that this member finished under a serfd before 0.6.0.
+
+        Those releases store no records, so only the other members' records name these deploys.
+        """
         ledger, me = self._ledger, self._agent.name
         for record in ledger.of(self._service)[::-1]:
             entry = record.parts.get(me, EXPECTED)

@@ -6,7 +6,6 @@ off, or has lost an event. docs/spec/deploys.md has the messages.
 
 from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
-from itertools import count
 from typing import Annotated, Final
 
 from serfd.hooks import (
@@ -26,12 +25,13 @@ from .ledger import RECORDS_MAX, Ledger
 from .messages import Gate, Refused
 from .records import Record
 
-EXCHANGE_INTERVAL: Final = 15.0
-"""Seconds between two rounds, in each of which one other member is asked."""
+EXCHANGE_INTERVAL: Final = 10.0
+"""Seconds between two rounds in which a member asks others for news that it may have missed: the
+records of deploys, or the success of a job with `once`."""
 SOURCES: Final = 3
 """The number of members whose records are fetched after a start, or after members have joined."""
 ASKED_MAX: Final = 16
-"""The most members that one round asks about a service, because some keep no records of it."""
+"""The most members that one round asks about a service while it looks for those with records."""
 PAGE_SIZE: Final = 900
 """Bytes of a record that travel in one answer."""
 RECORD_SIZE_MAX: Final = 1 << 20
@@ -51,7 +51,7 @@ class _Copy(Struct, frozen=True):
 
 
 class Exchange:
-    """Asks other members for their records, and answers them."""
+    """Fetches the records of deploys from other members, and serves this member's to them."""
 
     def __init__(
         self, agent: Agent, ledger: Ledger, gate: Gate, round_ended: Callable[[], None],
@@ -66,15 +66,18 @@ class Exchange:
         self._agent, self._ledger, self._gate = agent, ledger, gate
         self._round_ended = round_ended
         self._offered: BoundedMap[bytes, bytes] = BoundedMap(2 * RECORDS_MAX * len(ledger.services))
-        """The signed records by their digests. One stays readable for a while after a change."""
+        """The signed records that other members may fetch, by digest. Earlier versions are kept
+        too, so that a member can finish fetching a record that has changed meanwhile."""
         self._merged: BoundedMap[bytes, None] = BoundedMap(_COPIES_MAX)
-        """The digests of the copies that have been fetched, and need not be fetched again."""
+        """The digests of the other members' records that are merged, and need no second fetch."""
         self._joined: BoundedMap[str, None] = BoundedMap(ASKED_MAX)
         """The members that have joined and have not answered since. They are asked first."""
         self._stranger = ""
-        """The member whose records were last refused, until it is gone or they are accepted."""
+        """The name of the last member whose records were refused, as for a wrong signature. It is
+        emptied when that member is gone, or its records are accepted."""
         self._problem = ProblemSlot(agent.report_problem)
-        self._rounds = count()
+        self.rounds = 0
+        """How many rounds of questions have ended since the plugin started."""
         self._is_asking = False
         self._is_urgent = True
         self._timer = Timer.in_plugin(agent, self._begin_round)
@@ -88,7 +91,7 @@ class Exchange:
         return not (self._is_urgent or self._is_asking)
 
     def hurry(self, joined: Iterable[str] = ()) -> None:
-        """Ask several members at once, beginning with those that have `joined`."""
+        """Fetch records from `SOURCES` members now, first from the ones that `joined` names."""
         self._joined.update(dict.fromkeys(joined))
         self._is_urgent = True
         self._timer.set(0)
@@ -125,12 +128,12 @@ class Exchange:
         sources = SOURCES if self._is_urgent else routine
         self._is_asking, self._is_urgent = True, False
         try:
-            number = next(self._rounds)
             joined, self._joined = self._joined, BoundedMap(ASKED_MAX)
             for service in self._ledger.services if sources else ():
-                await self._ask_some(self._candidates(service, number, joined), service, sources)
+                await self._ask_some(self._candidates(service, joined), service, sources)
         finally:
             self._is_asking = False
+            self.rounds += 1
             self._timer.set(0 if self._is_urgent else EXCHANGE_INTERVAL)
         self._round_ended()
 
@@ -140,9 +143,9 @@ class Exchange:
             members = members[sources:]
             sources -= [await each for each in asked].count(None)
 
-    def _candidates(self, service: str, number: int, joined: Iterable[str]) -> list[str]:
-        """Return whom to ask, in order: each round begins one member further on."""
-        agent = self._agent
+    def _candidates(self, service: str, joined: Iterable[str]) -> list[str]:
+        """Return the members to ask about a service; each round begins one member further on."""
+        agent, number = self._agent, self.rounds
         others = [it for it in agent.members(status=Status.ALIVE) if it.name != agent.name]
         names = [it.name for it in sorted(others, key=lambda it: (it.name < agent.name, it.name))]
         if self._stranger not in names:

@@ -1,6 +1,7 @@
 """`Ledger`: the stored records of the last deploys, and which of them this member has installed."""
 
 from collections.abc import Callable, Mapping
+from math import inf, nextafter
 from pathlib import Path
 from typing import Final
 
@@ -17,8 +18,6 @@ LATEST_KEPT: Final = 10
 RECORDS_MAX: Final = 30
 """The most records of one service. Beyond the latest, these are the records of unfinished deploys,
 and of each job's last success."""
-_LATER: Final = 0.001
-"""Seconds by which a new deploy is dated after the newest known one, if the clock is behind."""
 
 
 class Installed(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -103,11 +102,14 @@ class Ledger:
         return (record.order if record else (installed.time, installed.id)) < wanted.order
 
     def next_time(self, service: str) -> float:
-        """Return the time for a deploy that begins now, in seconds since 1970."""
-        return max([self._now(), *(each.time + _LATER for each in self.of(service))])
+        """Return the time for a deploy that begins now, in seconds since 1970.
+
+        It is later than that of every known deploy of the service, even if the clock is behind.
+        """
+        return max([self._now(), *(nextafter(each.time, inf) for each in self.of(service))])
 
     def merge(self, record: Record) -> None:
-        """Add a record, or what it says beyond this member's copy."""
+        """Store another member's record of a deploy, merged with this member's copy, if any."""
         known = self.get(record.id)
         self.put(known.merged(record) if known else record)
 
@@ -117,13 +119,16 @@ class Ledger:
             self.put(record.with_parts({member: replace(entry, text=entry.text[:TEXT_MAX])}))
 
     def note_catch_up(self, run: str, entry: Entry) -> None:
-        """Set this member's entry as one that catches up with a deploy."""
+        """Note in a missed deploy's record how far this member has come in catching up with it."""
         if (record := self.get(run)) is not None:
             own = {self._me: replace(entry, text=entry.text[:TEXT_MAX])}
             self.put(replace(record, catch_ups={**record.catch_ups, **own}))
 
     def install(self, run: str, *, is_complete: bool, is_catch_up: bool = False) -> None:
-        """Store that the job of a deploy is changing this member, or has done so with success."""
+        """Store a deploy as the one that this member has installed of its service.
+
+        Until a call with `is_complete`, the job has only begun, and may have done half its work.
+        """
         if (record := self.get(run)) is not None and self.installs(record) and not self._is_closed:
             self._stored.installed[record.service] = Installed(
                 id=run, time=record.time, version=record.version,
@@ -139,7 +144,10 @@ class Ledger:
             self._save()
 
     def close(self) -> None:
-        """Ignore all further news: after a reload, the file belongs to the plugin's successor."""
+        """Store the time of the stop, and accept no further change of a record.
+
+        After a reload, the file belongs to the plugin that replaces this one.
+        """
         self._is_closed = True
         if self._stored.records:
             self._stored.stopped_at = self._now()

@@ -20,9 +20,6 @@ CLOCK_CHECK: Final = 60.0
 """The most seconds that a job's timer sleeps before it checks whether the wall clock was set."""
 PUNCTUAL: Final = 2.0
 """Seconds by which a scheduled run of a job may start late even without `catch_up`."""
-SLACK: Final = 0.1
-"""Seconds that a member without the job's lease waits beyond `PUNCTUAL` before it checks whether a
-scheduled run was missed."""
 UNHEARD_MAX: Final = 2 * PUNCTUAL
 """Seconds after which the holder of a job's lease leaves the job to another member if no voter
 answers. The holder repeats its request after `PUNCTUAL`, so it gives up after two attempts."""
@@ -143,7 +140,8 @@ class OnceJob:
             self._wake_in(self._serve(now))
         else:
             # This member may be the only one that returns, and must then know what was missed.
-            self._wake_in(self._job.next_time(now - PUNCTUAL) + PUNCTUAL + SLACK - now)
+            left = self._job.next_time(now - PUNCTUAL) + PUNCTUAL - now
+            self._timer.set_at(self._agent.reactor.seconds() + min(left, CLOCK_CHECK))
         self._save_mark()
 
     def _serve(self, now: float) -> float:

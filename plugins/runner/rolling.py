@@ -57,7 +57,7 @@ class Deploys:
         self._announcer = Announcer(agent, gate)
         self._roll_call = RollCall(agent, self._state)
         has_versions = any(job.version or job.converge for job in jobs.values())
-        self._exchange = Exchange(agent, ledger, gate, self._review, keeps_asking=has_versions)
+        self._exchange = Exchange(agent, ledger, gate, self.review, keeps_asking=has_versions)
         self._loose_ends = LooseEnds(agent, ledger, self._exchange, self._roll_call)
         self._parts: dict[str, Part] = {}
         """This member's parts in the deploys that are under way, by service name in lower case."""
@@ -83,8 +83,8 @@ class Deploys:
             PENDING, lambda _, it: it in self._catch_ups and self._catch_ups[it].is_pending
         )
         agent.on_trust_change(self._report_interrupted)
-        agent.watch(lambda it: it.name == agent.name, lambda _: self._review(), trusted=False)
-        ledger.changed = self._review
+        agent.watch(lambda it: it.name == agent.name, lambda _: self.review(), trusted=False)
+        ledger.changed = self.review
 
     def open(
         self, run: str, name: str, arguments: Mapping[str, str], request: bytes, author: str
@@ -121,6 +121,13 @@ class Deploys:
     def joined(self, members: Sequence[Member]) -> None:
         """Fetch the deploy records of members that have joined, which may know newer deploys."""
         self._exchange.hurry(each.name for each in members)
+
+    def review(self) -> None:
+        """Update all that follows from the records of deploys and from this member's state."""
+        self._loose_ends.plan()
+        self._showing.set_within(0)
+        for each in self._catch_ups.values():
+            each.review_soon()
 
     def announce(self, run: str, job: Job) -> None:
         """If this member goes first in a deploy, tell `serfctl run` whose results to wait for."""
@@ -233,13 +240,7 @@ class Deploys:
             await part.carry_out(program)
         finally:
             del self._parts[service]
-            self._review()
-
-    def _review(self) -> None:
-        self._loose_ends.plan()
-        self._showing.set_within(0)
-        for each in self._catch_ups.values():
-            each.review_soon()
+            self.review()
 
     def _has_service(self, service: str) -> bool:
         return any(self.is_target(it) for it in self._jobs.values() if it.drain.lower() == service)

@@ -9,12 +9,11 @@ from typing import Final
 
 from serfd.hooks import Agent, NoAnswer, Status, Timer, Topic
 
+from .exchange import EXCHANGE_INTERVAL
 from .jobs import Job
 from .once import OnceJob
 from .outcomes import Outcomes
 
-INQUIRY_INTERVAL: Final = 10.0
-"""Seconds between two rounds of questions, while a job with `once` has a problem here."""
 OTHERS_ASKED: Final = 2
 """Members that one round asks besides the holder. The job may have succeeded on an earlier holder,
 so all members that can run it are asked in turn."""
@@ -24,7 +23,7 @@ _TOPIC: Final = Topic("success", str, float)
 
 
 class Successes:
-    """Asks other members when a job has last succeeded there, and answers that question."""
+    """Asks other members for the time of a job's last success on them, and tells them its own."""
 
     def __init__(
         self, agent: Agent, jobs: Mapping[str, Job], once: Mapping[str, OnceJob],
@@ -44,7 +43,7 @@ class Successes:
     def _troubled(self) -> list[str]:
         return [name for name in self._once if self._outcomes[name].troubled_at]
 
-    def _plan(self, delay: float = INQUIRY_INTERVAL) -> None:
+    def _plan(self, delay: float = EXCHANGE_INTERVAL) -> None:
         if self._troubled():
             self._timer.set_within(delay)
 

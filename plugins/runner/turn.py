@@ -15,9 +15,11 @@ from .announcer import Announcer
 from .messages import RUN, Gate, Progress, Start
 from .roll_call import ASK_INTERVAL, DeployState, RollCall
 from .slots import Slot
+from .steps import MARGIN
 
-REQUEST_TIME_MAX: Final = 10.0
-"""Seconds after which a member that does not know a deploy, or does not answer, stops it."""
+REQUEST_TIME_MAX: Final = MARGIN / 3
+"""Seconds after which a deploy stops because a member does not know of it, or does not answer. It
+is less than `MARGIN`, so that this cause is reported before the deadline of a `Slot` passes."""
 OLD_ANSWER_TIME: Final = 3.0
 """Seconds that a member with serfd 0.3.0 gets to say whether it has the job."""
 
@@ -27,7 +29,7 @@ class Stopped(Exception):
 
 
 class OwnTurn:
-    """Stands for `Turn` on a member that catches up with a deploy, and waits for no other."""
+    """Replaces `Turn` for a member that catches up with a missed deploy, and waits for nobody."""
 
     roster: Sequence[str] = ()
 
@@ -41,7 +43,7 @@ class OwnTurn:
         """Do nothing, because no other member can stop this one."""
 
     async def is_another_working(self) -> bool:
-        """Return False: if too few instances would stay, the member begins anew later."""
+        """Return False, so that a drain which would leave too few instances is given up soon."""
         return False
 
 
@@ -64,7 +66,8 @@ class Turn:
         self._doubted_since: dict[str, float] = {}
         """Since when each member has been silent or unaware of the run, on the reactor's clock."""
         self._old: set[str] = set()
-        """The members that have the job but answer no questions: only their reports count."""
+        """The members that have the job, but a serfd too old for the roll call. Only their events
+        tell when they have finished."""
 
     async def wait(self, *, is_repair: bool) -> None:
         """Return when this member's turn has come, and all unfinished members know of the deploy.

@@ -1,7 +1,8 @@
-"""`ViewWait`: holds requests back while this member completes its view.
+"""`ViewWait`: holds requests to run a job back until this member trusts its list of members.
 
-Members that take turns derive their order from the view. One that has just started or returned
-hears requests a moment before it trusts its view, and its refusal would stop the run for all.
+Members that take turns derive their order from that list, their *view*. One that has just started
+or returned hears requests a moment before it trusts its view, and its refusal would stop the run
+for all.
 """
 
 from collections.abc import Callable
@@ -12,8 +13,9 @@ from serfd.hooks import Agent, Status, Timer, Trust
 from .turn import REQUEST_TIME_MAX
 
 VIEW_WAIT: Final = REQUEST_TIME_MAX / 2
-"""Seconds for which a request is held back at most. The other members of a deploy must not give up
-on this one meanwhile."""
+"""The most seconds for which a request to run a job waits until this member has a complete list of
+members, and the lease of a job with `once`. The other members of a deploy must not give up on this
+one meanwhile."""
 WAITING_MAX: Final = 64
 """The most calls that are held back; further ones are made at once."""
 

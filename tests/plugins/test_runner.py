@@ -392,6 +392,21 @@ def test_a_request_waits_for_the_handover_of_its_job(serf_cluster):
     cluster.run(5)
     assert sorted(len(runner.spans) for runner in runners) == [0, 1, 1]
     assert most_at_once(runners) == 1
+    (_, ended), (began, _) = sorted(span for runner in runners for span in runner.spans)
+    assert began - ended < 0.5
+
+
+def test_a_request_is_skipped_if_the_handover_of_its_job_takes_too_long(serf_cluster):
+    cluster = serf_cluster(3)
+    runners = load(cluster, once=True, tags={"role": ""})
+    start(cluster)
+    (owner,) = [each for each in runners if each.spans]
+    _ = owner._agent.update_tags({"role": "other"})
+    cluster.run(0.5)
+    start(cluster)
+    cluster.run(2 * JOB_TIME)
+    assert sum(len(runner.spans) for runner in runners) == 1
+    assert "is not run here: it has not been handed over" in cluster.log
 
 
 class Ledger(Runner):

@@ -7,15 +7,18 @@ import pytest
 from msgspec.structs import replace
 
 from plugins.runner import Plugin
+from plugins.runner.catch_up import CatchUp
 from plugins.runner.exchange import EXCHANGE_INTERVAL, Exchange
 from plugins.runner.jobs import Job
 from plugins.runner.ledger import LATEST_KEPT
 from plugins.runner.records import EXPECTED, Entry, Record
 from plugins.runner.steps import Step
+from plugins.runner.turn import REQUEST_TIME_MAX
+from plugins.runner.withdrawals import Withdrawals
 from serfd.ctl.commands.deploys import deploys_text
 from serfd.ctl.commands.run import request
 from serfd.ctl.deploy_progress import Deploy
-from serfd.hooks import ProcessResult, Seconds
+from serfd.hooks import Agent, CommandError, ProcessResult, Seconds
 from tests.plugins.agents import Idle
 from tests.plugins.http_clients import Client
 
@@ -71,7 +74,7 @@ class Site:
             self.running -= 1
             return ProcessResult(status, b"", b"", False, Seconds(2))
 
-        return agent.sleep(2).addCallback(ended)
+        return agent.sleep(2).addCallback(ended)  # the program takes 2 s of virtual time
 
     def request(self, version):
         return request("deploy", {"version": str(version), "password": PASSWORD}, SECRET)
@@ -368,6 +371,84 @@ def test_catching_up_keeps_the_minimum_and_goes_on_when_it_can(site):
     _ = registries[0].set_maintenance("web", enable=False)
     site.cluster.run(10)
     assert site.served() == {"n2": 2, "n4": 2}
+
+
+@pytest.mark.slow
+def test_a_member_that_waits_to_catch_up_does_not_poll_and_begins_when_it_may(site, monkeypatch):
+    reviews, review = [], CatchUp._review
+    monkeypatch.setattr(CatchUp, "_review", lambda it: reviews.append(it._agent.name) or review(it))
+    site = site(converge=True)
+    site.miss("n4")
+    for name in "n2", "n3":
+        registry = site.agent(name).registry
+        _ = registry.set_maintenance("web", enable=True)
+    site.cluster.restart("n4")
+    site.cluster.run(2)
+    assert "fewer than 1 other instances" in site.problems("n4")[0].remedy
+    reviews.clear()
+    site.cluster.run(2 * EXCHANGE_INTERVAL)
+    assert reviews.count("n4") == 2, "one after each round of the exchange"
+    reviews.clear()
+    while "n4" not in reviews:
+        site.cluster.run(0.5)
+    _ = registry.set_maintenance("web", enable=False)
+    site.cluster.run(EXCHANGE_INTERVAL / 2)
+    assert site.runs == [("n4", 2)]
+
+
+@pytest.mark.slow
+def test_a_drain_that_fails_is_repeated_after_each_round_of_the_exchange(site, monkeypatch):
+    def refuse(agent, *_, **__):
+        drains.append(agent.name)
+        raise CommandError("a reader does not confirm")
+
+    site, drains = site(converge=True), []
+    site.miss("n4")
+    with monkeypatch.context() as patch:
+        patch.setattr(Agent, "drain", refuse)
+        site.cluster.restart("n4")
+        site.cluster.run(2)
+        drains.clear()
+        site.cluster.run(3 * EXCHANGE_INTERVAL)
+    assert (drains, site.runs) == (["n4"] * 3, [])
+    assert site.problems("n4")[0].remedy.endswith("a reader does not confirm")
+    site.cluster.run(2 * EXCHANGE_INTERVAL)
+    assert site.served()["n4"] == 2
+
+
+@pytest.mark.slow
+def test_catching_up_begins_when_a_program_from_before_the_restart_has_ended(site, monkeypatch):
+    monkeypatch.setattr("plugins.runner.exchange.EXCHANGE_INTERVAL", 600)  # so no round begins it
+    site = site(converge=True)
+    site.deploy(1)
+    site.cluster.plugin("runner", on="n4")._outcomes.began("restart", "0" * 16, 0.0)
+    site.cluster.run(1)
+    site.cluster.fail("n4")
+    site.deploy(2)
+    running = {"n4"}
+    site.runner._has_program = lambda it, _: it._agent.name in running
+    site.cluster.restart("n4")
+    site.cluster.run(30)
+    assert site.versions["n4"] == 1
+    running.clear()
+    site.cluster.run(10)
+    assert site.versions["n4"] == 2
+
+
+@pytest.mark.slow
+def test_a_member_that_hears_nobody_ends_its_hold_in_time(site, monkeypatch):
+    monkeypatch.setattr("plugins.runner.exchange.EXCHANGE_INTERVAL", 60)  # so no round ends it
+    site = site(converge=True)
+    site.deploy(1)
+    site.cluster.fail("n4")
+    monkeypatch.setattr(Exchange, "is_settled", False)  # as if nobody answered
+    ends, release = [], Withdrawals.release
+    monkeypatch.setattr(
+        Withdrawals, "release", lambda it, hold: ends.append(it._agent.uptime) or release(it, hold)
+    )
+    site.cluster.restart("n4")
+    site.cluster.run(2 * REQUEST_TIME_MAX)
+    assert ends == [pytest.approx(REQUEST_TIME_MAX, abs=1)]
 
 
 @pytest.mark.slow

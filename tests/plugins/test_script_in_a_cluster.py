@@ -89,6 +89,19 @@ def test_service_updated_runs_for_a_new_port_or_tag_and_for_nothing_else(
     assert "service" not in output.with_suffix(".all").read_text()
 
 
+@pytest.mark.parametrize("own_process", [False, True])
+def test_an_update_follows_the_last_event_that_waits(serf_cluster, output, own_process):
+    cluster = serf_cluster(2)
+    handler = f"user,service-updated=echo $SERF_EVENT >> {output}"
+    cluster.load("script", handlers=[handler], own_process=own_process)
+    cluster.set_service("n2", "db", port=1)
+    with cluster.hold():
+        for name in "abc":
+            cluster.user_event(name, coalesce=False)
+        cluster.set_service("n2", "db", port=2)
+    assert output.read_text().split() == ["user"] * 3 + ["service-updated"]
+
+
 def test_an_update_keeps_its_place_among_the_changes_that_wait(serf_cluster, output):
     cluster = serf_cluster(2)
     cluster.load("script", handlers=[f"service-changed,service-updated=cut -f4,6 >> {output}"])
