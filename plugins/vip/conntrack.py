@@ -18,6 +18,7 @@ _GET, _DELETE = 0x101, 0x102
 _ATTRIBUTE = struct.Struct("=HH")
 _NESTED = 0x8000
 _TUPLE_ORIG, _STATUS, _PROTOINFO, _STATUS_MASK = 1 | _NESTED, 3, 4 | _NESTED, 26
+_FILTER, _FILTER_ORIG_FLAGS, _BY_DESTINATION = 25 | _NESTED, 1, 0x02
 _TUPLE_IP = _PROTOINFO_TCP = 1 | _NESTED
 _DESTINATION = {4: 2, 6: 4}
 """By the version of IP."""
@@ -29,9 +30,8 @@ _DST_NAT = 0x20
 
 def forwarded(ip: IPv4Address | IPv6Address) -> list[bytes]:
     """Return a key for each open TCP connection to `ip` that DNAT sends on. Raises OSError."""
-    only_dnat = dict.fromkeys((_STATUS, _STATUS_MASK), _DST_NAT.to_bytes(4))  # since Linux 5.15
     try:
-        entries = netlink_request(_GET, _head(ip), only_dnat, protocol=_NETLINK_NETFILTER)
+        entries = netlink_request(_GET, _head(ip), _filter(ip), protocol=_NETLINK_NETFILTER)
     except OSError as error:
         if error.errno in (errno.EPROTONOSUPPORT, errno.EINVAL):
             return []  # a kernel without this interface
@@ -51,6 +51,23 @@ def forget(ip: IPv4Address | IPv6Address, keys: Iterable[bytes]) -> None:
         with suppress(OSError):
             original = {_TUPLE_ORIG: key}
             netlink_request(_DELETE, _head(ip), original, flags=0, protocol=_NETLINK_NETFILTER)
+
+
+def _filter(ip: IPv4Address | IPv6Address) -> dict[int, bytes]:
+    """Return the attributes that make the kernel leave out other connections, if it knows them.
+
+    A balancer beside a container has thousands of those, and reading them would use up `linger`.
+    """
+    wanted = dict.fromkeys((_STATUS, _STATUS_MASK), _DST_NAT.to_bytes(4))  # since Linux 5.15
+    if ip.version == 4:  # since Linux 5.8; with IPv6, it may return all but the wanted address
+        wanted[_TUPLE_ORIG] = _attribute(_TUPLE_IP, _attribute(_DESTINATION[4], ip.packed))
+        wanted[_FILTER] = _attribute(_FILTER_ORIG_FLAGS, struct.pack("=L", _BY_DESTINATION))
+    return wanted
+
+
+def _attribute(kind: int, value: bytes) -> bytes:
+    """Return an attribute to nest in another. The size of `value` is a multiple of four bytes."""
+    return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value
 
 
 def _is_open(tcp: Mapping[int, bytes]) -> bool:
