@@ -1,9 +1,9 @@
 """Members, events and queries: the values that plugins and RPC clients see."""
 
 import ipaddress
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple, NoReturn, TypeAlias, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -11,6 +11,8 @@ from msgspec.structs import replace
 from serfd.address import unmap_ipv4
 from serfd.config.instance_fields import InstanceFields
 from serfd.text_enums import NumberedTextEnum, TextEnum
+
+T = TypeVar("T")
 
 
 class Status(NumberedTextEnum):
@@ -95,6 +97,37 @@ class Service(InstanceFields, frozen=True, kw_only=True, gc=False):
     def is_healthy(self) -> bool:
         """Whether the instance's own checks let clients use it, or it is a last resort."""
         return self.health in ("passing", "warning") or self.is_last_resort
+
+
+class Tags(dict[str, str]):
+    """A member's tags, which cannot be changed. All members with equal metadata share one."""
+
+    __slots__ = ("__weakref__", "_derive", "_derived")
+
+    def __init__(self, tags: Mapping[str, str]) -> None:
+        super().__init__(tags)
+        self._derive: object = None
+        self._derived: Any = None
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Make `copy` and `pickle` produce a plain dict."""
+        return dict, (dict(self),)
+
+    def _refuse(self, *_: object, **__: object) -> NoReturn:
+        raise TypeError("a member's tags cannot be changed; dict(tags) makes a copy that can")
+
+    __setitem__ = __delitem__ = __ior__ = _refuse
+    clear = pop = popitem = setdefault = update = _refuse
+
+
+def derived(tags: Mapping[str, str], derive: Callable[[Mapping[str, str]], T]) -> T:
+    """Return `derive(tags)`. `Tags` keep the latest result, which is therefore freed with them."""
+    if not isinstance(tags, Tags):
+        return derive(tags)
+    if tags._derive != derive:
+        tags._derived, tags._derive = derive(tags), derive
+    result: T = tags._derived
+    return result
 
 
 class Member(Struct, frozen=True):

@@ -3,11 +3,11 @@
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sized
 from functools import lru_cache
-from types import MappingProxyType
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 from serfd.bounded import BoundedMap
-from serfd.events import Member, MemberEventKind, Service, Status, Unattended
+from serfd.events import Member, MemberEventKind, Service, Status, Tags, Unattended
 from serfd.gossip.member_table import MEMBERS_MAX
 from serfd.gossip.peer import Peer, State
 from serfd.wire.gomsgpack import as_bytes
@@ -29,13 +29,18 @@ INTENTS_MAX = 8192
 SIGNS_TAG = "alerts~"
 """The tag that `ProblemSigns` reads. It is hidden from everything else."""
 
+_tags_in_use: WeakValueDictionary[bytes, Tags] = WeakValueDictionary()
+"""By metadata. An entry lasts for as long as a `Record` or a `Member` has those tags."""
 
-@lru_cache(maxsize=4096)
+
+@lru_cache(maxsize=16)  # New metadata is read several times before a record keeps its tags.
 def tags_of(meta: bytes) -> Mapping[str, str]:
     """Return the tags in a member's metadata; equal metadata shares one read-only mapping."""
-    tags = decode_tags(meta)
-    tags.pop(SIGNS_TAG, None)
-    return MappingProxyType(tags)
+    if (tags := _tags_in_use.get(meta)) is None:
+        decoded = decode_tags(meta)
+        decoded.pop(SIGNS_TAG, None)
+        tags = _tags_in_use[meta] = Tags(decoded)
+    return tags
 
 
 def unattended_of(tags: Mapping[str, str], meta: bytes) -> Unattended:
@@ -46,10 +51,13 @@ def unattended_of(tags: Mapping[str, str], meta: bytes) -> Unattended:
 class Record:
     """One member, as `Members` keeps it; `snapshot` is for everyone else."""
 
-    __slots__ = ("left_at", "peer", "services", "since", "status", "status_ltime")
+    __slots__ = ("_meta", "_tags", "left_at", "peer", "services", "since", "status", "status_ltime")
 
     def __init__(self, peer: Peer, since: float | None) -> None:
         self.peer = peer
+        self._meta = peer.meta
+        self._tags = tags_of(peer.meta)
+        """The tags in `_meta`, which is the peer's metadata at the latest snapshot."""
         self.services: tuple[Service, ...] = ()
         self.since = since
         """The date of the last change of status; see `Member`."""
@@ -62,17 +70,18 @@ class Record:
     def snapshot(self, old: Peer | None = None) -> Member:
         """Return the member as it is now, or as it was when `old` was its peer."""
         peer = old or self.peer
-        tags = tags_of(peer.meta)
+        if self._meta is not peer.meta:
+            self._meta, self._tags = peer.meta, tags_of(peer.meta)
         return Member(
             peer.name,
             peer.addr,
             peer.port,
-            tags,
+            self._tags,
             self.status,
             peer.versions,
             self.since,
             self.services,
-            unattended_of(tags, peer.meta),
+            unattended_of(self._tags, peer.meta),
         )
 
 

@@ -9,12 +9,10 @@ from msgspec.structs import replace
 from serfd.address import is_port, ports_in
 from serfd.agent.view.selection import Selection
 from serfd.arguments import checks_arguments
-from serfd.events import SERVICES_TAG, Instance, Member, Service, Status
+from serfd.events import SERVICES_TAG, Instance, Member, Service, Status, derived
 
-KEPT_MAX = 8192
-"""The most sets of tags whose services are cached."""
 RULE_SETS_MAX = 16
-"""The most sets of rules for which that cache is kept while no catalog uses them."""
+"""The most sets of rules that are kept for reuse while no catalog has them."""
 
 
 class ServiceRule(NamedTuple):
@@ -117,7 +115,7 @@ class _Rules:
         self.named = {rule.name.lower(): rule for rule in reversed(rules) if rule.name}
         self._tables = [(rule, Selection(tags=rule.tags)) for rule in self.named.values()]
         self._by_tag = [rule for rule in dict.fromkeys(rules) if not rule.name] or [ServiceRule()]
-        self._implied = lru_cache(KEPT_MAX)(self._imply)
+        self._implied_by = self._imply  # one bound method, instead of one for each set of tags
         self._latest: tuple[tuple[Member, set[str]], ...] = ()
         """Two results of `names_of`: every watch asks for a member before and after its change."""
 
@@ -137,14 +135,13 @@ class _Rules:
         return names.copy()
 
     def implied(self, member: Member) -> Sequence[Service]:
-        return self._implied(tuple(member.tags.items()))
+        return derived(member.tags, self._implied_by)
 
-    def _imply(self, pairs: tuple[tuple[str, str], ...]) -> tuple[Service, ...]:
-        tags = dict(pairs)
+    def _imply(self, tags: Mapping[str, str]) -> tuple[Service, ...]:
         found = [(rule, rule.name) for rule, wanted in self._tables if wanted.has_tags(tags)]
         taken = {"", *self.named}
         for rule in self._by_tag:
-            for tag, name in pairs:
+            for tag, name in tags.items():
                 if tag.lower() == rule.name_tag.lower() and name.lower() not in taken:
                     taken.add(name.lower())
                     found.append((rule, name))
