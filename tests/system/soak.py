@@ -1,51 +1,53 @@
 """Run a cluster of real daemons for a long time, and check that none of them grows.
 
-    make soak MINUTES=60
+    make soak MINUTES=120
 
-Some members are killed, leave, return and are replaced all the time, while events, queries, reloads
-and key rotations continue. The members that stay are measured. All run on loopback.
+Instances, tags and members come and go all the time, while deploys, reloads, readers, events,
+queries and key rotations continue. The members that stay are measured. All run on loopback.
 """
 
 import argparse
 import csv
+import os
 import random
 import re
+import shutil
 import signal
 import statistics
 import sys
 import threading
 import time
-import urllib.request
-from base64 import b64encode
+from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from scripts.line_plot import Curve, plot
-from tests.system.processes import AgentProcess, Agents, free_port, until
+from serfd.client.errors import RpcError
+from tests.system.churn import Intervals, Receiver, Site
+from tests.system.processes import AgentProcess, Agents
 
-STAYING, CHANGING = 12, 8
-TICK = 0.5
-"""Seconds from one change to the next, and between two events."""
 SAMPLE_INTERVAL = 10.0
-WARM_UP = 1 / 4
-"""Share of the run that is not evaluated."""
-FORGOTTEN = "2m"
-"""After this time the daemons forget members that are gone, so that this is tested as well."""
+WINDOW = 1 / 24
+"""Share of the run whose samples are combined into one figure: five minutes of two hours."""
 
-HISTORY = 1100
-"""More events than any part of a daemon remembers; of queries, half as many are enough."""
-
-GROWTH_MAX = 2 << 20
-"""Bytes per hour by which a daemon's resident memory may grow; a shorter run counts as an hour."""
+RESIDENT_MAX = 70 << 20
+"""Bytes of resident memory that a daemon may have at the end."""
+GROWTH_MAX = 1 << 20
+"""A daemon's resident memory must grow by fewer bytes than this in the second half of the run."""
 DESCRIPTORS_MAX = 2
 """How many more descriptors a daemon may have in the end: clients and exchanges come and go."""
+DONE_MIN = 0.8
+"""Share of each planned action that must succeed. On a busy machine some fail or come too late."""
 
 EXPECTED = re.compile(
     r"State exchange with \S+ failed|Refuting|no CPU time|blocked the daemon"
     r"|Failed to (re-)?join|error joining"
+    r"|is critical: no report for|no member is selected|have not renewed the lease"
+    r"|Cannot fetch the services of"
 )
-"""Warnings that are explained by members that are killed, or by a busy machine."""
+"""Warnings that are explained by the churn, by the start, or by a busy machine."""
 FAULTS_SHOWN = 40
 UNEXPECTED = re.compile(r"\[(WARN|ERR)\]|Traceback")
 
@@ -80,196 +82,79 @@ def measure(agent: AgentProcess, seconds: float) -> Sample:
     )
 
 
-class Sampler(threading.Thread):
-    """Measures daemons at regular intervals, and asks each over HTTP."""
+class Activity(threading.Thread):
+    """Repeats some actions, each at its interval. It makes up for delays, and counts failures."""
 
-    def __init__(self, agents: Sequence[AgentProcess], urls: Sequence[str]) -> None:
+    def __init__(self, intervals: Intervals, seconds: float, speed: float) -> None:
         super().__init__(daemon=True)
-        self.samples: list[Sample] = []
-        self._agents = agents
-        self._urls = urls
-        self._start = time.monotonic()
-        self._over = threading.Event()
+        self._intervals = {action: interval / speed for action, interval in intervals.items()}
+        self._seconds = seconds
+        self._done: Counter[str] = Counter()
 
     def run(self) -> None:
-        while not self._over.wait(SAMPLE_INTERVAL):
-            for agent, url in zip(self._agents, self._urls, strict=True):
-                with urllib.request.urlopen(url, timeout=60) as answer:
-                    answer.read()
-                self.samples.append(measure(agent, time.monotonic() - self._start))
-
-    def stop(self) -> None:
-        self._over.set()
-        self.join()
-
-
-class Cluster:
-    """The daemons, and what happens to them."""
-
-    def __init__(self, agents: Agents, folder: Path, seed: int) -> None:
-        self.folder = folder
-        self.agents = agents
-        self.urls: list[str] = []
-        self._random = random.Random(seed)
-        self._key = self._new_key()
-        self._made = 0
-        self.staying = [self._start_new("stays", http=True) for _ in range(STAYING)]
-        self.running = [self._start_new("changes") for _ in range(CHANGING)]
-        self._down: list[AgentProcess] = []
-        self.done: dict[str, int] = {}
-        self._changes = {
-            self.send_event: 40,
-            self.ask: 20,
-            self.kill: 2,
-            self.leave: 2,
-            self.replace: 2,
-            self.bring_back: 6,
-            self.reload: 3,
-            self.rotate_key: 1,
+        start = time.monotonic()
+        # The first turns are spread, so that actions with equal intervals do not coincide.
+        due = {
+            action: interval * place / len(self._intervals)
+            for place, (action, interval) in enumerate(self._intervals.items(), 1)
         }
+        while True:
+            action, now = min(due, key=due.__getitem__), time.monotonic() - start
+            if max(now, due[action]) > self._seconds:
+                return
+            time.sleep(max(0.0, due[action] - now))
+            due[action] += self._intervals[action]
+            try:
+                action()
+                self._done[action.__name__] += 1
+            except Exception as error:  # noqa: BLE001 - a late answer must not end the run
+                print(f"{now:.0f} s: {action.__name__} failed: {error!r:.600}", flush=True)
 
-    def fill(self) -> None:
-        """Fill the histories of events and queries, so that this does not count as growth."""
-        with self.staying[0].client() as client:
-            for number in range(HISTORY):
-                client.event(f"event-{number}", self._random.randbytes(100))
-                if number % 2:
-                    for _ in client.query("question", timeout=0.05):
-                        pass
-
-    def change(self) -> None:
-        """Do one thing at random."""
-        (change,) = self._random.choices([*self._changes], [*self._changes.values()])
-        change()
-        self.done[change.__name__] = self.done.get(change.__name__, 0) + 1
-
-    def send_event(self) -> None:
-        with self._anybody().client() as client:
-            client.event(f"event-{self._random.randrange(100)}", self._random.randbytes(100))
-
-    def ask(self) -> None:
-        with self._anybody().client() as client:
-            for _ in client.query("question", b"", want_ack=True, timeout=1.0):
-                pass
-
-    def kill(self) -> None:
-        if agent := self._take():
-            agent.kill()
-            self._down.append(agent)
-
-    def leave(self) -> None:
-        if agent := self._take():
-            agent.signal(signal.SIGINT)
-            agent.exit_code()
-            self._down.append(agent)
-
-    def replace(self) -> None:
-        """Kill a member for good; another one with a new name takes its place."""
-        if agent := self._take():
-            agent.kill()
-            self.running.append(self._start_new("changes"))
-
-    def bring_back(self) -> None:
-        if self._down:
-            agent = self._down.pop(0)
-            agent.restart()
-            agent.join(self._random.choice(self.staying))
-            self.running.append(agent)
-
-    def reload(self) -> None:
-        self._random.choice(self.staying).signal(signal.SIGHUP)
-
-    def rotate_key(self) -> None:
-        # A member that is down during a rotation could not return.
-        self.settle()
-        old, self._key = self._key, self._new_key()
-        with self._anybody().client() as client:
-            client.install_key(self._key)
-            client.use_key(self._key)
-            client.remove_key(old)
-
-    def settle(self) -> None:
-        """Start all members that are down, and wait until every member sees them."""
-        while self._down:
-            self.bring_back()
-        names = {agent.name for agent in self._everybody}
-
-        def agree() -> bool:
-            return all(
-                {name for name, status in agent.statuses().items() if status == "alive"} == names
-                for agent in self._everybody
-            )
-
-        until("all members see the same members alive", agree, limit=120.0)
-
-    def await_forgetting(self) -> None:
-        """Wait until all members list only those that are alive."""
-        alive = {agent.name: "alive" for agent in self._everybody}
-
-        def agree() -> bool:
-            return all(agent.statuses() == alive for agent in self._everybody)
-
-        until("the members that are gone are forgotten", agree, limit=300.0)
-
-    @property
-    def _everybody(self) -> list[AgentProcess]:
-        return self.staying + self.running
-
-    def _anybody(self) -> AgentProcess:
-        return self._random.choice(self._everybody)
-
-    def _take(self) -> AgentProcess | None:
-        """Remove a running member that may stop, unless few are left."""
-        if len(self.running) <= CHANGING // 2:
-            return None
-        return self.running.pop(self._random.randrange(len(self.running)))
-
-    def _new_key(self) -> str:
-        return b64encode(self._random.randbytes(32)).decode()
-
-    def _start_new(self, kind: str, *, http: bool = False) -> AgentProcess:
-        self._made += 1
-        name = f"{kind}-{self._made}"
-        keyring = self.folder / f"{name}.keyring"
-        keyring.write_text(f'["{self._key}"]')
-        keyring.chmod(0o600)
-        config: dict[str, object] = {
-            "keyring_file": str(keyring),
-            "snapshot_path": str(self.folder / f"{name}.snapshot"),
-            "reconnect_timeout": FORGOTTEN,
-            "tombstone_timeout": FORGOTTEN,
-            "event_handlers": ["user:event-1=true"],
-        }
-        if http:
-            listen = f"127.0.0.1:{free_port()}"
-            self.urls.append(f"http://{listen}/v1/members")
-            config["plugins"] = {"http": {"listen": [listen]}}
-        agent = self.agents.start("serfd", name, config=config)
-        if self._made > 1:
-            agent.join(self.agents.all[0])
-        return agent
+    def counts(self) -> Iterator[tuple[str, int, int]]:
+        """Yield each action's name, how often it has succeeded, and how often it was planned."""
+        for action, interval in self._intervals.items():
+            yield action.__name__, self._done[action.__name__], int(self._seconds / interval)
 
 
-def run(folder: Path, seconds: float, seed: int) -> tuple[list[Sample], list[str]]:
+def sample(agents: Sequence[AgentProcess], seconds: float, path: Path) -> list[Sample]:
+    """Measure daemons at regular intervals for this long, and write each sample at once as CSV."""
+    samples: list[Sample] = []
+    start = time.monotonic()
+    with path.open("w", buffering=1) as file:
+        writer = csv.writer(file)
+        writer.writerow(Sample._fields)
+        while (now := time.monotonic() - start) < seconds:
+            for agent in agents:
+                assert agent.is_running, f"{agent.name} has ended"
+                with suppress(FileNotFoundError, ProcessLookupError):  # a thread has just ended
+                    samples.append(measure(agent, round(now, 1)))
+                    writer.writerow(samples[-1])
+            time.sleep(SAMPLE_INTERVAL)
+    return samples
+
+
+def run(folder: Path, seconds: float, seed: int, speed: float) -> tuple[list[Sample], list[str]]:
     """Run a cluster for this long; return the samples and what is wrong in the end."""
     agents = Agents(folder)
     faults = []
     try:
-        cluster = Cluster(agents, folder, seed)
-        cluster.fill()
-        sampler = Sampler(cluster.staying, cluster.urls)
-        sampler.start()
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            cluster.change()
-            time.sleep(TICK)
-        assert sampler.is_alive(), "a daemon did not answer over HTTP"
-        sampler.stop()
-        print("done:", ", ".join(f"{what} {times}" for what, times in cluster.done.items()))
+        site = Site(agents, folder, seed)
+        site.fill()
+        activities = [Activity(each, seconds, speed) for each in site.activities()]
+        for activity in activities:
+            activity.start()
+        print(f"the churn begins at {time.strftime('%X')}", flush=True)
+        samples = sample(site.staying + site.encrypted, seconds, folder / "samples.csv")
+        for activity in activities:
+            activity.join()
+            for name, done, planned in activity.counts():
+                print(line := f"{name}: {done} times, {planned} planned")
+                faults += [line] if done < DONE_MIN * planned else []
+        print(f"posts of the webhooks: {Receiver.posts}", flush=True)
         try:
-            cluster.settle()
-            cluster.await_forgetting()
-        except AssertionError as error:
+            site.settle()
+            site.await_forgetting()
+        except (AssertionError, RpcError) as error:
             faults.append(str(error))
     finally:
         for agent in agents.all:
@@ -281,104 +166,93 @@ def run(folder: Path, seconds: float, seed: int) -> tuple[list[Sample], list[str
             for line in agent.log().splitlines()
             if UNEXPECTED.search(line) and not EXPECTED.search(line)
         ]
-    return sampler.samples, faults
+    return samples, faults
 
 
 class Use(NamedTuple):
-    """What a daemon used after the warm-up."""
+    """What a daemon used. Each pair has the medians before the middle and before the end."""
 
     name: str
-    rss: float
-    """Bytes, on average."""
-    pss: float
-    growth: float
-    """Bytes of resident memory per hour, by linear regression."""
+    rss: tuple[float, float]
+    """Bytes."""
+    peak: int
+    """The most bytes of resident memory in any sample."""
     descriptors: tuple[float, float]
-    """At first and in the end: medians of the first and the last quarter."""
     threads: tuple[float, float]
     cpu: float
     """Share of a core."""
 
-    def faults(self, hours: float) -> Iterator[str]:
-        """Yield a line for everything that grew; `hours` is the length of the whole run."""
-        if self.growth * min(1.0, hours) > GROWTH_MAX:
-            yield f"{self.name}: memory grows by {self.growth / 2**20:.1f} MiB per hour"
+    @property
+    def growth(self) -> float:
+        """Bytes by which the resident memory has grown in the second half of the run."""
+        return self.rss[1] - self.rss[0]
+
+    def faults(self) -> Iterator[str]:
+        """Yield a line for everything that is too large, or grew."""
+        if self.rss[1] > RESIDENT_MAX:
+            yield f"{self.name}: has {self.rss[1] / 2**20:.1f} MiB in the end"
+        if self.growth >= GROWTH_MAX:
+            yield f"{self.name}: grew by {self.growth / 2**20:.1f} MiB in the second half"
         if self.descriptors[1] > self.descriptors[0] + DESCRIPTORS_MAX:
             yield f"{self.name}: descriptors grew from {self.descriptors}"
         if self.threads[1] > self.threads[0]:
             yield f"{self.name}: threads grew from {self.threads}"
 
 
-def uses(samples: Sequence[Sample]) -> list[Use]:
-    """Evaluate the samples of each daemon after the warm-up."""
-    found = []
-    for name in dict.fromkeys(sample.name for sample in samples):
-        late = [s for s in samples if s.name == name and s.seconds > WARM_UP * samples[-1].seconds]
-        times, rss = [s.seconds for s in late], [s.rss for s in late]
-        quarter = max(1, len(late) // 4)
-        ends = late[:quarter], late[-quarter:]
-        first, last = late[0], late[-1]
-        found.append(
-            Use(
-                name,
-                statistics.mean(rss),
-                statistics.mean(s.pss for s in late),
-                3600 * statistics.linear_regression(times, rss).slope,
-                _medians(*ends, "descriptors"),
-                _medians(*ends, "threads"),
-                (last.cpu - first.cpu) / (last.seconds - first.seconds),
-            )
-        )
-    return found
+def use_of(samples: Sequence[Sample]) -> Use:
+    """Evaluate the samples of one daemon."""
+    count, first, last = max(1, int(WINDOW * len(samples))), samples[0], samples[-1]
+    windows = samples[: len(samples) // 2][-count:], samples[-count:]
 
+    def medians(what: str) -> tuple[float, float]:
+        middle, end = (statistics.median(getattr(it, what) for it in each) for each in windows)
+        return middle, end
 
-def _medians(early: Sequence[Sample], late: Sequence[Sample], what: str) -> tuple[float, float]:
-    first, last = ([getattr(sample, what) for sample in part] for part in (early, late))
-    return statistics.median(first), statistics.median(last)
+    peak = max(each.rss for each in samples)
+    cpu = (last.cpu - first.cpu) / (last.seconds - first.seconds)
+    return Use(first.name, medians("rss"), peak, medians("descriptors"), medians("threads"), cpu)
 
 
 def table(found: Sequence[Use]) -> Iterator[str]:
     """Yield a line of Markdown for each daemon."""
-    yield "| daemon | resident | proportional | growth per hour | descriptors | threads | CPU |"
-    yield "|---|---:|---:|---:|---:|---:|---:|"
+    yield "| daemon | at half time | at the end | growth | peak | descriptors | threads | CPU |"
+    yield "|---|---:|---:|---:|---:|---:|---:|---:|"
     for use in found:
-        sizes = [f"{size / 2**20:.2f} MiB" for size in (use.rss, use.pss, use.growth)]
+        sizes = [f"{size / 2**20:.2f} MiB" for size in (*use.rss, use.growth, use.peak)]
         counts = [f"{a:g} → {b:g}" for a, b in (use.descriptors, use.threads)]
         yield f"| {' | '.join([use.name, *sizes, *counts])} | {use.cpu:.1%} |"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--minutes", type=float, default=60.0)
+    parser.add_argument("--minutes", type=float, default=120.0)
+    parser.add_argument("--speed", type=float, default=1.0, help="multiplies all rates")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6))
     parser.add_argument("--folder", type=Path, default=Path("build/soak"))
     arguments = parser.parse_args()
     folder: Path = arguments.folder.resolve()
+    os.umask(0o077)  # the daemons warn of secrets that others can read
     folder.mkdir(parents=True, exist_ok=True)
-    for old in folder.iterdir():
-        old.unlink()
+    for old in [it for kind in ("stays", "changes", "keyed") for it in folder.glob(f"{kind}-*")]:
+        if old.is_dir():
+            shutil.rmtree(old)
+        else:
+            old.unlink()
     print(f"seed {arguments.seed}; logs and samples: {folder}", flush=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped by SIGTERM"))
-    samples, faults = run(folder, arguments.minutes * 60, arguments.seed)
-    write(folder, samples)
-    found = uses(samples)
-    print("\n".join(table(found)))
-    faults += [fault for use in found for fault in use.faults(arguments.minutes / 60)]
-    sys.exit("\n".join(["", "FAULTS", *faults[:FAULTS_SHOWN]]) if faults else 0)
-
-
-def write(folder: Path, samples: Sequence[Sample]) -> None:
-    """Write the samples as CSV, and the memory of each daemon as a plot."""
-    with (folder / "samples.csv").open("w") as file:
-        writer = csv.writer(file)
-        writer.writerow(Sample._fields)
-        writer.writerows(samples)
+    samples, faults = run(folder, arguments.minutes * 60, arguments.seed, arguments.speed)
+    names = dict.fromkeys(each.name for each in samples)
+    by_name = {name: [each for each in samples if each.name == name] for name in names}
     curves = [
-        Curve(name, [(s.seconds / 60, s.rss / 2**20) for s in samples if s.name == name])
-        for name in dict.fromkeys(sample.name for sample in samples)
+        Curve(name, [(each.seconds / 60, each.rss / 2**20) for each in own])
+        for name, own in by_name.items()
     ]
     title = "MiB of resident memory of each daemon"
     (folder / "soak.svg").write_text(plot(curves, x="minutes", y=title))
+    found = list(map(use_of, by_name.values()))
+    print("\n".join(table(found)))
+    faults = [fault for use in found for fault in use.faults()] + faults
+    sys.exit("\n".join(["", "FAULTS", *faults[:FAULTS_SHOWN]]) if faults else 0)
 
 
 if __name__ == "__main__":
