@@ -153,7 +153,7 @@ def measure_cuts(site: Site, rounds: int) -> bool:
     print_head(
         "power cut of", "requests", "failed GETs under way", "failed POSTs under way",
         "failed GETs begun later", "failed POSTs begun later", "the last of these began after",
-        "first answer after", "no problems after the boot", *LAST_COLUMNS,
+        "first answer after", "well again after the boot", "status", *LAST_COLUMNS,
     )  # fmt: skip
     results = [measure_cut(site, *each) for _ in range(rounds) for each in roles(site)]
     return all(results)
@@ -162,13 +162,14 @@ def measure_cuts(site: Site, rounds: int) -> bool:
 def measure_cut(site: Site, role: str, host: Machine) -> bool:
     """Cut a host's power, boot it again, print a row, and return whether it meets the target."""
     cut_at = recovery = 0.0
+    warnings: list[str] = []
 
     def cut_and_boot() -> None:
         nonlocal cut_at, recovery
         cut_at = site.cut_power(host)
         booted_at = time.monotonic()
         host.power_on()
-        site.wait_until_well()
+        warnings.extend(site.wait_for_no_problems())
         recovery = time.monotonic() - booted_at
 
     is_holder = host is site.balancers()[0]
@@ -181,7 +182,7 @@ def measure_cut(site: Site, role: str, host: Machine) -> bool:
     print_row(
         role, f"{len(result.requests):,}", *by_method(earlier), *by_method(failed),
         f"{last:.2f} s" if failed else "-", f"{outage:.2f} s", f"{recovery:.0f} s",
-        *result.last_cells(),
+        "; ".join(warnings) or "no problems", *result.last_cells(),
     )  # fmt: skip
     if is_holder:
         return result.is_steady and max(outage, last) <= OUTAGE_MAX

@@ -47,9 +47,9 @@ def check_power_cut(site: Site) -> None:
     with site.under_load(site.hosts[2], rate=50) as requests:
         cut_at = site.cut_power(standby)
     assert {each.outcome for each in requests if each.began > cut_at} == {"200"}
-    assert f"{standby.name} has failed" in holder.fails("serfctl status -all -strict")
+    assert re.search(f"Failed: +{standby.name}", holder.fails("serfctl status -all -strict"))
     standby.power_on()
-    site.wait_until_well()
+    site.wait_for_no_problems()
     assert site.versions() == ["good"] * 3
 
 

@@ -21,6 +21,7 @@ EDITS = r"s/10\.0\.0\./10.9.0./; s/host3/three/; s/nginx:/shop:/; s,http: /,http
 """What the reader changes in the lines that are marked."""
 ADDRESS = "10.9.0.100"
 DEPLOY_LIMIT = 300.0
+_LASTING_WARNINGS = "keeps serfd off the CPU|keeps failing and coming back"
 
 LOAD = "/usr/bin/python3 /srv/http_load.py"
 VERSIONS = {
@@ -97,10 +98,20 @@ class Site:
         return (one, two) if ADDRESS in one.run("ip address") else (two, one)
 
     def wait_until_well(self) -> None:
-        """Wait until all containers get requests, and no host knows of a problem."""
+        """Wait until all containers get requests, and no host knows of an error or an outage."""
         self.settle()
         for host in self.hosts:
             host.until("serfctl status -all -strict")
+
+    def wait_for_no_problems(self) -> list[str]:
+        """Wait until the site is well and has no warning either, but for the ones returned.
+
+        Those are about an overloaded machine or repeated failures, and are listed for minutes.
+        """
+        self.wait_until_well()
+        others = f"grep ^Warning: | grep -vE '{_LASTING_WARNINGS}'"
+        self.hosts[2].until(f'shown=$(serfctl status -all) && ! echo "$shown" | {others}')
+        return sorted(set(re.findall(_LASTING_WARNINGS, self.hosts[2].run("serfctl status -all"))))
 
     def cut_power(self, host: Machine) -> float:
         """Cut a host's power, and wait until the site does without it. Return the time of the cut.
