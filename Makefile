@@ -262,8 +262,9 @@ test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookw
 	lintian --display-info --fail-on error,warning dist/*.deb
 	scripts/test-deb $(or $(SUITE),$(if $(filter debian,$(LIBRARIES)),trixie,bookworm)) $(UPGRADED)
 
-test-site: deb .venv/dev  ## follow docs/guides/whole-site.md on three booted machines, with the package and Docker; needs root
-	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd/test_whole_site.py
+test-site: deb .venv/dev  ## follow whole-site.md and second-week.md on booted machines, with the package and Docker; needs root
+	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) \
+		tests/systemd/test_whole_site.py tests/systemd/test_whole_site_second_week.py
 
 test-container: wheel  ## build the container image and run it; needs root and Podman
 	scripts/test-container

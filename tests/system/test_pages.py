@@ -29,6 +29,7 @@ ELSEWHERE = {
     "reference/serfd.md": "nothing: likewise",
     "start/systemd.md": "systemd/test_planned_work.py",
     "guides/whole-site.md": "systemd/test_whole_site.py",
+    "guides/second-week.md": "systemd/test_whole_site_second_week.py",
 }
 """Pages whose commands are not run here, and what runs them."""
 TOKEN = "the token of the pages"

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.programs import unavailable
+from tests.systemd import second_week
 from tests.systemd.machines import SOURCE, CannotBoot, Machine, booted
 from tests.systemd.whole_site import Site, whole_site
 
@@ -90,5 +91,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """The site of docs/guides/whole-site.md. Each test finds it as the one before has left it."""
     if "SERFD_DEB" not in os.environ:
         pytest.skip("needs the package: make test-site")
-    with whole_site(tmp_path_factory.mktemp("site"), Path(os.environ["SERFD_DEB"])) as site:
+    directory, package = tmp_path_factory.mktemp("site"), Path(os.environ["SERFD_DEB"])
+    with whole_site(directory, package, more=second_week.INSTALL, spares=1) as site:
         yield site
