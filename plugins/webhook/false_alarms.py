@@ -11,13 +11,15 @@ from collections.abc import Sequence
 from serfd.hooks import Agent, Backlog, Status, Wakeup
 
 from .ledger import Entry
+from .reporters import CLAIM_TIME
 
 RETURN_TIME = 5.0
 """Seconds in which a node whose network has returned meets the other members again."""
 ASKED_MAX = 5
 """How often a member that has returned is asked for how long it has been running."""
-ANSWER_TIME = 0.1
-"""Seconds after which that question is repeated."""
+ANSWER_TIME = CLAIM_TIME / ASKED_MAX
+"""Seconds after which that question is repeated. A silent member so holds up a post no longer than
+one that does not answer whether it is posting."""
 
 
 class FalseAlarms:

@@ -52,8 +52,9 @@ SILENCES_MAX = 60
 STEPS_MAX = 20
 """The most events whose search for a reporter advances in one call of the timer. Each may need all
 members sorted, which holds up the reactor."""
-STEP_PAUSE = 0.02
-"""Seconds between two batches of `STEPS_MAX` events, in which the reactor can do other work."""
+STEP_PAUSE = CLAIM_TIME / 25
+"""Seconds between two batches of `STEPS_MAX` events, in which the reactor can do other work. A step
+may be taken this much too early, so it must be a small part of the shortest wait, `CLAIM_TIME`."""
 
 
 class _Inquiry(Struct, eq=False):

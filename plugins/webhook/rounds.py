@@ -29,11 +29,12 @@ ROUND_INTERVAL = PROBLEM_REPEAT_INTERVAL / 2
 """Seconds between two rounds while something is wrong, and between two surveys of the resources."""
 RETRY_INTERVAL = ROUND_INTERVAL / 2
 """Seconds until the next round after a post has failed."""
-REACTION_TIME = 0.25
-"""Seconds from a change to the round that looks at it."""
 GATHER_TIME = INTERVAL
 """Seconds without a further new problem before new problems are posted. Those that keep coming are
 posted after `ROUND_INTERVAL`."""
+REACTION_TIME = GATHER_TIME / 8
+"""Seconds from a change to the round that looks at it. Several rounds must fit into `GATHER_TIME`,
+to notice that problems keep coming."""
 
 
 class _Look(NamedTuple):
