@@ -196,6 +196,22 @@ def test_a_thousand_members_with_the_same_problem_are_one_notification(cluster):
     assert b"m0004 and 395 more: backup has failed" in body
 
 
+@pytest.mark.parametrize("size", [20, pytest.param(100, marks=pytest.mark.series)])
+def test_a_whole_cluster_with_the_same_problem_is_one_message_and_so_is_its_end(
+    serf_cluster, receiver, table, size
+):
+    cluster = serf_cluster(size)
+    parts = cluster.load(Part, on=cluster.names)
+    cluster.load("webhook", on=REPORTERS, **table)
+    ends = [part.report(BACKUP) for part in parts]
+    cluster.run(2 * PASSING_TIME)
+    assert [it["state"] for it in receiver.post()["problems"]] == ["firing"]
+    for end in ends:
+        end()
+    cluster.run(2 * END_DELAY)
+    assert [it["state"] for it in receiver.post()["problems"]] == ["resolved"]
+
+
 def test_a_cluster_without_problems_sends_no_more_packets(serf_cluster, table):
     def packets(events):
         cluster = serf_cluster(5)
