@@ -161,6 +161,11 @@ class Poster:
         is_recent = self._agent.reactor.seconds() < self._round_failed_at + RETRY.longest
         return is_recent and self._failures >= FAILURES_MAX
 
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether the last attempt to post has got no answer at all from the receiver."""
+        return self._refusal is not None and self._refusal.status == 0
+
     async def can_connect(self) -> bool:
         """Return whether this node can open a connection to the receiver. It posts nothing."""
         agent = self._agent

@@ -71,6 +71,9 @@ class Rounds:
         """Whether the next round has become due during the one that is under way."""
         self._is_in_step = False
         """Whether this node was the reporter in its last round, and so knows all that was told."""
+        self._may_be_cut_off = False
+        """Whether the receiver has not answered, so that the members which this node misses may be
+        well. That holds even if the members near this node give it trust in its view."""
         self._gathered: dict[str, float] = {}
         """By key, when each notice that waits to be posted was first found."""
         self._repeat_at: dict[str, float] = {}
@@ -146,12 +149,16 @@ class Rounds:
         look, changes = await self._compare()
         if wait := self._time_to_gather(changes.news):
             return wait
-        if (changes.news or self._due_again(look)) and not agent.trust:
-            # n5 loses its network and sees all others fail. When the network returns, n5 can reach
-            # the receiver a moment before it has met them again.
+        if (changes.news or self._due_again(look)) and (self._may_be_cut_off or not agent.trust):
+            # n5 loses its network, alone or with its rack, and sees the others fail. When the
+            # network returns, n5 can reach the receiver a moment before it has met them again.
             if not await self._poster.can_connect():
+                if agent.trust:
+                    self._poster.report_unreachable()
+                    await self._duty.yield_if_cut_off()
                 return RETRY_INTERVAL
             await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
+            self._may_be_cut_off = False
             if agent.trust or not self._may_look():
                 self._is_in_step = False
                 return REACTION_TIME
@@ -167,6 +174,7 @@ class Rounds:
         else:
             is_accepted = await self._tell(look, changes)
         if not is_accepted:
+            self._may_be_cut_off = self._findings.wants_problems and self._poster.is_unanswered
             await self._duty.yield_if_cut_off()
             return RETRY_INTERVAL
         return max(REACTION_TIME, min(ROUND_INTERVAL, look.next_due, changes.next_end))
