@@ -276,7 +276,9 @@ class Run:
                 one for one in fleet.started
                 if one is not process and one.started_at <= joined_at <= (one.ended_at or inf)
             ]  # fmt: skip
-            # A state has no digests of the events that its member has only just handled.
+            # A member that answers a join cannot know whether the joiner has got in through another
+            # one a moment before. So its state omits the digests of the last second's events, which
+            # may be new to the joiner: twice rather than never (docs/spec/choices.md).
             before = min(process.started_at, joined_at - PAST_WINDOW)
             return all(knows(one, name, before) for one in others)
 

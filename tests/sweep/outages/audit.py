@@ -1,5 +1,6 @@
 """The rule: what has been down for two minutes is told, and what has been well as long is not."""
 
+import re
 from collections import deque
 from dataclasses import dataclass
 
@@ -12,7 +13,6 @@ BRIEF = 10.0
 """Seconds of those two minutes in which no reporter need reach the receiver, as in a restart."""
 STARTUP = 15.0
 """Seconds after its start or its pause in which a daemon need not answer for its host."""
-OVERDUE = Thing("return", "member")
 
 
 @dataclass
@@ -75,17 +75,15 @@ class Audit:
         self._limited = {thing for thing, state in states.items() if state.limit}
 
     def alerts(self, firing):
-        """Judge the labels of the alerts that fire now."""
-        told = {_thing_of_alert(labels): labels for labels in firing}
+        """Judge the alerts that fire now. Only a missing one is excused by a lack of reporters."""
+        told = set(map(_thing_of_alert, firing))
         can_post = len(self._without_reporter) <= BRIEF
         for thing, spell in self._due():
             state = "down" if spell.is_down else "well"
-            if self._shares.judges(f"seconds {state}: the alert", can_post):
+            if self._shares.judges(f"seconds {state}: the alert", can_post or not spell.is_down):
                 spell.is_alert_judged = True
-                # A check that keeps a member from returning after a reboot is told as that.
-                is_overdue = spell.is_down and thing.kind == "check" and OVERDUE in told
-                self._compare(thing, spell, "alert", is_told=thing in told or is_overdue)
-        if can_post and self.is_all_well:
+                self._compare(thing, spell, "alert", is_told=thing in told)
+        if self.is_all_well:
             for labels in firing:
                 if labels.get("severity") == "critical":
                     self._complain(f"false alert: all is well, but {labels} fires")
@@ -135,7 +133,15 @@ def _thing_of_alert(labels):
         case "SerfResourceUnheld":
             return Thing("resource", labels["resource"])
         case _:
-            return Thing(labels["kind"], labels.get("subject", ""))
+            return _thing_of_problem(labels["kind"], labels.get("subject", ""), labels["cause"])
+
+
+def _thing_of_problem(kind, subject, cause):
+    # The receiver is told of a problem once, with its cause. So if a check keeps a member from
+    # returning after a reboot, one alert tells of both, and it counts only if it names the check.
+    if kind == "return" and (check := re.search(r"check '(disk)'", cause)):
+        return Thing("check", check[1])
+    return Thing(kind, "app" if kind == "deploy" else subject)
 
 
 def _things_of_status(status):
@@ -149,5 +155,5 @@ def _things_of_status(status):
         if one.kind in ("owner", "quorum") and one.is_outage:
             things.add(Thing("resource", one.subject.removeprefix("owner ")))
         else:
-            things.add(Thing(one.kind, one.subject))
+            things.add(_thing_of_problem(one.kind, one.subject, one.cause))
     return things

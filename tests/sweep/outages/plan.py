@@ -11,7 +11,7 @@ RETURN_TIMEOUT = 150.0
 """The hosts' setting `return_timeout`, in seconds."""
 STORY = 360.0
 """Seconds within which all faults begin."""
-_ABSENCES = ("crash", "reboot", "pause", "restart_daemon")
+_ABSENCES = ("crash", "reboot", "pause", "restart_daemon", "cut_off")
 
 
 @dataclass(kw_only=True)
@@ -33,6 +33,8 @@ class OutagePlan:
     """For each host with a container of the service `web`, `docker` or `podman`."""
     worker: str
     """The host that runs the job `backup`."""
+    backup_every: float = 30.0
+    """Seconds between two occurrences of that job."""
     snapshots: bool = False
     give_up_after: float = 0.0
     """Seconds after which a holder whose start fails lets another try; 0 for never."""
@@ -50,7 +52,8 @@ class OutagePlan:
         plan = cls(
             seed=seed, names=names, reporters=some(1, 2, 2, 3), candidates=some(3), apps=some(1, 2),
             engines={key: rng.choice(("docker", "docker", "podman")) for key in some(1, 2)},
-            worker=rng.choice(names), snapshots=rng.random() < 0.5,
+            worker=rng.choice(names), backup_every=rng.choice((30.0, 30.0, 240.0)),
+            snapshots=rng.random() < 0.5,
         )  # fmt: skip
         draws = [plan._draw_outage] * rng.randint(2, 5) + [plan._draw_hindrance] * rng.randint(1, 4)
         for draw in draws:
@@ -74,6 +77,8 @@ class OutagePlan:
             ("loop_container", (seconds, engine)),
             ("fail_starts", (seconds,)),
             ("fail_job", (seconds,)),
+            ("cut_off", (seconds, *rng.sample(self.names, rng.choice((1, 1, 2))))),
+            ("deploy", (20.0, rng.choice(self.apps))),
         ))  # fmt: skip
 
     def _draw_hindrance(self, rng):
@@ -87,6 +92,7 @@ class OutagePlan:
             ("block_receiver", (seconds, reporter)),
             ("block_receiver", (seconds, reporter)),
             ("stop_container", (seconds, rng.choice(sorted(self.engines)))),
+            ("deploy", (0.0,)),
             ("cut_power", (rng.uniform(5, 40),)),
         ))  # fmt: skip
 
@@ -94,8 +100,7 @@ class OutagePlan:
         """Whether two hosts always remain: a member that is alone cannot tell who is at fault."""
         absences = [one for one in (*self.steps, step) if one.method in _ABSENCES]
         return all(
-            len({it.arguments[1] for it in absences if 0 <= one.at - it.at <= it.arguments[0] + 5})
-            <= len(self.names) - 2
+            len({key for it in absences for key in _away(it, at=one.at)}) <= len(self.names) - 2
             for one in absences
         )
 
@@ -113,8 +118,17 @@ class OutagePlan:
         }
         if name in self.engines:
             plugins["containers"] = {"socket": SOCKET}
+        jobs = {}
         if name == self.worker:
-            plugins["runner"] = {"jobs": {"backup": {"command": ["backup"], "every": "30s"}}}
+            jobs["backup"] = {"command": ["backup"], "every": f"{self.backup_every}s"}
+        if name in self.apps:
+            jobs["deploy"] = {
+                "command": ["deploy"], "unsigned": True, "drain": "app", "healthy_min": 0,
+                "healthy_for": "1s", "healthy_timeout": "12s", "drain_delay": "0.5s",
+                "drain_timeout": "5s",
+            }  # fmt: skip
+        if jobs:
+            plugins["runner"] = {"jobs": jobs}
         if name in self.reporters:
             plugins["webhook"] = {
                 "url": "http://alertmanager.test/api/v2/alerts", "format": "alertmanager",
@@ -129,3 +143,9 @@ class OutagePlan:
             "return_timeout": f"{RETURN_TIMEOUT}s", "plugin_dirs": [bundled_plugins()],
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins,
         }  # fmt: skip
+
+
+def _away(absence, at):
+    """Return the hosts that a step keeps away at a time."""
+    seconds, *rest = absence.arguments
+    return [it for it in rest if isinstance(it, str)] if 0 <= at - absence.at <= seconds + 5 else []

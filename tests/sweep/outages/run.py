@@ -67,8 +67,9 @@ class OutageRun:
 
     def _look(self, second):
         site, audit = self.fleet, self._audit
+        site.deploys.tick()
         reporters = [site.hosts[key] for key in self.plan.reporters]
-        has_reporter = any(one.is_attended and not one.faults["receiver"] for one in reporters)
+        has_reporter = any(one.is_in_touch and not one.faults["receiver"] for one in reporters)
         audit.take(site.now, self._truth.states(), has_reporter=has_reporter)
         audit.alerts(site.alertmanager.firing())
         askers = sorted(site.hosts.keys() - self._unsettled())
@@ -77,14 +78,14 @@ class OutageRun:
 
     async def _ask(self, asker):
         status = await self.fleet.hosts[asker].daemon.agent.overview.read()
-        if self.fleet.hosts[asker].is_attended:
+        if self.fleet.hosts[asker].is_in_touch:
             self._audit.status(asker, status, self._starting())
 
     def _unsettled(self):
-        """Return the hosts whose daemons do not run, or have only just begun to."""
+        """Return the hosts whose daemons are not in touch, or have only just got in touch."""
         absent_at, now = self._truth.absent_at, self.fleet.now
         hosts = self.fleet.hosts.values()
-        return {it.name for it in hosts if not it.is_attended or now - absent_at[it.name] < STARTUP}
+        return {it.name for it in hosts if not it.is_in_touch or now - absent_at[it.name] < STARTUP}
 
     def _starting(self):
         """Return those of the unsettled hosts whose daemons have run a moment ago."""

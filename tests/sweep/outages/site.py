@@ -2,6 +2,7 @@
 
 import json
 from collections import Counter
+from contextlib import ExitStack
 from datetime import datetime
 from functools import partial
 from math import inf
@@ -19,6 +20,7 @@ from serfd.subprocesses.process import ProcessResult
 from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import EPOCH, VirtualMachine, VirtualThreads
 from tests.plugins.containers.mock_engine import MockEngine
+from tests.sweep.outages.deploys import Deploys
 from tests.sweep.stand_ins import QuietDriver, TickingReactor
 
 CONTAINER = "web-1"
@@ -35,11 +37,12 @@ class Alertmanager:
 
     def __init__(self, site):
         self._site = site
-        self._ends = {}
+        self._ends, self._causes = {}, {}
 
     def firing(self):
-        """Return the labels of the alerts that fire now."""
-        return [dict(labels) for labels, end in self._ends.items() if end > self._site.wall_clock()]
+        """Return the labels of the alerts that fire now, each with the annotation `cause`."""
+        firing = (labels for labels, end in self._ends.items() if end > self._site.wall_clock())
+        return [dict(labels, cause=self._causes[labels]) for labels in firing]
 
     def post(self, reporter, body):
         now = self._site.wall_clock()
@@ -49,7 +52,7 @@ class Alertmanager:
             if (end > now) != (self._ends.get(labels, 0) > now):
                 verb = "raises" if end > now else "resolves"
                 self._site.record.note(reporter, verb, " ".join(value for _, value in labels))
-            self._ends[labels] = end
+            self._ends[labels], self._causes[labels] = end, alert["annotations"]["cause"]
 
 
 class Host:
@@ -65,10 +68,9 @@ class Host:
         self.rebooted_at = -inf
         """When it last came back from an orderly reboot."""
         self.faults = Counter()
-        """How many steps currently break each program, or `receiver`."""
-        self.last_backup = None
-        """Whether the job's last run has succeeded; None before the first."""
-        self.backup_at = -inf
+        """How many steps currently break each program, `receiver` or `network`."""
+        self.has_backup_failed, self.backup_at = False, 0.0
+        """Whether the job's last run has failed, and when it has ended."""
         self.engine, self.container = None, "absent"
         """The container is `running`, `crashed`, `looping`, `stopped` or `absent`."""
         if name in site.plan.engines:
@@ -80,6 +82,11 @@ class Host:
     def is_attended(self):
         """Whether its daemon runs, and is neither paused nor stopping."""
         return bool(self.daemon) and not self.is_stopping and not self.is_paused
+
+    @property
+    def is_in_touch(self):
+        """Whether it is attended, and no partition has cut it off."""
+        return self.is_attended and not self.faults["network"]
 
     @property
     def is_paused(self):
@@ -99,7 +106,10 @@ class Host:
                     self.name, "runs", f"`{program}`{'' if works else ', which fails'}"
                 )
             if program == "backup" and self.daemon is daemon:
-                self.last_backup, self.backup_at = works, site.now
+                self.has_backup_failed, self.backup_at = not works, site.now
+            if program == "deploy":
+                site.record.note(self.name, "runs", f"`deploy`{'' if works else ', which fails'}")
+                site.deploys.ran(self.name, works=works)
             result = ProcessResult(
                 0 if works else 2, b"", b"", timed_out=False, seconds=PROGRAM_TIME
             )
@@ -133,6 +143,7 @@ class Site(Cluster):
         self.plan, self.log = plan, []
         self.hosts = {name: Host(self, name, folder / name) for name in plan.names}
         self.alertmanager = Alertmanager(self)
+        self.deploys = Deploys(self)
         self.daemons = []
         """Those that ended too: collecting one would run the `finally` of its coroutines."""
         self._edits = 0
@@ -204,6 +215,20 @@ class Site(Cluster):
             self.record.note(key, "reboots")
             host.power, host.is_stopping = "rebooting", True
             self.spawn(shut_down())
+
+    def cut_off(self, seconds, *keys):
+        """These hosts reach only each other, and not Alertmanager: their rack loses its uplink."""
+        cut = ExitStack()
+        cut.enter_context(self.partition(keys))
+        self.after(seconds, cut.close)
+        for key in keys:
+            self._break(seconds, self.hosts[key], "network")
+
+    def deploy(self, seconds, *victims):
+        """An operator deploys `app`. For some seconds, the program fails on the victims."""
+        for key in victims:
+            self._break(seconds, self.hosts[key], "deploy")
+        self.deploys.request()
 
     def fail_check(self, seconds, key, program):
         self._break(seconds, self.hosts[key], program)
@@ -311,7 +336,7 @@ class Site(Cluster):
         self.after(seconds, attempt)
 
     def _write_off(self, host):
-        askers = [one for one in self.hosts.values() if one.is_attended]
+        askers = [one for one in self.hosts.values() if one.is_in_touch]
         if host.power == "crashed" and askers[1:]:
             self.record.note(askers[0].name, "forces out", host.name)
             host.is_written_off = True
@@ -379,7 +404,7 @@ class _NoThreads(VirtualThreads):
     def run(self, pool, function, /, *args, **kwargs):
         if not isinstance(getattr(function, "__self__", None), HttpPost):
             return execute(function, *args, **kwargs)
-        if self._host.faults["receiver"]:
+        if self._host.faults["receiver"] or self._host.faults["network"]:
             return succeed(HttpReply("ConnectionRefusedError(111, 'Connection refused')"))
         if function.__name__ == "reach":
             return succeed(None)

@@ -53,6 +53,20 @@ def test_only_a_long_time_without_a_reporter_excuses_a_missing_alert(seconds, is
     assert shares.judged["outages of two minutes beyond their limits"] == is_judged
 
 
+def test_no_lack_of_reporters_excuses_an_alert_about_what_is_well():
+    assert "false alert (service)" in complaints(WELL, is_told=True, without_reporter=range(200))
+
+
+@pytest.mark.parametrize(("check", "is_told"), [("disk", True), ("app", False)])
+def test_an_overdue_return_stands_only_for_the_check_that_it_names(check, is_told):
+    audit = Audit(Shares())
+    for now in 0, PATIENCE:
+        audit.take(now, {Thing("check", "disk"): DOWN}, has_reporter=True)
+    cause = f"this member has not returned from maintenance: check {check!r} is critical"
+    audit.alerts([{"alertname": "SerfProblem", "kind": "return", "cause": cause}])
+    assert (not audit.complaints) == is_told
+
+
 def test_a_plan_can_be_stored(tmp_path):
     text = plan_files.as_text(OutagePlan.drawn(1))
     (tmp_path / "plan.toml").write_text(text)

@@ -11,7 +11,7 @@ class Thing(NamedTuple):
     """Something that should run."""
 
     kind: str
-    """`member`, `instance`, `service`, `check`, `resource` or `job`."""
+    """`member`, `instance`, `service`, `check`, `resource`, `job` or `deploy`."""
     name: str
     host: str = ""
     """The host of an instance."""
@@ -40,19 +40,26 @@ class Truth:
     def __init__(self, site):
         self._site = site
         self.attended_at = dict.fromkeys(site.hosts, 0.0)
-        """When each daemon last ran."""
+        """When each daemon last ran and was not cut off."""
         self.absent_at = dict.fromkeys(site.hosts, 0.0)
         """When each daemon last did not."""
         self._lost_at = dict.fromkeys(site.hosts, -inf)
-        """When each was last paused or without power. A daemon's restart changes no verdict."""
+        """When each was last paused, cut off or without power. A restart changes no verdict."""
+        self._were_cut_off = set()
+        self._was_stopped = {}
+        """Whether each host's container was stopped when the others could last hear of it."""
 
     def states(self):
         """Return the state of each thing that has one now."""
         site, plan = self._site, self._site.plan
         for key, host in site.hosts.items():
-            (self.attended_at if host.is_attended else self.absent_at)[key] = site.now
-            if host.power != "on" or host.is_paused:
+            (self.attended_at if host.is_in_touch else self.absent_at)[key] = site.now
+            if host.power != "on" or host.is_paused or host.faults["network"]:
                 self._lost_at[key] = site.now
+            if host.faults["network"]:
+                self._were_cut_off.add(key)
+            else:
+                self._was_stopped[key] = host.container == "stopped"
         found = {Thing("member", key): self._member(host) for key, host in site.hosts.items()}
         for service, keys in ("app", plan.apps), ("web", plan.engines):
             hosts = [site.hosts[key] for key in keys]
@@ -64,30 +71,43 @@ class Truth:
         found[Thing("check", "disk")] = self._check()
         found[Thing("resource", "db")] = self._resource()
         found[Thing("job", "backup")] = self._job(site.hosts[plan.worker])
+        found[Thing("deploy", "app")] = self._deploy()
         return {thing: state for thing, state in found.items() if state is not None}
 
     def _is_there(self, host):
         return self._lost_at[host.name] < self._site.now
 
+    def _time_to_return(self, host):
+        """What has not passed since a reboot is in maintenance until `return_timeout`."""
+        return max(0.0, host.rebooted_at + RETURN_TIMEOUT - self._site.now)
+
     def _member(self, host):
         """A paused daemon is neither down nor well: its host works, but nobody can know."""
         if host.is_written_off:
             return WELL
-        if host.power != "on":
-            return State(is_down=True, limit=RETURN_TIMEOUT if host.power == "rebooting" else 0.0)
+        if host.power == "rebooting":
+            return State(is_down=True, limit=RETURN_TIMEOUT)
+        if _is_gone(host):
+            return State(is_down=True, limit=self._time_to_return(host))
         return State(is_down=False, hosts=(host.name,)) if self._is_there(host) else None
 
     def _instance(self, host, service):
         """The alert of a missing member, or of the member's own check, stands for its instances."""
         if host.is_written_off:
             return WELL
-        if not self._is_there(host):
+        if not self._is_there(host) or self._may_be_withdrawn(host, service):
             return None
         if host.faults["app"] if service == "app" else host.container in ("crashed", "looping"):
-            # What has not passed since a reboot is in maintenance until `return_timeout`.
-            limit = max(0.0, host.rebooted_at + RETURN_TIMEOUT - self._site.now)
-            return State(is_down=True, limit=limit, hosts=(host.name,))
+            return State(is_down=True, limit=self._time_to_return(host), hosts=(host.name,))
         return None if host.faults["disk"] else State(is_down=False, hosts=(host.name,))
+
+    def _may_be_withdrawn(self, host, service):
+        """A deploy that fails keeps an instance in maintenance, and its own alert tells of that."""
+        deploys = self._site.deploys
+        if service != "app":
+            return False
+        is_failing = deploys.is_running and (host.faults["app"] or _is_gone(host))
+        return is_failing or deploys.outcomes[host.name] in ("failed", "unclear")
 
     def _service(self, hosts, service):
         wanted = [
@@ -96,13 +116,20 @@ class Truth:
             and (service == "app" or host.container not in ("stopped", "absent"))
         ]  # fmt: skip
         states = [
-            self._instance(it, service) if it.power == "on" else self._member(it) for it in wanted
+            self._member(it)
+            if _is_gone(it) and not self._may_be_withdrawn(it, service)
+            else self._instance(it, service)
+            for it in wanted
         ]
-        if well := [state for state in states if state and not state.is_down]:
+        well = [state for state in states if state and not state.is_down]
+        if service == "app" and self._site.deploys.is_running and len(well) < len(states):
+            return None  # the deploy drains the only instance that works
+        if well:
             return well[0]
         if not states:
             return WELL if all(self._is_there(it) or it.is_written_off for it in hosts) else None
-        if None in states:
+        is_unheard_of = service == "web" and any(self._was_stopped[it.name] for it in wanted)
+        if None in states or is_unheard_of:
             return None
         knowing = tuple(key for state in states for key in state.hosts)
         return State(is_down=True, limit=max(state.limit for state in states), hosts=knowing)
@@ -111,8 +138,7 @@ class Truth:
         """The same problem on several members is one alert."""
         failing = [host for host in self._site.hosts.values() if host.faults["disk"]]
         if there := [host for host in failing if self._is_there(host)]:
-            limit = max(0.0, there[0].rebooted_at + RETURN_TIMEOUT - self._site.now)
-            return State(is_down=True, limit=limit, hosts=(there[0].name,))
+            return State(is_down=True, limit=self._time_to_return(there[0]), hosts=(there[0].name,))
         return None if failing else WELL
 
     def _resource(self):
@@ -120,14 +146,34 @@ class Truth:
         hosts, candidates = self._site.hosts.values(), tuple(self._site.plan.candidates)
         if holders := [host for host in hosts if host.holds]:
             there = tuple(host.name for host in holders if self._is_there(host))
-            return State(is_down=False, hosts=there) if there else None
+            # A candidate that was cut off has had no quorum, and says so until its next ballot.
+            cut_off = tuple(key for key in candidates if key in self._were_cut_off)
+            return State(is_down=False, hosts=there + cut_off) if there else None
         is_known = any(self._is_there(host) for host in hosts if host.name in candidates)
         return State(is_down=True, hosts=candidates) if is_known else None
 
     def _job(self, host):
-        """After an absence of its daemon, the job may have been missed until it has run again."""
-        if not self._is_there(host) or host.last_backup is None:
+        """A job is down from a run that has failed, or was missed, until the next success."""
+        if not self._is_there(host):
             return None
-        if host.last_backup and host.backup_at < self.absent_at[host.name]:
+        every = self._site.plan.backup_every
+        last_due = (self._site.now - 1) // every * every  # a run takes a moment
+        is_down = host.has_backup_failed or host.backup_at < last_due
+        return State(is_down=is_down, hosts=(host.name,))
+
+    def _deploy(self):
+        """A host learns that it has missed a deploy only from the other one that has the job."""
+        deploys, hosts = self._site.deploys, self._site.hosts
+        there = {key: it for key, it in deploys.outcomes.items() if self._is_there(hosts[key])}
+        if failed := [key for key, it in there.items() if it == "failed"]:
+            return State(is_down=True, hosts=(failed[0],))
+        if deploys.is_running:
             return None
-        return State(is_down=not host.last_backup, hosts=(host.name,))
+        if sorted(there.values()) == ["done", "missed"]:
+            return State(is_down=True, hosts=tuple(there))
+        return WELL if set(deploys.outcomes.values()) == {"done"} else None
+
+
+def _is_gone(host):
+    """Whether nobody can use a host, because it is off or cut off."""
+    return host.power != "on" or bool(host.faults["network"])
