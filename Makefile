@@ -201,7 +201,7 @@ storm: .venv/dev  ## attack real daemons for MINUTES=10, then as long with encry
 nemesis: .venv/dev  ## random faults for a real cluster for MINUTES=60; repeat them with SEED=4711
 	$(BIN)/python -m tests.system.nemesis $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
-soak: .venv/dev  ## run 20 daemons for MINUTES=60 with members that come and go, and measure growth
+soak: .venv/dev  ## run daemons for MINUTES=120 while instances, deploys and members come and go, and measure growth
 	$(BIN)/python -m tests.system.soak $(if $(MINUTES),--minutes $(MINUTES))
 
 fuzz: .venv/dev  ## feed all decoders with damaged input for MINUTES=10, guided by coverage
