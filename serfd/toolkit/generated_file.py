@@ -162,7 +162,7 @@ def _common(settings: FileSettings) -> FileSettings:
     ]  # fmt: skip
     # 0.2.0 shared these two as well, so they stay shared for the values that it understood.
     with suppress(ValueError, TypeError, AttributeError):
-        lacks_tags(settings.exclude)
+        lacks_tags(tuple(settings.exclude))  # 0.2.0 took neither None nor one string for a list
         shared.append("exclude")
     if isinstance(settings.in_place, bool):
         shared.append("in_place")
