@@ -67,7 +67,7 @@ def check_application(week: SecondWeek) -> None:
         for file in ("shop.env", "docker/config.json"):
             assert "denied" in host.fails(f"runuser -u nobody cat /etc/serfd/shop/{file}")
     assert len(names(two, "services -healthy worker")) == 3
-    assert servers_up(two, "web") == 6
+    until_is("the shop's servers", lambda: servers_up(two, "web"), 6)
 
 
 def check_releases(week: SecondWeek) -> None:
@@ -181,7 +181,10 @@ def images(host: Machine) -> list[str]:
 
 
 def servers_up(balancer: Machine, backend: str) -> int:
-    """Return the number of servers to which the running HAProxy sends a backend's requests."""
+    """Return the number of servers to which the running HAProxy sends a backend's requests.
+
+    After a reload, a server counts only when HAProxy's first check has passed.
+    """
     rows = balancer.run(
         "echo show stat | curl -sS --unix-socket /run/haproxy/admin.sock telnet://haproxy"
     ).splitlines()
