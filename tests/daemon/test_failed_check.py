@@ -3,6 +3,7 @@
 import shutil
 import signal
 import subprocess
+from functools import partial
 
 import pytest
 
@@ -17,7 +18,9 @@ def main_process(tmp_path, monkeypatch):
 
     def start(name):
         (tmp_path / name).symlink_to(shutil.which("sleep"))
-        started.append(subprocess.Popen([tmp_path / name, "1000"]))
+        # Under nohup, the process would inherit that SIGHUP is ignored.
+        restore = partial(signal.signal, signal.SIGHUP, signal.SIG_DFL)
+        started.append(subprocess.Popen([tmp_path / name, "1000"], preexec_fn=restore))
         monkeypatch.setenv("MAINPID", str(started[0].pid))
         monkeypatch.setenv("RUNTIME_DIRECTORY", f"{tmp_path}:{tmp_path / 'second'}")
         return started[0]
