@@ -90,7 +90,7 @@ def _instance(container: Container, port: str, values: Mapping[str, str], ports:
     if address:
         table["address"] = address
     if check := _check(f"{prefix}check.", _below("check.", values), endpoint):
-        if not endpoint.port and check.keys() & {"http", "tcp", "grpc"}:
+        if endpoint == ports.nowhere() and check.keys() & {"http", "tcp", "grpc"}:
             raise LabelError(
                 f"its check needs a port, but {prefix}port is {NO_PORT}: "
                 f"use {prefix}check.ttl or the engine's health check"

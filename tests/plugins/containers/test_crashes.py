@@ -190,6 +190,15 @@ def test_without_a_state_directory_a_crash_outlasts_a_new_plugin(serf_cluster, e
     assert host.health(after=3) == DOWN
 
 
+def test_one_with_a_check_is_critical_even_if_its_port_was_never_seen(host, engine):
+    """Docker does not show which port it had chosen for a container that has ended."""
+    host.use_docker()
+    engine.run("web-1", {**WEB, "serfd.check.http": "/health"})
+    engine.end("web-1", 3)
+    assert host.health(after=3) == DOWN
+    assert [each.kind for each in host.agent.problems()] == ["check"]
+
+
 def test_a_restart_loop_is_critical_throughout_until_a_run_lasts(host, engine, either):
     seen = []
     for _ in range(8):
