@@ -25,7 +25,7 @@ from typing import NamedTuple
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 from tests.system.http_load import Request
-from tests.systemd.machines import Machine
+from tests.systemd.machines import Cut, Machine
 from tests.systemd.whole_site import ADDRESS, Site, whole_site
 
 RATE = 200
@@ -161,24 +161,25 @@ def measure_cuts(site: Site, rounds: int) -> bool:
 
 def measure_cut(site: Site, role: str, host: Machine) -> bool:
     """Cut a host's power, boot it again, print a row, and return whether it meets the target."""
-    cut_at = recovery = 0.0
+    cut, recovery = Cut(0.0, 0.0), 0.0
     warnings: list[str] = []
 
     def cut_and_boot() -> None:
-        nonlocal cut_at, recovery
-        cut_at = site.cut_power(host)
-        booted_at = time.monotonic()
-        host.power_on()
+        nonlocal cut, recovery
+        with site.without_power(host) as cut:
+            booted_at = time.monotonic()
         warnings.extend(site.wait_for_no_problems())
         recovery = time.monotonic() - booted_at
 
     is_holder = host is site.balancers()[0]
     result = observe(site, Step(role, cut_and_boot, host))
-    earlier = [each for each in result.requests if each.began < cut_at and each.outcome != "200"]
-    later = [each for each in result.requests if each.began >= cut_at]
-    failed = [each for each in later if each.outcome != "200"]
-    outage = min(each.began + each.seconds for each in later if each.outcome == "200") - cut_at
-    last = max((each.began - cut_at for each in failed), default=0.0)
+    lost = [each for each in result.requests if each.outcome != "200"]
+    earlier = [each for each in lost if each.began <= cut.latest]
+    failed = [each for each in lost if each.began > cut.latest]
+    later = [each for each in result.requests if each.began > cut.latest and each.outcome == "200"]
+    # Durations count from the earliest moment, so that they are never too short.
+    outage = min(each.began + each.seconds for each in later) - cut.earliest
+    last = max((each.began - cut.earliest for each in failed), default=0.0)
     print_row(
         role, f"{len(result.requests):,}", *by_method(earlier), *by_method(failed),
         f"{last:.2f} s" if failed else "-", f"{outage:.2f} s", f"{recovery:.0f} s",

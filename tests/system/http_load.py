@@ -110,7 +110,7 @@ async def send(host, port, rate):
             outcome = await asyncio.wait_for(exchange(method), PATIENCE)
         except (OSError, asyncio.IncompleteReadError) as error:
             outcome = type(error).__name__
-        print(f"{began:.3f} {time.monotonic() - began:.3f} {outcome} {method}", flush=True)
+        print(f"{began:.6f} {time.monotonic() - began:.3f} {outcome} {method}", flush=True)
 
     start = time.monotonic()
     for number in count():

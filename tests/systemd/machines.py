@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.system.processes import LIMIT, until
 
@@ -36,10 +37,20 @@ BOOT_LIMIT = 900.0
 LOG_LINES_SHOWN = 60
 _UNPLUG = """python3 -c '
 import fcntl, socket, struct, time
-SIOCSIFFLAGS, any_socket, now = 0x8914, socket.socket(), time.monotonic()
+SIOCSIFFLAGS, any_socket, before = 0x8914, socket.socket(), time.monotonic()
 fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16s24x", b"eth0"))
-print(now)'"""
-"""Takes the link down, and prints when. Starting ip(8) would take longer than a request."""
+print(before, time.monotonic())'"""
+"""Takes the link down, and prints a `Cut`. Starting ip(8) would take longer than a request."""
+
+
+class Cut(NamedTuple):
+    """Two values of `time.monotonic()` between which a machine's link has fallen silent.
+
+    The link works on while the kernel waits for a lock that all network namespaces share.
+    """
+
+    earliest: float
+    latest: float
 
 
 class CannotBoot(Exception):
@@ -103,18 +114,17 @@ class Machine:
         self._run("systemctl reboot")  # which may be cut off by the reboot
         until(f"{self.name} is up again", lambda: self._process_1() != before and self.is_up())
 
-    def cut_power(self) -> float:
+    def cut_power(self) -> Cut:
         """Silence the link, then kill all processes, so that no FIN or RST gets out.
 
-        Return the `time.monotonic()` at which the link fell silent. Unlike a real power cut, this
-        loses no write that has not reached the disk.
+        Unlike a real power cut, this loses no write that has not reached the disk.
         """
         self._off.touch()
         process_1 = int(self._process_1())
-        silent_at = float(self.run(_UNPLUG))
+        cut = Cut(*map(float, self.run(_UNPLUG).split()))
         os.kill(process_1, signal.SIGKILL)
         until(f"{self.name} is off", self._off.read_text)
-        return silent_at
+        return cut
 
     def power_on(self) -> None:
         """Boot the machine after `cut_power`, and wait until it is up."""

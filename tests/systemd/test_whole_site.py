@@ -45,11 +45,13 @@ def check_power_cut(site: Site) -> None:
     site.wait_until_well()
     holder, standby = site.balancers()
     with site.under_load(site.hosts[2], rate=50) as requests:
-        cut_at = site.cut_power(standby)
-    assert {each.outcome for each in requests if each.began > cut_at} == {"200"}
-    assert re.search(f"Failed: +{standby.name}", holder.fails("serfctl status -all -strict"))
-    standby.power_on()
-    site.wait_for_no_problems()
+        with site.without_power(standby) as cut:
+            shown = holder.fails("serfctl status -all -strict")
+        site.wait_for_no_problems()
+    later = [each for each in requests if each.began > cut.latest]
+    assert later
+    assert [each for each in later if each.outcome != "200"] == [], cut
+    assert re.search(f"Failed: +{standby.name}", shown)
     assert site.versions() == ["good"] * 3
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.system import http_load
 from tests.system.processes import until
-from tests.systemd.machines import SOURCE, Machine, booted
+from tests.systemd.machines import SOURCE, Cut, Machine, booted
 
 PAGE = (
     (SOURCE / "docs/guides/whole-site.md").read_text(encoding="utf-8").replace("10.0.0.", "10.9.0.")
@@ -113,17 +113,18 @@ class Site:
         self.hosts[2].until(f'shown=$(serfctl status -all) && ! echo "$shown" | {others}')
         return sorted(set(re.findall(_LASTING_WARNINGS, self.hosts[2].run("serfctl status -all"))))
 
-    def cut_power(self, host: Machine) -> float:
-        """Cut a host's power, and wait until the site does without it. Return the time of the cut.
-
-        The host stays off until its `power_on`.
-        """
-        cut_at = host.cut_power()
-        others = [each for each in self.hosts[:2] if each is not host]
-        for each in others:
-            each.until(f"! grep -q {host.address}:8080 /etc/haproxy/haproxy.cfg")
-        others[0].until(f"curl --fail --silent --max-time 1 http://{ADDRESS}/")
-        return cut_at
+    @contextmanager
+    def without_power(self, host: Machine) -> Iterator[Cut]:
+        """Cut a host's power, and wait until the site does without it. Afterwards boot the host."""
+        cut = host.cut_power()
+        try:
+            others = [each for each in self.hosts[:2] if each is not host]
+            for each in others:
+                each.until(f"! grep -q {host.address}:8080 /etc/haproxy/haproxy.cfg")
+            others[0].until(f"curl --fail --silent --max-time 1 http://{ADDRESS}/")
+            yield cut
+        finally:
+            host.power_on()
 
     def subscribe_to_problems(self) -> None:
         """Install alerts.toml as the page says. The third host runs Alertmanager."""
@@ -149,11 +150,14 @@ class Site:
         output = "--property StandardOutput=truncate:/srv/requests"
         client.run("rm -f /srv/requests")
         client.run(f"systemd-run --collect --unit load {output} {LOAD} send {ADDRESS} 80 {rate}")
-        client.until("[ -s /srv/requests ]")
-        yield requests
-        sent = int(client.run("wc -l < /srv/requests"))
-        client.until(f"[ $(wc -l < /srv/requests) -gt {sent + 2 * rate} ]")
-        requests += http_load.requests_in(client.run("systemctl stop load; cat /srv/requests"))
+        try:
+            client.until("[ -s /srv/requests ]")
+            yield requests
+            sent = int(client.run("wc -l < /srv/requests"))
+            client.until(f"[ $(wc -l < /srv/requests) -gt {sent + 2 * rate} ]")
+        finally:
+            client.run("systemctl stop load")
+        requests += http_load.requests_in(client.run("cat /srv/requests"))
 
 
 @contextmanager
