@@ -219,8 +219,11 @@ WRITERS = {
     "serfd/subprocesses/pid_file.py": ["PLUGIN/*.pid"],
 }
 """For each call in a source file that opens a stored file for writing, the name of that file."""
-NO_STORED_FILES = ("serfd/ctl/", "serfd/testing/", "serfd/storage/state_file.py")
-"""Code that writes for people or for tests, and the class that others store through."""
+NO_STORED_FILES = (
+    "serfd/ctl/", "serfd/testing/", "serfd/storage/state_file.py", "serfd/daemon/failed_check.py",
+)  # fmt: skip
+"""Code that writes for people or for tests, the class that others store through, and the code that
+leaves a line of text in /run, which the daemon deletes at once."""
 
 
 class Provider:
