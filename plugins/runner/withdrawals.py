@@ -51,7 +51,8 @@ def named(instances: Iterable[str]) -> str:
 class Withdrawals:
     """Manages the withdrawals with which deploys take this member's services out of use.
 
-    A withdrawal that a failed deploy leaves behind is listed as a problem.
+    A withdrawal that a failed deploy leaves behind is listed as a problem, also while a later
+    deploy tries to repair the service.
     """
 
     def __init__(self, agent: Agent, jobs: Mapping[str, Job]) -> None:
@@ -59,6 +60,8 @@ class Withdrawals:
         self._services = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
         """The service that each job drains, in lower case, by the job's name."""
         self._problems = ProblemSet(agent.report_problem)
+        self._left: dict[tuple[str, str], Withdrawal] = {}
+        """By scope, the withdrawals of failed deploys that are listed as problems."""
         self.close = agent.registry.follow_withdrawals(self._make_known)
         agent.watch(lambda it: it.name == agent.name, self._make_known, trusted=False)
         self._make_known()
@@ -144,11 +147,17 @@ class Withdrawals:
     def _all(self) -> list[Withdrawal]:
         return [each for each in self._agent.registry.withdrawals() if each.author == "deploy"]
 
+    def _service_of(self, withdrawal: Withdrawal) -> str:
+        return withdrawal.service or self._services.get(withdrawal.job, "")
+
     def _make_known(self, _: object = None) -> None:
         withdrawals = [each for each in self._all() if each.step != HELD]
-        services = {each.service or self._services.get(each.job, "") for each in withdrawals}
+        services = set(map(self._service_of, withdrawals))
         missing = {each for each in services if each and not self.instances(each)}
-        self._list_problems([each for each in withdrawals if each.step in _ENDINGS], missing)
+        retried = {self._service_of(each) for each in withdrawals if each.step not in _ENDINGS}
+        self._left = {key: it for key, it in self._left.items() if self._service_of(it) in retried}
+        self._left |= {each.scope: each for each in withdrawals if each.step in _ENDINGS}
+        self._list_problems(self._left.values(), missing)
         self._set_tags({_TAG_PREFIX + each: "no-instance" for each in sorted(missing)})
 
     def _list_problems(self, left: Iterable[Withdrawal], missing: set[str]) -> None:

@@ -229,6 +229,21 @@ def test_a_failed_deploy_is_a_problem_where_it_has_not_succeeded_until_one_does(
     assert [site.problems(name) for name in site.webs] == [[]] * 3
 
 
+def test_a_failed_deploy_stays_a_problem_while_the_next_one_is_under_way(site):
+    site = site()
+    site.effects["n2"] = "fails"
+    with site.cluster.errors_allowed():
+        site.deploy()
+    (cause,) = site.problems("n2")
+    site.effects.clear()
+    site.runs.clear()
+    site.begin()
+    site.until_it_runs_on("n2")
+    assert site.problems("n2") == [cause]
+    site.ends()
+    assert site.problems("n2") == []
+
+
 def test_a_deploy_that_fails_without_withdrawing_anything_is_a_problem(site):
     site = site(1)
     site.deploy()
