@@ -51,7 +51,10 @@ def unattended_of(tags: Mapping[str, str], meta: bytes) -> Unattended:
 class Record:
     """One member, as `Members` keeps it; `snapshot` is for everyone else."""
 
-    __slots__ = ("_meta", "_tags", "left_at", "peer", "services", "since", "status", "status_ltime")
+    __slots__ = (
+        "_meta", "_tags", "joined_at", "left_at", "peer", "services", "since", "status",
+        "status_ltime",
+    )  # fmt: skip
 
     def __init__(self, peer: Peer, since: float | None) -> None:
         self.peer = peer
@@ -64,6 +67,8 @@ class Record:
         self.status = Status.ALIVE
         self.status_ltime = 0
         """The Lamport time of the last intent about the member."""
+        self.joined_at = 0.0
+        """When this node last saw the member join or come back; monotonic seconds."""
         self.left_at = 0.0
         """When the member left or failed; monotonic seconds, 0 while it is there."""
 

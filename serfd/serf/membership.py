@@ -76,6 +76,7 @@ class Membership:
         """A member is alive; without `is_news`, since before this node met the cluster."""
         self._count_join(peer)
         record = self._members.joined(peer, is_news=is_news)
+        record.joined_at = self._context.time.now
         while (surplus := self._members.surplus()) is not None:
             self._erase(surplus, "EventMemberReap")
         self._listener.member_is_back(record)

@@ -10,6 +10,7 @@ life in which the member went missing, but not a later one.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from math import inf
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -58,6 +59,9 @@ class Missing(NamedTuple):
     """When the member went missing, in monotonic seconds."""
     is_presumed: bool = False
     """Whether nobody saw it fail: a node knew it before a restart, and has not met it since."""
+    joined_at: float = inf
+    """When this node last saw the member join, in monotonic seconds; infinite if it has only heard
+    of the absence. What a peer dates earlier than this is another absence."""
 
 
 class Memory(Struct, frozen=True, omit_defaults=True):
@@ -121,7 +125,7 @@ class MissingMembers:
             return
         member = replace(record.snapshot(), status=Status.FAILED)
         if record.status is Status.FAILED or member.unattended:
-            self._add(Missing(member, peer.meta, ltime, self._time.now))
+            self._add(Missing(member, peer.meta, ltime, self._time.now, joined_at=record.joined_at))
         else:
             self._end(peer.name, ltime, self._time.now)
 
@@ -235,6 +239,8 @@ class MissingMembers:
             if (name := self._name_in(row)) and self._is_news(name, row):
                 room -= len(row.instances)
                 self._add(self._from_row(name, row if room >= 0 else replace(row, instances=())))
+            elif name in self.by_name:
+                self._backdate(self.by_name[name], row)
             if not count % STEP_ROWS:
                 yield
 
@@ -258,6 +264,19 @@ class MissingMembers:
         # n3 fails in maintenance, and n1 stops. n3 returns without a join intent, ends its
         # maintenance and crashes. When n1 is back, only the age tells it that its tags are old.
         return row.meta != held.meta and self._time.now - row.age > held.at
+
+    def _backdate(self, held: Missing, row: MemberRow) -> None:
+        """Let `return_timeout` count from when the first node saw a member go.
+
+        A node that was paused notices the absence only when it wakes. If it kept that date, it
+        would end the alerts that other nodes have raised about an overdue member.
+        """
+        at = self._time.now - row.age
+        is_same = row.meta == held.meta and not row.is_presumed
+        if held.member.unattended and is_same and held.joined_at < at < held.at:
+            member = replace(held.member, since=self._time.date() - row.age)
+            self.by_name[member.name] = held._replace(member=member, at=at)
+            self.version += 1
 
     def _from_row(self, name: str, row: MemberRow) -> Missing:
         services = tuple(

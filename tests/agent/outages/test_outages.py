@@ -139,6 +139,16 @@ def test_a_host_that_does_not_return_from_its_reboot_is_down_after_return_timeou
     assert shop.down("n1") == shop.down("n2") == shop.down("n4") == set()
 
 
+def test_return_timeout_does_not_begin_anew_on_a_node_that_was_paused(shop):
+    shop = shop(return_timeout="150s")
+    shop.agent("n3").drain(until_restart=True, force=True, delay=0)
+    shop.cluster.run(3)
+    shop.cluster.simulation.pause("n1", 100)
+    shop.crash("n3")
+    shop.cluster.run(165)
+    assert shop.down("n1") == shop.down("n2") == SHOP_ON_N3
+
+
 def test_a_host_whose_tags_leave_room_only_for_its_health_is_expected_back_too(shop):
     shop = shop(return_timeout="20s")
     agent = shop.agent("n3")
