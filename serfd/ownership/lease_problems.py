@@ -64,6 +64,8 @@ class LeaseProblems:
         self._too_old: set[str] = set()
         """The witnesses that know no ballots."""
         self._unheld_since = self._unwitnessed_since = self._scarce_since = math.inf
+        self._reunited_at = -math.inf
+        """When enough voters for a quorum came back to life; infinite while too few are alive."""
         self.outage = ""
         """Why the resource has no holder, once that is a problem."""
         self.is_drained = False
@@ -85,6 +87,7 @@ class LeaseProblems:
             self._too_old.add(name)
 
     def _update_outage(self, now: float, state: LeaseState) -> float:
+        unheard_until = self._unheard_until(now, state)
         # A follower has no candidate while its leader has no holder, which the leader reports.
         is_waiting = bool(self.leader) and not state.known.view.order
         if is_waiting or not (_lacks_holder(state) or self._is_held_by_stranger(state)):
@@ -92,14 +95,28 @@ class LeaseProblems:
             self._set(self._outage, None)
             return math.inf
         self._unheld_since = min(self._unheld_since, now)
-        due = self._unheld_since + state.known.terms.memory + GRACE
+        due = max(self._unheld_since + state.known.terms.memory + GRACE, unheard_until)
         if now < due:
+            self.outage = ""
+            self._set(self._outage, None)
             return due
         is_restarting = bool(state.rivals) and state.known.terms.awaits_restart
         outage_at = self._unheld_since + RESTART_MAX if is_restarting else due
         is_outage = now >= outage_at and not state.known.view.is_taken_out
         self._set(self._outage, replace(self._why_unheld(state), is_outage=is_outage))
         return outage_at if now < outage_at else math.inf
+
+    def _unheard_until(self, now: float, state: LeaseState) -> float:
+        """Return until when the voters that have restored the quorum may not have been asked.
+
+        A node that returns from a partition lacks only their votes to learn that one of them holds.
+        """
+        view, terms = state.known.view, state.known.terms
+        if sum(name not in view.failed for name in view.voters) < terms.quorum:
+            self._reunited_at = math.inf
+            return -math.inf
+        self._reunited_at = min(self._reunited_at, now)
+        return self._reunited_at + terms.term / 2
 
     def _update_witness(self, now: float, state: LeaseState) -> float:
         """Warn of a silent witness: without it, a pair works only until one of the two fails."""

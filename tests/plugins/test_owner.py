@@ -468,6 +468,21 @@ def test_a_majority_takes_over_from_a_holder_that_only_other_members_reach(serf_
         ]
 
 
+@pytest.mark.parametrize("seconds", [60, 61.4])
+def test_a_voter_that_returns_from_a_partition_does_not_deny_the_holder(serf_cluster, seconds):
+    """The length of the partition decides whether gossip or a vote is the first to get through."""
+    cluster = serf_cluster(3)
+    story = quick(cluster)
+    with cluster.simulation.partition({"n3"}):
+        cluster.run(seconds)
+        assert "has no holder" in problems(cluster, "n3")[0]
+    while cluster.member("n1", seen_by="n3").status is not Status.ALIVE:
+        cluster.run(0.01)
+    for _ in range(20):
+        cluster.run(0.1)
+        assert (problems(cluster, "n3"), story) == ([], [])
+
+
 def test_a_member_with_the_tags_but_without_the_plugin_only_votes(serf_cluster):
     cluster = serf_cluster(3)
     story = quick(cluster, on=["n1", "n2"], prefer=["n3", "n1"])

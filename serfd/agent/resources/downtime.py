@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.resources.questions import Ask, Survey
 from serfd.agent.resources.reports import HELD, RELEASED, Report
+from serfd.events import Member, Status
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSet, printable
 
@@ -30,6 +31,7 @@ class _Agent(Protocol):
     def name(self) -> str: ...
     @property
     def reactor(self) -> Any: ...
+    def member(self, name: str) -> Member | None: ...
     def problems(self) -> Sequence[NodeProblem]: ...
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
 
@@ -39,6 +41,9 @@ class _Down(NamedTuple):
     """When the resource has been down for long enough to be an outage, on the reactor's clock."""
     seen_at: float
     """When this node last had a report about it."""
+    is_doubtful: bool
+    """Whether this node has lacked a quorum, and has had no other sign of the outage since. The
+    voters that it could not reach may have had a holder all the time."""
 
 
 class Downtime:
@@ -82,9 +87,10 @@ class Downtime:
         if not self._is_stopped:
             self._timer.set_within(delay)
 
-    def _note(self, subject: str, outage_at: float) -> None:
+    def _note(self, subject: str, outage_at: float, *, is_doubtful: bool = False) -> None:
         earlier = self._down[subject].outage_at if subject in self._down else inf
-        self._down[subject] = _Down(min(earlier, outage_at), self._agent.reactor.seconds())
+        now = self._agent.reactor.seconds()
+        self._down[subject] = _Down(min(earlier, outage_at), now, is_doubtful)
 
     def _look(self) -> None:
         # While a reload replaces a lease, there are two reports, or none for a moment.
@@ -92,7 +98,7 @@ class Downtime:
         own, now = {_subject(it): it for it in reports if it.voters}, self._agent.reactor.seconds()
         listed = self._problems.current
         reported = {
-            it.subject
+            it.subject: it.kind
             for it in self._agent.problems()
             if it.is_outage and it.subject in own and not _is_alike(it, listed.get(it.subject))
         }
@@ -104,17 +110,28 @@ class Downtime:
             if report.state == HELD or report.is_taken_out:
                 self._down.pop(subject, None)
             elif subject in reported and is_keeper:
-                self._note(subject, now)
-            elif subject in self._down or report.outage_at is not None:
-                self._note(subject, inf if report.outage_at is None else report.outage_at)
+                self._note(subject, now, is_doubtful=reported[subject] == "quorum")
+            elif report.outage_at is not None:
+                self._note(subject, report.outage_at)
+            elif subject in self._down:
+                self._note(subject, inf, is_doubtful=self._down[subject].is_doubtful)
             if subject in self._down and report.holder and subject not in self._asking:
                 _ = Deferred.fromCoroutine(self._ask(report, self._down[subject].outage_at - now))
         for subject in sorted({*map(str, listed), *self._down}):
             is_outage = subject in self._down and now >= self._down[subject].outage_at
             is_needed = is_outage and subject not in reported
+            if is_needed and self._down[subject].is_doubtful and subject in own:
+                is_needed = not self._may_run_elsewhere(own[subject])
             self._problems.set(subject, _problem(subject) if is_needed else None)
         if self._down or any(it.problem for it in own.values()):
             self._plan(INTERVAL)
+
+    def _may_run_elsewhere(self, report: Report) -> bool:
+        """Whether another member has the lease, or enough voters are alive to have granted it."""
+        if report.holder:
+            return report.holder != self._agent.name
+        voters = filter(None, map(self._agent.member, report.voters))
+        return sum(it.status is Status.ALIVE for it in voters) >= report.quorum
 
     async def _ask(self, report: Report, outage_in: float) -> None:
         """Tell the voters that the start fails here, or ask the holder whether it has succeeded."""
@@ -131,13 +148,16 @@ class Downtime:
             found = await self._survey(others, ask)
         finally:
             self._asking.discard(subject)
-        states = (
+        states = [
             it.state for each in found.reports.values() for it in each if it.key == report.key
-        )
+        ]
         # A holder of a release before 0.4.0 cannot say, so its lease must do as evidence.
         if not is_failing_here and (HELD in states or found.older):
             self._down.pop(subject, None)
             self._problems.set(subject, None)
+        elif states and subject in self._down and self._down[subject].is_doubtful:
+            self._note(subject, inf)
+            self._plan(0.0)
 
 
 def _problem(subject: str) -> NodeProblem:

@@ -45,7 +45,6 @@ class Truth:
         """When each daemon last did not."""
         self._lost_at = dict.fromkeys(site.hosts, -inf)
         """When each was last paused, cut off or without power. A restart changes no verdict."""
-        self._were_cut_off = set()
         self._was_stopped = {}
         """Whether each host's container was stopped when the others could last hear of it."""
 
@@ -56,9 +55,7 @@ class Truth:
             (self.attended_at if host.is_in_touch else self.absent_at)[key] = site.now
             if host.power != "on" or host.is_paused or host.faults["network"]:
                 self._lost_at[key] = site.now
-            if host.faults["network"]:
-                self._were_cut_off.add(key)
-            else:
+            if not host.faults["network"]:
                 self._was_stopped[key] = host.container == "stopped"
         found = {Thing("member", key): self._member(host) for key, host in site.hosts.items()}
         for service, keys in ("app", plan.apps), ("web", plan.engines):
@@ -146,9 +143,7 @@ class Truth:
         hosts, candidates = self._site.hosts.values(), tuple(self._site.plan.candidates)
         if holders := [host for host in hosts if host.holds]:
             there = tuple(host.name for host in holders if self._is_there(host))
-            # A candidate that was cut off has had no quorum, and says so until its next ballot.
-            cut_off = tuple(key for key in candidates if key in self._were_cut_off)
-            return State(is_down=False, hosts=there + cut_off) if there else None
+            return State(is_down=False, hosts=there) if there else None
         is_known = any(self._is_there(host) for host in hosts if host.name in candidates)
         return State(is_down=True, hosts=candidates) if is_known else None
 
