@@ -85,6 +85,22 @@ def test_a_resource_without_a_quorum_is_an_outage(serf_cluster):
     assert problems(cluster, "n3") == [("quorum", True)]
 
 
+def test_the_outage_goes_on_if_the_start_fails_when_the_quorum_is_back(serf_cluster):
+    cluster, programs = running(serf_cluster)
+    programs.crash("n1")
+    programs.crash("n2")
+    cluster.run(20)
+    programs.failing.update(f"+db@{node}" for node in NODES)
+    with cluster.errors_allowed():
+        cluster.restart("n2")
+        seen = ""
+        for _ in range(60):
+            cluster.run(0.5)
+            seen += "x" if any(is_outage for _, is_outage in problems(cluster, "n3")) else "."
+        programs.failing.clear()
+    assert seen[5:] == "x" * 55, seen
+
+
 @pytest.mark.parametrize(("health", "is_outage"), [("maint", False), ("critical", True)])
 def test_it_is_no_outage_if_all_candidates_are_in_maintenance(serf_cluster, health, is_outage):
     cluster, programs = running(serf_cluster, tags={"health": "(|passing)"})
