@@ -52,12 +52,16 @@ class Audit:
 
     def take(self, now, states, *, has_reporter):
         """Take what is true in this second."""
-        self._now, self._states = now, states
-        self._things.update(states)
         if not has_reporter:
             self._without_reporter.append(now)
         while self._without_reporter and self._without_reporter[0] < now - PATIENCE:
             self._without_reporter.popleft()
+        self.update(now, states)
+
+    def update(self, now, states):
+        """Take what is true at this moment, which may lie between two calls of `take`."""
+        self._now, self._states = now, states
+        self._things.update(states)
         self._spells = {
             thing: spell for thing, spell in self._spells.items()
             if thing in states and states[thing].is_down == spell.is_down

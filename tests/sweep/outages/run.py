@@ -79,6 +79,8 @@ class OutageRun:
     async def _ask(self, asker):
         status = await self.fleet.hosts[asker].daemon.agent.overview.read()
         if self.fleet.hosts[asker].is_in_touch:
+            # The answer takes a while, and may tell of what has broken since the last look.
+            self._audit.update(self.fleet.now, self._truth.states())
             self._audit.status(asker, status, self._starting())
 
     def _unsettled(self):

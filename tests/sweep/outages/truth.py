@@ -35,7 +35,7 @@ WELL = State(is_down=False)
 
 
 class Truth:
-    """Call `states` each second."""
+    """Call `states` at least once a second."""
 
     def __init__(self, site):
         self._site = site
@@ -45,7 +45,7 @@ class Truth:
         """When each daemon last did not."""
         self._lost_at = dict.fromkeys(site.hosts, -inf)
         """When each was last paused, cut off or without power. A restart changes no verdict."""
-        self._was_stopped = {}
+        self._was_stopped = dict.fromkeys(site.hosts, False)
         """Whether each host's container was stopped when the others could last hear of it."""
 
     def states(self):
