@@ -58,6 +58,16 @@ def test_a_problem_of_a_member_without_the_plugin_arrives_and_ends_within_second
     assert (listener.agent.has_member_problems(), found(cluster, listener)) == (False, [])
 
 
+def test_a_problem_that_has_just_ended_is_in_no_answer(cluster):
+    listener, part = cluster.load(Listener), cluster.load(Part, on="n2")
+    ends = [each.agent.report_problem(BACKUP) for each in (listener, part)]
+    cluster.run(2.25)  # between two of the beacons' own readings
+    assert listener.agent.has_member_problems()
+    for end in ends:
+        end()
+    assert found(cluster, listener) == []
+
+
 def test_the_signs_are_no_tag_and_no_event(cluster):
     part = cluster.load(Part, on="n2")
     before = len(cluster.heard("n3"))

@@ -104,6 +104,15 @@ class Beacon:
         lasting = [each for each in aged if each.age >= QUIET_SHARE * delay_of(each.problem)]
         return sorted(lasting, key=lambda each: not each.problem.is_outage)[:ANNOUNCED_MAX]
 
+    def read_now(self) -> list[AgedProblem]:
+        """Read this node's problems again, and return those that `announced` then returns.
+
+        An answer leads to an alert, so it must not name a problem that has ended since the last
+        reading, such as one that a partition has caused.
+        """
+        self._read(self._agent.problems())
+        return self.announced()
+
     def _look(self) -> None:
         from serfd.serf.problem_signs import Signs
 

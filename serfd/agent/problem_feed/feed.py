@@ -72,7 +72,7 @@ class ProblemFeed:
         self._signs = signs
         self._beacon = Beacon(agent, signs)
         self._topic = LongTopic(
-            agent, "/problems", _Ask, _Answer, lambda *_: _Answer(self._beacon.announced())
+            agent, "/problems", _Ask, _Answer, lambda *_: _Answer(self._beacon.read_now())
         )
         self._survey = SharedSurvey(self._collect)
         self._heard: dict[str, _Heard] = {}
