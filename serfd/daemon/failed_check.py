@@ -1,32 +1,55 @@
-"""Tells the running daemon that `serfd --check` has refused a reload for systemd.
+"""Tells the running daemon that `serfd --check` has failed, so that systemd has given up a reload.
 
 The unit checks the configuration before it sends SIGHUP, and systemd skips the signal if the check
 fails. So a failing check leaves its reason in the unit's runtime directory, and sends the signal
 itself. The daemon then refuses that reload for the same reason, without reading the configuration:
 the check also covers settings that only a start applies, and a refused reload must change nothing.
+
+A check that crashes, or that systemd kills after its timeout, can tell nothing. So the check has a
+child process, which does nothing but wait for its end, and tells the daemon in its place.
 """
 
+import atexit
 import os
 import signal
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from serfd.errors import ConfigError
+from serfd.errors import ConfigError, DropInsRefused, SerfdError
 
 _FILE = "refused-reload"
+_NO_VERDICT = "serfd --check has crashed or timed out; the unit's journal has the details"
+
+
+def run(check: Callable[[], str]) -> str:
+    """Call `check` and return its result. If it fails in any way, the unit's daemon is told.
+
+    Call this before the process has a second thread.
+    """
+    dismiss = _watch_this_process()
+    # A thread that a plugin has started can still delay the exit until systemd's timeout. Python
+    # waits for such threads before it calls the functions of `atexit`.
+    try:
+        verdict = check()
+    except DropInsRefused:  # the reload goes on without these files
+        atexit.register(dismiss)
+        raise
+    except SerfdError as error:
+        tell_daemon(str(error))
+        dismiss()
+        raise
+    atexit.register(dismiss)
+    return verdict
 
 
 def tell_daemon(why: str) -> None:
     """Make the daemon refuse a reload, if this process is a command of that daemon's unit."""
-    pid, path = os.environ.get("MAINPID", ""), _path()
-    if not pid.isdecimal() or path is None:
-        return
-    # The daemon may have ended meanwhile. The check fails with its own error in any case.
-    with suppress(OSError):
-        # Another service's unit may run the check too, and its process must not get the signal.
-        if Path("/proc", pid, "comm").read_bytes() in (b"serfd\n", b"serf\n"):
+    if (pid := _daemon_pid()) is not None and (path := _path()) is not None:
+        # The daemon may have ended meanwhile. The check fails with its own error in any case.
+        with suppress(OSError):
             path.write_text(why, encoding="utf-8", errors="backslashreplace")
-            os.kill(int(pid), signal.SIGHUP)
+            os.kill(pid, signal.SIGHUP)
 
 
 def raise_if_told() -> None:
@@ -36,6 +59,33 @@ def raise_if_told() -> None:
             why = path.read_text(encoding="utf-8", errors="replace")
             path.unlink()
             raise ConfigError(why)
+
+
+def _watch_this_process() -> Callable[[], object]:
+    """Start a child that tells the daemon if this process ends before it has called the result."""
+    if _daemon_pid() is not None:
+        with suppress(OSError):  # if the system allows no more processes, the check runs unwatched
+            reading, writing = os.pipe()
+            if os.fork() == 0:
+                try:
+                    os.close(writing)
+                    if not os.read(reading, 1):
+                        tell_daemon(_NO_VERDICT)
+                finally:
+                    os._exit(0)
+            # This process keeps `reading` open, so that the write cannot fail.
+            return lambda: os.write(writing, b".")
+    return lambda: None
+
+
+def _daemon_pid() -> int | None:
+    """Return the id of the main process of this process's unit, if that is a serfd."""
+    pid = os.environ.get("MAINPID", "")
+    with suppress(OSError):
+        # Another service's unit may run the check too, and its process must not get the signal.
+        if pid.isdecimal() and Path("/proc", pid, "comm").read_bytes() in (b"serfd\n", b"serf\n"):
+            return int(pid)
+    return None
 
 
 def _path() -> Path | None:

@@ -218,13 +218,11 @@ def _check(read: Callable[[], Config], files: Sequence[str]) -> str:
     """Check the configuration, and return a line for the user. Raises SerfdError."""
     from serfd.daemon import failed_check
 
-    try:
+    def check() -> str:
         config = read()
         return _import_service()(config, read, files=files).check()
-    except SerfdError as error:
-        if not isinstance(error, DropInsRefused):
-            failed_check.tell_daemon(str(error))
-        raise
+
+    return failed_check.run(check)
 
 
 class _Signalled(SystemExit):

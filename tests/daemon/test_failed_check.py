@@ -1,5 +1,6 @@
 """A failing `serfd --check` tells the daemon of its unit, and no other process."""
 
+import resource
 import shutil
 import signal
 import subprocess
@@ -9,6 +10,7 @@ import pytest
 
 from serfd.daemon import failed_check
 from serfd.errors import ConfigError
+from tests.system.processes import command_of
 
 
 @pytest.fixture
@@ -45,3 +47,54 @@ def test_another_service_that_runs_the_check_is_left_alone(main_process):
     failed_check.raise_if_told()
     other.terminate()
     assert other.wait(timeout=30) == -signal.SIGTERM
+
+
+HOOK = "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): pass"
+HANG = "print('hangs', flush=True); threading.Event().wait()"
+PLUGINS = {
+    "crashes": "os.kill(os.getpid(), signal.SIGSEGV)",
+    "hangs": HANG,
+    "cannot exit": f"def hang():\n    threading.main_thread().join(); {HANG}\n"
+    "threading.Thread(target=hang).start()",
+}
+
+
+def check_with(code, folder):
+    """Start `serfd --check` with a plugin that runs this code when it is imported."""
+    (folder / "plugins").mkdir()
+    (folder / "plugins" / "a.py").write_text(f"import os, signal, threading\n{code}\n")
+    argv = [*command_of("serfd"), "--check", "--bind=127.0.0.1", f"--drop-in-dir={folder}/plugins"]
+    no_core = partial(resource.setrlimit, resource.RLIMIT_CORE, (0, 0))
+    return subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, preexec_fn=no_core)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", PLUGINS)
+def test_a_check_that_crashes_or_times_out_is_a_refused_reload(main_process, tmp_path, fault):
+    daemon = main_process("serfd")
+    with check_with(PLUGINS[fault], tmp_path) as check:
+        if "hangs\n" in check.stdout:
+            check.kill()  # as systemd does after its timeout
+    assert daemon.wait(timeout=30) == -signal.SIGHUP
+    with pytest.raises(ConfigError, match="--check has crashed or timed out"):
+        failed_check.raise_if_told()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("code", [HOOK, "def ("], ids=["good", "drop-in refused"])
+def test_a_check_that_lets_the_reload_go_on_tells_nothing(main_process, tmp_path, code):
+    daemon = main_process("serfd")
+    with check_with(code, tmp_path) as check:
+        check.stdout.read()  # the check's child has this pipe too, so it has ended afterwards
+    failed_check.raise_if_told()
+    daemon.terminate()
+    assert (check.returncode, daemon.wait(timeout=30)) == (0, -signal.SIGTERM)
+
+
+@pytest.mark.slow
+def test_a_check_that_refuses_the_configuration_leaves_its_own_reason(main_process):
+    main_process("serfd")
+    argv = [*command_of("serfd"), "--check", "--profile=moon"]
+    subprocess.run(argv, capture_output=True, check=False)
+    with pytest.raises(ConfigError, match="moon"):
+        failed_check.raise_if_told()
