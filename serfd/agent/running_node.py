@@ -90,7 +90,9 @@ class RunningNode(NodeView):
         self.random = Random()
         """The plugins' source of randomness; a simulated node seeds it."""
         self._pid_files = KeptPidFiles(self.in_thread, reactor)
-        self.program_lookups = Lookups(lambda work: self.threads.run(PROGRAMS, work), reactor)
+        self.program_lookups = Lookups(
+            lambda work: self.threads.run(PROGRAMS, work), reactor, self.report_problem
+        )
         self._event_lines = event_lines(_log)
         self._listeners: list[Callable[[Event], None]] = []
         self.built_in_queries = BuiltInQueries(self.respond)

@@ -1,13 +1,13 @@
 """`Lookups`: reads files that may be on any disk, such as programs, in a thread."""
 
-import errno
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
 from serfd.bounded import BoundedMap
+from serfd.problems import NodeProblem, ProblemSet, Report
 from serfd.storage.disk_deadline import DiskDeadline
 from serfd.storage.writer import InThread, eagerly
 
@@ -18,22 +18,38 @@ PATHS_MAX = 1024
 
 
 class Lookups:
-    """Gives each path its own `DiskDeadline`, so that a disk that hangs fails only its paths."""
+    """Gives each path its own `DiskDeadline`, so that a disk that hangs delays only its paths."""
 
-    def __init__(self, in_thread: InThread, clock: Any) -> None:
+    def __init__(self, in_thread: InThread, clock: Any, report: Report) -> None:
+        """`report` lists the problem of a path whose lookup has taken more than 5 s."""
         self._in_thread, self._clock = eagerly(in_thread), clock
+        self._problems = ProblemSet(report)
         self._deadlines: BoundedMap[str, DiskDeadline] = BoundedMap(PATHS_MAX)
+        self._held_back: dict[str, list[Deferred[None]]] = {}
+        """For each path that hangs, the further lookups that wait for it without a thread."""
 
     def run(self, path: str, look: Callable[[], T]) -> "Deferred[T]":
         """Call `look` in a thread, and return its result; at once if the disk answers quickly.
 
-        Fails with an OSError that names `path` if its disk hangs.
+        This waits for as long as the disk takes. A caller with a time limit cancels the result.
         """
-
-        def name_the_path(failure: Failure) -> T:
-            failure.trap(TimeoutError)
-            raise OSError(errno.EIO, failure.getErrorMessage(), path)
-
-        deadline = self._deadlines.get(path) or DiskDeadline(self._clock)
+        if (held_back := self._held_back.get(path)) is not None:
+            held_back.append(Deferred(held_back.remove))
+            return held_back[-1].addCallback(lambda _: self.run(path, look))
+        deadline = self._deadlines.get(path) or DiskDeadline(self._clock, partial(self._note, path))
         self._deadlines.renew(path, deadline)
-        return deadline.run(self._in_thread, look).addErrback(name_the_path)
+        result: Deferred[T] = Deferred()  # cancelling it must not end the watch over the thread
+        _ = deadline.watch(self._in_thread(look).chainDeferred(result))
+        return result
+
+    def _note(self, path: str, why: str) -> None:
+        """Note why the disk of a path counts as hanging; an empty `why` says that it answers."""
+        if why:
+            self._held_back.setdefault(path, [])
+            cause = f"the start of {path} is delayed: {why}"
+            self._problems.set(path, NodeProblem("file", cause, "check that disk", subject=path))
+        else:
+            self._problems.set(path, None)
+            held_back = self._held_back.pop(path, [])
+            while held_back:
+                held_back.pop(0).callback(None)

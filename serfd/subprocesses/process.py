@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias, cast
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.error import ConnectionLost, ProcessExitedAlready
-from twisted.internet.interfaces import IDelayedCall, IProcessTransport
+from twisted.internet.interfaces import IDelayedCall, IProcessTransport, IReactorTime
 from twisted.internet.process import Process
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
@@ -118,7 +118,8 @@ def run_process(
     interpreter is missing ends with status 127, as in a shell. Fails with BlockingIOError while
     the last program that was started with this `pid_file` still runs.
 
-    The program's files are first read through `look_up`, whose time counts towards `timeout`.
+    The program's files are first read through `look_up`, whose time counts towards `timeout`. If
+    that uses up the whole `timeout`, the result is an OSError that names the program.
     """
     assert output_max > 0
     run = _Run(reactor, stdin=stdin, timeout=timeout, output_max=output_max)
@@ -136,7 +137,8 @@ def run_process(
             pid_files.remember(pid_file, process.pid or 0, run.time_left)
 
     path = (script_of(argv) or argv[0]) if argv else ""
-    run.start_after(look_up(path, partial(_look, tuple(argv), env.get("PATH", os.defpath))), start)
+    looked_up = look_up(path, partial(_look, tuple(argv), env.get("PATH", os.defpath)))
+    run.start_after(looked_up, path, start)
     return run.result
 
 
@@ -290,12 +292,16 @@ class _Run(ProcessProtocol):
             return None
         return max(0.0, self._began + self._timeout - self._reactor.seconds())
 
-    def start_after(self, looked_up: Deferred[Any], start: Callable[[Any], None]) -> None:
-        """Call `start` with the lookup's result, unless the caller has cancelled the run."""
-        _ = looked_up.addCallback(lambda found: None if self.result.called else start(found))
-        _ = looked_up.addErrback(
-            lambda why: None if self.result.called else self.result.errback(why)
-        )
+    def start_after(self, lookup: Deferred[Any], path: str, start: Callable[[Any], None]) -> None:
+        """Call `start` with the result of the lookup of `path`, unless the run has ended first."""
+
+        def give_up(_: object, seconds: float) -> None:
+            raise OSError(errno.EIO, f"the disk has not answered within {seconds:g} s", path)
+
+        self._lookup = lookup
+        if self._timeout is not None and not lookup.called:
+            _ = lookup.addTimeout(self._timeout, cast(IReactorTime, self._reactor), give_up)
+        _ = lookup.addCallback(start).addErrback(self.result.errback)
 
     def connectionMade(self) -> None:
         """Write the input and start the timeout: the program is running."""
@@ -342,6 +348,8 @@ class _Run(ProcessProtocol):
         self._end()
 
     def _end(self) -> None:
+        if self._state is _State.NEW:
+            self._lookup.cancel()
         if self._state is not _State.RUNNING:
             return
         self._state = _State.ENDING

@@ -19,7 +19,8 @@ class Disk:
 
     def __init__(self, monkeypatch):
         self.clock, self.hangs, self.waiting, self.started = Clock(), True, [], []
-        self.lookups = Lookups(self.in_thread, self.clock)
+        self.problems = []
+        self.lookups = Lookups(self.in_thread, self.clock, self.report)
         monkeypatch.setattr(process, "_GroupLeader", lambda *args, **_: self.started.append(args))
 
     def in_thread(self, work):
@@ -28,9 +29,13 @@ class Disk:
         self.waiting.append(Deferred().addCallback(lambda _: work()))
         return self.waiting[-1]
 
-    def run(self, *argv):
+    def report(self, problem):
+        self.problems.append(problem.cause)
+        return lambda: self.problems.remove(problem.cause)
+
+    def run(self, *argv, timeout=60):
         return process.run_process(
-            self.clock, argv, env={}, timeout=60, output_max=1, look_up=self.lookups.run
+            self.clock, argv, env={}, timeout=timeout, output_max=1, look_up=self.lookups.run
         )
 
 
@@ -46,18 +51,36 @@ def error_of(result):
     return error
 
 
-def test_only_that_program_fails_and_it_takes_one_thread(disk):
-    first = disk.run("/bin/true", "1")
+@pytest.mark.parametrize("timeout", [60, None])
+def test_a_slow_disk_is_a_problem_takes_one_thread_and_only_delays_its_programs(disk, timeout):
+    disk.run("/bin/true", "1", timeout=timeout)
     disk.clock.advance(WRITE_TIME_MAX)
-    for result in first, disk.run("/bin/true", "2"), disk.run("/bin/sh", "-c", "/bin/true 3"):
-        error = error_of(result)
-        assert (error.filename, error.strerror) == ("/bin/true", HANGS)
+    assert disk.problems == [f"the start of /bin/true is delayed: {HANGS}"]
+    disk.run("/bin/true", "2", timeout=timeout)
+    disk.run("/bin/sh", "-c", "/bin/true 3", timeout=timeout)
+    disk.clock.advance(50)
     disk.hangs = False
     disk.run("/bin/false")
     (waiting,) = disk.waiting
     waiting.callback(None)
-    disk.run("/bin/true", "4")
-    assert [each[2] for each in disk.started] == [("/bin/false",), ("/bin/true", "4")]
+    first, *delayed = (each[2][-1] for each in disk.started)
+    assert (first, delayed) == ("/bin/false", ["1", "2", "/bin/true 3"])
+    assert (disk.problems, disk.clock.getDelayedCalls()) == ([], [])
+
+
+def test_a_start_fails_at_its_timeout_and_the_problem_lasts_until_the_disk_answers(disk):
+    for _ in range(3):
+        result = disk.run("/bin/true")
+        disk.clock.advance(59)
+        assert not result.called
+        disk.clock.advance(1)
+        error = error_of(result)
+        assert (error.filename, error.strerror) == (
+            "/bin/true", "the disk has not answered within 60 s",
+        )  # fmt: skip
+        assert len(disk.problems) == 1
+    disk.waiting[0].callback(None)
+    assert (len(disk.waiting), disk.started, disk.problems) == (1, [], [])
 
 
 def test_a_slow_lookup_counts_towards_the_timeout(disk):
@@ -68,10 +91,13 @@ def test_a_slow_lookup_counts_towards_the_timeout(disk):
 
 
 def test_a_run_that_is_cancelled_during_its_lookup_never_starts(disk):
-    result = disk.run("/bin/true")
-    result.cancel()
+    for _ in "in a thread", "held back":
+        result = disk.run("/bin/true")
+        result.cancel()
+        assert type(error_of(result)) is CancelledError
+        disk.clock.advance(WRITE_TIME_MAX)
     disk.waiting[0].callback(None)
-    assert (type(error_of(result)), disk.started) == (CancelledError, [])
+    assert (len(disk.waiting), disk.started) == (1, [])
 
 
 def test_the_daemon_reads_a_script_and_its_interpreter_in_a_thread(
