@@ -63,6 +63,10 @@ class AddressSettings(ResourceSettings, frozen=True, kw_only=True):
     linger: Seconds = Seconds(0.0)
     """Before it moves, take no new TCP connections and wait this long for the others to end."""
 
+    linger_needs_lease: bool = False
+    """Linger only while the voters renew the lease, so that `linger` does not delay the move after
+    a crash."""
+
     close_connections: str | tuple[str, ...] = ()
     """With `linger`: a program that makes the server close its connections gracefully."""
 
@@ -97,16 +101,18 @@ class VirtualAddress:
         # Not a timer of the plugin: when serfd stops, those end before the followers have stopped.
         self._renewal = Timer(agent.reactor, self._renew)
         self._lingering = Timer(agent.reactor, self._prolong)
-        """Is set for as long as the address stays here for its last connections."""
+        """With `linger_needs_lease`, is set while the address stays for its last connections."""
         self._announcements: list[Callable[[], None]] = []
         self._has_carrier = True
         self._no_carrier_at = -math.inf
+        linger = settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0
         self._resource = OwnedResource(
             agent, name, settings, self._follow,
             start_max=settings.timeout if settings.gained else 0.0,
             # Removing the address takes no time, unless it lingers.
             needs_allowance=bool(settings.lost),
-            linger=settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0,
+            stop_time=0.0 if settings.linger_needs_lease else linger,
+            linger=linger if settings.linger_needs_lease else 0.0,
         )  # fmt: skip
         self.owners = self._resource.owners
         self._holder = self._resource.holder(
@@ -182,15 +188,20 @@ class VirtualAddress:
 
     async def _release(self) -> None:
         linger = Linger(self._agent, self._name, self._address.ip)
-        if self.settings.linger:
+        seconds: float = self.settings.linger
+        needs_lease = self.settings.linger_needs_lease
+
+        def has_address() -> bool:
+            return self._lingering.is_set or not needs_lease
+
+        if not needs_lease:
+            # The address is renewed no more, so the kernel would remove it under the connections.
+            seconds = min(seconds, self._renewed_at + self._lifetime - _now() - PROGRAM_TIME_MAX)
+        elif seconds:
             self._prolong()
         try:
-            if self._lingering.is_set:
-                await linger.wait(
-                    self.settings.linger,
-                    self.settings.close_connections,
-                    has_address=lambda: self._lingering.is_set,
-                )
+            if seconds > 0 and has_address():
+                await linger.wait(seconds, self.settings.close_connections, has_address=has_address)
             self._remove()
         except OSError as error:
             raise HolderError(self._explained(error)) from None
@@ -201,8 +212,8 @@ class VirtualAddress:
     def _prolong(self) -> None:
         """Renew an address that lingers, or remove it as soon as another member may take it.
 
-        The voters do not wait for `linger` once the lease has expired, so that a crash of the
-        holder does not cost that time.
+        With `linger_needs_lease`, the voters do not wait for `linger` once the lease has expired,
+        so that a crash of the holder does not cost that time.
         """
         granted_for = self._resource.granted_until - self._agent.reactor.seconds()
         with suppress(OSError):  # `_release` tries the removal again, and reports its failure

@@ -28,7 +28,7 @@ ADDRESS, ADDRESS_6 = "10.9.0.100", "fd09::100"
 class Node:
     """A daemon on a host."""
 
-    def __init__(self, host: Host, number: int, folder: Path) -> None:
+    def __init__(self, host: Host, number: int, folder: Path, **env: str) -> None:
         self.host = host
         self.name = f"lb{number}"
         self._address = f"10.9.0.{number}:7946"
@@ -41,7 +41,7 @@ class Node:
             "-retry-interval=1s",
         ]
         self.agent = AgentProcess(
-            "serfd", self.name, [*host.prefix, SERFD], options, folder=folder, env={}
+            "serfd", self.name, [*host.prefix, SERFD], options, folder=folder, env=env
         )
 
     def configure(self, address: str = ADDRESS, fail_after: str = "0s", **settings: Any) -> None:
@@ -78,6 +78,12 @@ def start(nodes: list[Node], address: str = ADDRESS, **settings: Any) -> None:
     """Start all nodes, and wait until the first one has the address."""
     for node in nodes:
         node.configure(address, prefer=["lb1"], **settings)
+    launch(nodes, address)
+
+
+def launch(nodes: list[Node], address: str = ADDRESS) -> None:
+    """Start nodes that are configured already, and wait until the first one has the address."""
+    for node in nodes:
         node.start()
     for node in nodes:
         node.agent.wait_until_ready()

@@ -9,9 +9,11 @@ from ipaddress import ip_address
 import pytest
 
 from plugins.vip.conntrack import forwarded
+from serfd import __version__
+from tests.releases.sources import code_of
 from tests.system.hosts import Host, Watch, switch
 from tests.system.processes import LIMIT, until
-from tests.system.test_vip import ADDRESS, ADDRESS_6, holders, nodes, start
+from tests.system.test_vip import ADDRESS, ADDRESS_6, Node, holders, launch, nodes, start
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long, pytest.mark.interop("nft", "ss")]
 __all__ = ["nodes", "switch"]
@@ -59,16 +61,45 @@ def test_old_connections_end_first_and_new_ones_reach_the_next_owner(
     until("the rule is gone", lambda: not first.host.run("nft", "list", "tables"))
 
 
-@pytest.mark.parametrize("is_moving", [False, True])
-def test_an_address_lingers_while_its_lease_is_renewed_and_no_longer(
-    nodes, switch, tmp_path, is_moving
-):
-    first, _, client = nodes
+def test_by_default_an_address_lingers_although_its_lease_has_expired(nodes, tmp_path):
+    first, *voters = nodes
     asked = tmp_path / "asked"
     start(
-        nodes, fail_after="3s", quorum="majority of 3", lifetime="30s", linger="15s",
+        nodes, quorum="majority of 3", lease="2s", lifetime="60s", linger="30s",
         close_connections=["touch", str(asked)],
     )  # fmt: skip
+    with (
+        first.host.call(listener) as server,
+        voters[0].host.call(connect, ADDRESS) as old,
+        server.accept()[0] as served,
+    ):
+        for voter in voters:
+            voter.agent.kill()
+        until("the server is asked to close its connections", asked.exists)
+        served.sendall(b"answer")
+        assert (old.recv(6), holders(nodes)) == (b"answer", ["lb1"])
+    until("the address is gone", lambda: not first.has())
+
+
+@pytest.mark.parametrize(("is_moving", "voters"), [(False, ""), (True, ""), (True, "0.5.0")])
+def test_with_linger_needs_lease_an_address_lingers_while_its_lease_is_renewed_and_no_longer(
+    nodes, switch, tmp_path, is_moving, voters
+):
+    if voters:
+        code = str(code_of(voters, tmp_path / voters))
+        nodes[1:] = [Node(nodes[at].host, at + 1, tmp_path, PYTHONPATH=code) for at in (1, 2)]
+    first, _, client = nodes
+    asked = tmp_path / "asked"
+    settings = {
+        "fail_after": "3s", "quorum": "majority of 3", "lifetime": "30s", "linger": "15s",
+        "close_connections": ["touch", str(asked)], "prefer": ["lb1"],
+    }  # fmt: skip
+    first.configure(**settings, linger_needs_lease=True)
+    for node in nodes[1:]:
+        node.configure(**settings)
+    launch(nodes)
+    with client.agent.client() as rpc:
+        assert rpc.stats()["agent"]["version"] == (voters or __version__)
     until("the lifetime is short", lambda: "valid_lft 3sec" in first.host.ip("addr show eth0"))
     with (
         first.host.call(listener) as server,

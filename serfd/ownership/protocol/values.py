@@ -75,7 +75,7 @@ class Terms(NamedTuple):
     """For how long it does so. A follower in a group has 0, because it gives its lease back."""
     linger: float = 0.0
     """The part of `allowance` that a stop uses only while a quorum still renews the lease. Requests
-    leave it out. `memory` keeps it, because the requests of releases up to 0.5.0 include it."""
+    leave it out. `memory` keeps it, because the requests of other members may include it."""
     assumes_restart: bool = False
     """Whether a voter that stops while this member holds is to assume that it restarts too."""
 
