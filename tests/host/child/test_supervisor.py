@@ -19,9 +19,9 @@ import os, re, subprocess, time
 from serfd.hooks import HttpAnswer, hookimpl
 
 def spin_in_c(): re.match("(a+)+$", "a" * 99 + "b")
-def sleep(): time.sleep(600)
+def sleep(): time.sleep(600)  # the fault under test: it blocks until the daemon ends the process
 def crash(): os.kill(os.getpid(), 11)
-def grow(): hoard = b"x" * 90_000_000; time.sleep(600)
+def grow(): hoard = b"x" * 90_000_000; time.sleep(600)  # keeps the memory until it is ended
 def fork(): open("grandchild", "w").write(str(subprocess.Popen(["sleep", "99"]).pid)); spin_in_c()
 
 diary = open("diary", "a")
@@ -105,10 +105,11 @@ def test_a_reload_keeps_the_port_and_the_daemon_answers_during_a_slow_import(sta
 def start(agent):
     if os.path.exists("go"):
         agent.logger.info("not listening yet")
-        while not os.path.exists("sent"): time.sleep(0.01)
+        while not os.path.exists("sent"): time.sleep(0.01)  # polls for the test's go-ahead
     port = agent.listen_udp("127.0.0.1:{port}", lambda *datagram: port.send(*datagram))
 """
     agent = start(listens)
+    # The import blocks, and polls for the file by which the test lets it go on.
     slow = 'print("importing")\nwhile not os.path.exists("go"): time.sleep(0.01)'
     (tmp_path / "unruly.py").write_text(UNRULY + listens + slow)
     agent.signal(signal.SIGHUP)
@@ -137,6 +138,7 @@ def test_a_file_that_crashes_at_its_import_changes_nothing(start, tmp_path):
 
 @pytest.mark.long
 def test_a_slow_first_tags_may_exceed_hook_timeout_and_is_logged(start):
+    # The duration is under test: only a step of over 5 s is logged, by the child's real clock.
     agent = start("@hookimpl\ndef first_tags(): time.sleep(5.1)", hook_timeout="2s")
     assert re.search(r"\[WARN\].* plugin unruly: first_tags took \d+ s", agent.log())
 
