@@ -16,6 +16,7 @@ from serfd.gossip.symptoms import SYMPTOM_TIME
 from serfd.hooks import LongTopic, Topic, hookimpl
 from serfd.serf.own_tags import OwnTags
 from serfd.wire import service_messages as wire
+from serfd.wire import watch_messages
 from serfd.wire.ballots import Ballot
 from serfd.wire.serf_messages import after_tags, decode_tags
 from tests.plugins.agents import Idle
@@ -132,6 +133,25 @@ def test_an_unknown_key_of_an_answer_is_named_unless_its_type_is_a_plugins(
     cluster.user_event("ask")
     assert asker.answer == kind()
     assert ["asker it/later is ignored" in it for it in causes(cluster, "n1")] == [True] * is_named
+
+
+@pytest.mark.parametrize("later", [{}, {b"Later": 1}])
+def test_an_unknown_key_of_a_heartbeat_is_named_and_costs_nothing(serf_cluster, monkeypatch, later):
+    def encode_as_a_later_release(message):
+        content = encode(message)
+        if not isinstance(message, watch_messages.Heartbeat):
+            return content
+        fields = msgpack.unpackb(content[1:], raw=True) | later
+        return content[:1] + msgpack.packb(fields, use_bin_type=False)
+
+    encode = watch_messages.encode
+    monkeypatch.setattr(watch_messages, "encode", encode_as_a_later_release)
+    cluster = serf_cluster(3, fail_after="2s")
+    first, *_ = cluster.load(Idle, on=cluster.names)
+    cluster.run(5)
+    named = "the messages of n2, n3 have parts that this serfd does not know: heartbeat/Later"
+    assert causes(cluster, "n1") == [f"{named} is ignored"] * len(later)
+    assert first.agent.fail_after == 2
 
 
 @pytest.mark.parametrize("further", [0, 1, 5])

@@ -547,6 +547,8 @@ class Memberlist:
             return
         if not self._prober.may_answer(source):
             return
+        if parts := watch_messages.unknown_parts(ping.watch):
+            self.symptoms.sent_unknown(peer.name, parts)
         match message:
             case watch_messages.Heartbeat():
                 self.watcher.heartbeat(peer, message)

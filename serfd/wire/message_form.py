@@ -45,7 +45,7 @@ class Field(NamedTuple):
 class Form(Generic[MessageT]):
     """Encodes and decodes the messages of one named tuple type."""
 
-    __slots__ = ("decode", "encode", "kind", "number")
+    __slots__ = ("decode", "encode", "keys", "kind", "number")
 
     def __init__(
         self,
@@ -62,12 +62,13 @@ class Form(Generic[MessageT]):
         """
         self.number = number
         self.kind = kind
+        self.keys = frozenset(field.key.encode() for field in fields)
         self.encode: Callable[[MessageT], bytes] = _encoder(number, fields)
         """Returns the bytes of a message, type byte included."""
         self.decode: Callable[[bytes], MessageT] = _decoder(what, kind, fields)
         """Reads a message without its type byte; ignores bytes after it. Raises WireError."""
         if repeats:
-            self.decode = _cached(self.decode)
+            self.decode = cached(self.decode)
 
 
 # A busy node encodes and decodes thousands of messages a second. Closures are faster than methods.
@@ -97,9 +98,10 @@ def _encoder(number: int | None, fields: tuple[Field, ...]) -> Callable[[Message
     return encode
 
 
-def _cached(decode: Callable[[bytes], MessageT]) -> Callable[[bytes], MessageT]:
-    cached = lru_cache(maxsize=CACHED_MAX)(decode)
-    return lambda body: cached(body) if len(body) <= CACHED_SIZE_MAX else decode(body)
+def cached(decode: Callable[[bytes], MessageT]) -> Callable[[bytes], MessageT]:
+    """Wrap a function of a message's bytes, so that it runs once for a message that repeats."""
+    recent = lru_cache(maxsize=CACHED_MAX)(decode)
+    return lambda body: recent(body) if len(body) <= CACHED_SIZE_MAX else decode(body)
 
 
 def _decoder(

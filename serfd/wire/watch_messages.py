@@ -4,11 +4,14 @@ Other agents skip that field and merely ack the ping. serfd does not ack it. 0.3
 that are left out when empty, and never sends them (spec/heartbeats 2).
 """
 
+from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
 from serfd.errors import WireError
-from serfd.wire.gomsgpack import boolean, string, u32
-from serfd.wire.message_form import Field, Form, IfEmpty
+from serfd.formats import NAMED_MAX
+from serfd.text import cut
+from serfd.wire.gomsgpack import boolean, string, u32, unpack_head
+from serfd.wire.message_form import Field, Form, IfEmpty, cached
 
 
 class Heartbeat(NamedTuple):
@@ -99,3 +102,14 @@ def decode(data: bytes) -> WatchMessage:
         raise WireError(f"a watch message of unknown type {data[:1].hex()}")
     message: WatchMessage = _FORMS[data[0]].decode(data[1:])
     return message
+
+
+@cached
+def unknown_parts(data: bytes) -> tuple[str, ...]:
+    """Return a phrase for each key that `decode` has ignored in a message that it could read."""
+    form = _FORMS[data[0]]
+    label = form.kind.__name__.lower()
+    found, _ = unpack_head(data[1:], label)
+    keys = (key for key in found if key not in form.keys)
+    names = (key.decode(errors="replace") if isinstance(key, bytes) else str(key) for key in keys)
+    return tuple(f"{label}/{cut(name, 40)} is ignored" for name in islice(names, NAMED_MAX + 1))

@@ -24,6 +24,8 @@ from twisted.internet.task import Clock
 
 from serfd.agent.problem_list import ProblemList
 from serfd.config.settings import Config
+from serfd.daemon import failed_check
+from serfd.errors import ConfigError
 from serfd.hooks import ProvidedInstance, hookimpl
 from serfd.problems import HistoryEntry
 from serfd.serf.node import Node
@@ -157,6 +159,16 @@ def pid_file(name, site, tmp_path):
     assert PidFiles().last(str(tmp_path / "a.pid")) == Program(42, float("inf"), "boot/7")
 
 
+def refused_reload(name, site, tmp_path):
+    """All of the file is the reason for the refusal, which `status` shows: nothing is unknown."""
+    (tmp_path / name).write_bytes(b"unknown key\n\xff" + json.dumps(LATER).encode())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("RUNTIME_DIRECTORY", str(tmp_path))
+        with pytest.raises(ConfigError) as caught:
+            failed_check.raise_if_told()
+    assert str(caught.value) == "unknown key\n\N{REPLACEMENT CHARACTER}" + json.dumps(LATER)
+
+
 def never_read_and_rewritten(name, site, tmp_path):
     """serfd appends to the file, serves it as it is, or only compares it: it loses nothing."""
     for path in site.paths(name, may_lack=True):
@@ -188,6 +200,7 @@ FILES = {
     "runner/deploys": Json(("state", "records"), WRAPPED),
     "runner/job-*.boot": never_read_and_rewritten,
     "runner/runs/*.json": never_read_and_rewritten,
+    "refused-reload": refused_reload,
     "snapshot_path": snapshot,
 }
 """How the rule is tested for each file, by its name in docs/spec/formats.md."""
@@ -210,6 +223,7 @@ WRITERS = {
     "serfd/agent/services/registry.py": ["services.json"],
     "serfd/agent/stored_tags.py": ["tags_file"],
     "serfd/checks/reports.py": ["service-reports.json"],
+    "serfd/daemon/failed_check.py": ["refused-reload"],
     "serfd/daemon/voter_file.py": ["votes.json"],
     "serfd/host/journal_file.py": ["PLUGIN/mailbox.sqlite"],
     "serfd/host/set_aside.py": ["PLUGIN/set-aside.jsonl"],
@@ -219,11 +233,8 @@ WRITERS = {
     "serfd/subprocesses/pid_file.py": ["PLUGIN/*.pid"],
 }
 """For each call in a source file that opens a stored file for writing, the name of that file."""
-NO_STORED_FILES = (
-    "serfd/ctl/", "serfd/testing/", "serfd/storage/state_file.py", "serfd/daemon/failed_check.py",
-)  # fmt: skip
-"""Code that writes for people or for tests, the class that others store through, and the code that
-leaves a line of text in /run, which the daemon deletes at once."""
+NO_STORED_FILES = ("serfd/ctl/", "serfd/testing/", "serfd/storage/state_file.py")
+"""Code that writes for people or for tests, and the class that others store through."""
 
 
 class Provider:
