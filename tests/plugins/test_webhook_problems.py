@@ -137,6 +137,20 @@ def test_a_failed_member_and_its_service_are_one_message(cluster, table, told):
     assert told(SOON) == [[("firing", "member", "n4"), ("firing", "service", "shop")]]
 
 
+def test_a_member_with_the_table_tells_of_a_resource_whose_candidates_have_all_failed(
+    cluster, table, told
+):
+    cluster.load("webhook", **table)
+    for name in ("n2", "n3"):
+        cluster.update_tags(name, db="yes")
+    db = {"gained": ["true"], "lost": ["true"], "tags": {"db": "yes"}}
+    cluster.load("owner", on=REPORTERS, things={"db": db})
+    assert told(PASSING_TIME) == []
+    for name in ("n2", "n3"):
+        cluster.fail(name)
+    assert ("firing", "owner", "owner db") in [it for post in told(3 * SOON) for it in post]
+
+
 def test_a_service_that_flaps_is_one_message_until_it_is_well(cluster, table, told):
     cluster.load("webhook", on=REPORTERS, **table)
     for _ in range(8):
