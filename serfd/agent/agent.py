@@ -284,9 +284,12 @@ class Agent(RunningNode):
 
         return end
 
-    def ask_member(self, plugin: str, question: Question, answered: Answered | None = None) -> None:
+    def ask_member(
+        self, plugin: str, question: Question,
+        answered: Answered | None = None, timeout: float | None = None,
+    ) -> None:  # fmt: skip
         """Send a question to a plugin on one member, without the retries that `asking.ask` adds."""
-        self._driver.tell(self._node.ask_member, plugin, question, answered)
+        self._driver.tell(self._node.ask_member, plugin, question, answered, timeout)
 
     def answer_member(self, question: Question, answer: bytes) -> None:
         """Send `answer` to the member whose plugin has asked `question`."""

@@ -82,7 +82,7 @@ class Carrier(Protocol):
     def reactor(self) -> Any: ...
 
     def ask_member(
-        self, plugin: str, question: Question, answered: Answered | None = None
+        self, plugin: str, question: Question, answered: Answered, timeout: float
     ) -> None: ...
 
     def answer_member(self, question: Question, answer: bytes) -> None: ...
@@ -176,7 +176,7 @@ class _Asking(Generic[A]):
         else:
             left = self._timeout - intervals * self._interval
             self._timer = later(left, self.result.callback, NoAnswer.SILENT)
-        self._carrier.ask_member(self._topic.name, self._question, self._answered)
+        self._carrier.ask_member(self._topic.name, self._question, self._answered, self._timeout)
 
     def _answered(self, question: Question, payload: bytes | None) -> None:
         if self.result.called:

@@ -14,7 +14,7 @@ from msgspec import Meta, MsgspecError, Struct, msgpack, structs
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address, Notify
-from serfd.gossip.acks import AwaitedAcks
+from serfd.gossip.acks import ROUND_TRIP_MAX, AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.exchange import StreamTest
 from serfd.gossip.exchanges import Exchanges
@@ -114,7 +114,7 @@ class Examiner:
 
     def send(self, test_ping: TestPing, listener: Listener) -> None:
         """Send a ping once; a `Notify` calls `listener` with all that comes of it."""
-        seq = self._awaited.open(listener)
+        seq = self._awaited.open(listener, ROUND_TRIP_MAX)
         ping = self._prober.ping_message(seq, test_ping.name)
         match test_ping.way:
             case Way.UDP:

@@ -85,12 +85,17 @@ class Questions:
         else:
             self._questioners[as_bytes(plugin)] = questioner
 
-    def ask(self, plugin: str, question: Question, answered: Answered | None = None) -> None:
-        """Send a question, unless its member is unknown. One to this node needs no network."""
+    def ask(
+        self, plugin: str, question: Question, answered: Answered | None, timeout: float | None
+    ) -> None:
+        """Send a question, unless its member is unknown. One to this node needs no network.
+
+        After `timeout` seconds, if given, the question may be forgotten.
+        """
         if (peer := self._table.get(question.member)) is None:
             return
         topic, me = as_bytes(plugin), self._table.local
-        seq = self._open.open(_Open(topic, question, answered))
+        seq = self._open.open(_Open(topic, question, answered), timeout)
         if peer.name == me.name:
             self._deliver(topic, Question(me.name, question.payload, seq))
             return

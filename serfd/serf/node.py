@@ -314,11 +314,12 @@ class Node(NodeView):
         return self._finished("follow questions")
 
     def ask_member(
-        self, now: float, plugin: str, question: Question, answered: Answered | None = None
-    ) -> Command[None]:
-        """Send a question to a plugin of one member, once."""
+        self, now: float, plugin: str, question: Question,
+        answered: Answered | None = None, timeout: float | None = None,
+    ) -> Command[None]:  # fmt: skip
+        """Send a question to a plugin of one member, once; await the answer for `timeout` s."""
         self._time.now = now
-        self._memberlist.questions.ask(plugin, question, answered)
+        self._memberlist.questions.ask(plugin, question, answered, timeout)
         return self._finished("ask a member")
 
     def answer_member(self, now: float, question: Question, answer: bytes) -> Command[None]:

@@ -40,3 +40,17 @@ def test_a_number_that_is_in_use_is_not_handed_out_again():
     context.rng = SimpleNamespace(getrandbits=lambda _: next(drawn))
     acks = AwaitedAcks(context)
     assert [pings_of(acks, what, []).open("n2") for what in ("probes", "ballots")] == [7, 8]
+
+
+def test_a_ping_is_awaited_for_its_lifetime_and_then_makes_way_for_new_ones():
+    context, heard = new_context(), []
+    acks = AwaitedAcks(context)
+    probing, voting = pings_of(acks, "probes", heard), pings_of(acks, "ballots", heard, limit=99)
+    sent = [probing.open("without a lifetime")]
+    for second in range(10):
+        context.time.now += 1
+        sent.append(voting.open(second, lifetime=2))
+    for seq in sent:
+        acks.received(Ack(seq))
+    assert [subject for subject, _ in heard] == ["without a lifetime", 7, 8, 9]
+    assert len(acks.by_seq) == 4

@@ -168,6 +168,14 @@ def test_a_plugin_answers_until_it_has_stopped_and_then_its_successor(adders):
     assert ask(cluster, n1, "n2") == (("n2", 3), 0)
 
 
+def test_questions_that_were_never_answered_do_not_pile_up(adders):
+    cluster, n1, _ = adders
+    lost = lose_questions(cluster, "n2", 1000)
+    for _ in range(10):
+        assert ask(cluster, n1, "n2")[0] is NoAnswer.SILENT
+    assert memberlist(cluster, "n1").sizes()["questions"][0] == len(lost) / 10
+
+
 def test_a_topic_talks_with_a_plugin_that_sends_plain_questions(adders):
     cluster, n1, n2 = adders
     text = Encoding(str.encode, bytes.decode)

@@ -238,7 +238,9 @@ class Site:
         """Change the settings of most plugins on one member, so that they are built anew."""
         agent = self._one_that_stays()
         config = self._config_of_staying(agent.name, next(self._editions))
-        (self._folder / f"{agent.name}.toml").write_text(toml(config))
+        # The daemon may still be reading the file for the last reload.
+        (new := self._folder / "next.toml").write_text(toml(config))
+        new.replace(self._folder / f"{agent.name}.toml")
         agent.signal(signal.SIGHUP)
 
     # Members and keys.

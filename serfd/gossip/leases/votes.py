@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from serfd.bounded import BoundedMap
 from serfd.effects import Address, Notify
-from serfd.gossip.acks import AwaitedAcks
+from serfd.gossip.acks import ROUND_TRIP_MAX, AwaitedAcks
 from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.leases.voter import KEYS_MAX, Memory, TableFullError, Voter
@@ -203,7 +203,7 @@ class Votes:
     def _send(self, name: str) -> None:
         bundle = self._unsent.pop(name)
         further = tuple(bundle.encoded[1:])
-        seq = (self._bundles if further else self._asked).open(bundle)
+        seq = (self._bundles if further else self._asked).open(bundle, ROUND_TRIP_MAX)
         content = encode_ballot(bundle.questions[0].ballot, further)
         ping = self._prober.ping_message(seq, name)._replace(ballot=content)
         self._sender.send((encode(ping),), bundle.peer.address)
