@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred, DeferredLock, TimeoutError, maybeDe
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.config.settings import Config
-from serfd.daemon import failed_check, systemd
+from serfd.daemon import failed_check, freed_memory, systemd
 from serfd.daemon.assembly import Daemon
 from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.open_access import open_access, unknown_rpc_users
@@ -145,6 +145,7 @@ class Service:
         self._reactor.callWhenRunning(self._begin)
         if os.getpid() == 1:
             Orphans(self._reactor).start()
+        freed_memory.keep_returning(self._reactor)
         self._reactor.run()
         if self._failure is not None:
             # Raised here, so that it is the last line.
