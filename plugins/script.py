@@ -268,7 +268,8 @@ class Plugin:
     def query(self, query: Query) -> Deferred[None] | None:
         """Run the scripts for `query`; they respond themselves, so no other plugin waits for them.
 
-        serfd's own answer must wait, though, or it would be faster than any script.
+        For a query that serfd answers itself if no plugin does, the result fires when the scripts
+        have ended. Otherwise serfd's answer would always come before theirs.
         """
         ended: Deferred[None] | None = Deferred() if query.name in BUILT_IN_QUERIES else None
         has_scripts = self._put(self._queries, "query", query.name, query, ended)

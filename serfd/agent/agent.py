@@ -109,8 +109,8 @@ class Agent(RunningNode):
         self.log = LogRing()
         """The last lines of the daemon's log. The daemon replaces this empty ring with its own."""
         self._may_leave: Deferred[None] | None = None
-        """Fires when the plugins have prepared for this node to leave the cluster; None until
-        `leave` is first called."""
+        """Fires when the plugins have prepared for this node to leave the cluster, or when a second
+        call of `leave` ends the wait for them. None until `leave` is first called."""
         self.registry.follow_drained(lambda it: self.resources.set_drained(is_drained=it))
         asking.answer(self, DRAINS, lambda *question: self.drains.reply(*question))
         asking.answer(self, CHECK_OUTPUT, lambda _, id_: output_of(self.registry, id_, self.tags))

@@ -186,7 +186,10 @@ class Lease:
 
     @property
     def mark_since(self) -> int:
-        """The watermark at which the first holder began; `mark` says nothing about earlier work."""
+        """The value with which the first holder began the watermark.
+
+        `mark` covers only the work from that value on: earlier work may or may not have been done.
+        """
         return self._state.watermark.since
 
     def fetch_mark(self) -> None:

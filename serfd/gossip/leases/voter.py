@@ -484,8 +484,8 @@ def _remembered(now: float, member: str, session: int, request: _Request) -> Rem
     A holder's request is extended by its `restart_wait`. Suppose that all daemons are restarted,
     and the voter n2 stops just before the holder n1. n2 misses the ballot with which n1 asks to be
     waited for, so it assumes that n1 sends one. If n1 crashes instead, n3 sees the request expire,
-    and tells n2. Such news ends only a request with a lower number, so the stored number is lowered
-    by one.
+    and tells n2. Such news ends only a request with a lower sequence number than the expired one,
+    so the request is stored with its number lowered by one.
     """
     number, remaining = request.number, max(0.0, request.until - now)
     wait = min(request.restart_wait, DURATION_MAX) if remaining else 0.0
