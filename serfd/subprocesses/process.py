@@ -22,7 +22,13 @@ from twisted.python.failure import Failure
 from serfd.config.durations import Seconds
 from serfd.denials import permission_hint
 from serfd.subprocesses.pid_file import PidFiles
-from serfd.subprocesses.shebang import diagnosis, read_interpreter, script_of, with_interpreter
+from serfd.subprocesses.shebang import (
+    diagnosis,
+    first_line,
+    read_interpreter,
+    script_of,
+    with_interpreter,
+)
 from serfd.text import escape_line
 
 KILL_AFTER = Seconds(5.0)
@@ -156,10 +162,12 @@ def _look(argv: tuple[str, ...], path: str) -> _Found | OSError | ValueError:
     try:
         program = _find(argv, path)
         command = (program, *argv[1:])
-        if (interpreted := with_interpreter(command)) != command:
+        script = script_of(command)
+        line = first_line(script)
+        if (interpreted := with_interpreter(command, line)) != command:
             program, argv = _find(interpreted, os.defpath), tuple(interpreted)
-        read_interpreter(program)
-        return _Found(program, argv, diagnosis(command))
+        read_interpreter(line if program == script else first_line(program))
+        return _Found(program, argv, diagnosis(script, line))
     except (OSError, ValueError) as error:
         return error
 

@@ -15,12 +15,14 @@ _SKIP_MARK = ("-c", 'eval "$(tail -c +4 "$0")"')
 """A shell would take the mark for the start of a command."""
 
 
-def with_interpreter(argv: Sequence[str]) -> Sequence[str]:
-    """Return the command, with the script's interpreter in front if a byte order mark hides it."""
-    at, path = _script(argv)
-    line = _first_line(path)
+def with_interpreter(argv: Sequence[str], line: bytes) -> Sequence[str]:
+    """Return the command, with the script's interpreter in front if a byte order mark hides it.
+
+    `line` is the script's first line.
+    """
     if not line.startswith(codecs.BOM_UTF8 + b"#!"):
         return argv
+    at, _ = _script(argv)
     named = os.fsdecode(line.partition(b"#!")[2]).strip()
     interpreter = [*named.split(maxsplit=1), *(_SKIP_MARK if _SHELLS.search(named) else ())]
     if at == 0:
@@ -28,10 +30,8 @@ def with_interpreter(argv: Sequence[str]) -> Sequence[str]:
     return [*argv[:at], f"{shlex.join(interpreter)} {argv[at]}", *argv[at + 1 :]]
 
 
-def diagnosis(argv: Sequence[str]) -> bytes:
-    """Return a line on how the script of a failed command was saved, if that may be the cause."""
-    _, path = _script(argv)
-    line = _first_line(path)
+def diagnosis(path: str, line: bytes) -> bytes:
+    """Return a message if a script's first `line` shows that it was saved in a way that fails."""
     if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return os.fsencode(f"{path} is in UTF-16: save it as UTF-8\n")
     if line.removeprefix(codecs.BOM_UTF8).startswith(b"#!") and line.endswith(b"\r\n"):
@@ -40,15 +40,14 @@ def diagnosis(argv: Sequence[str]) -> bytes:
 
 
 def script_of(argv: Sequence[str]) -> str:
-    """Return the path whose file the functions here read for a command; empty if there is none."""
+    """Return the path of the file that a command runs, also behind `sh -c`; empty if unknown."""
     return _script(argv)[1]
 
 
-def read_interpreter(program: str) -> None:
-    """Wait for the disk of a script's interpreter, so that the start of the script need not."""
-    line = _first_line(program)
+def read_interpreter(line: bytes) -> None:
+    """Wait for the disk of the interpreter in a `#!` line, so that the script's start need not."""
     if line.startswith(b"#!") and (words := line[2:].split()):
-        _first_line(os.fsdecode(words[0]))
+        first_line(os.fsdecode(words[0]))
 
 
 def _script(argv: Sequence[str]) -> tuple[int, str]:
@@ -62,7 +61,8 @@ def _script(argv: Sequence[str]) -> tuple[int, str]:
             return 0, argv[0]
 
 
-def _first_line(path: str) -> bytes:
+def first_line(path: str) -> bytes:
+    """Return what the kernel reads of an executable file's first line; empty for other paths."""
     if os.path.isfile(path) and os.access(path, os.X_OK):
         with suppress(OSError), open(path, "rb", buffering=_LINE_MAX) as file:
             return file.readline(_LINE_MAX)
