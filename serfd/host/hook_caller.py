@@ -31,6 +31,7 @@ T = TypeVar("T")
 
 # Not even sys.exit() in a plugin may end the daemon.
 _ERRORS = (Exception, SystemExit, Interrupted, asyncio.CancelledError, BaseExceptionGroup)
+_DONE = HookResult(Outcome.DONE)
 
 log = logging.getLogger("serfd.hooks.hook_caller")
 
@@ -83,7 +84,7 @@ class HookCaller:
         """Call a hook. If it has not ended yet, the result comes within `limit` seconds."""
         implementation = self._hooks.get(call.hook)
         if implementation is None:
-            return HookResult(Outcome.DONE)
+            return _DONE
         known = {"agent": self._agent, "settings": self._settings, **call.arguments}
         arguments = {name: known[name] for name in implementation.arguments}
         return self._begin(call, limit, partial(implementation.function, **arguments))
@@ -298,7 +299,7 @@ def _done(call: HookCall, returned: object) -> HookResult:
         case "http_request":
             return HookResult(Outcome.DONE, _http_answer(returned))
         case _:
-            return HookResult(Outcome.DONE)
+            return _DONE
 
 
 def _answer(returned: object) -> bytes | None:

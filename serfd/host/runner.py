@@ -513,7 +513,7 @@ class PluginRunner:
             result = self._begin_next()
             if not self._mailbox:
                 self._lost_since_empty = 0
-            if isinstance(result, Deferred):
+            if not isinstance(result, HookResult):
                 _ = result.addCallback(self._delivered)
                 return False
             self._handled(result)

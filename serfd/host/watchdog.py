@@ -170,10 +170,11 @@ class Watchdog:
         self._feed: Callable[[], None] = lambda: None
         self._feed_interval = math.inf
         self._thread = threading.current_thread()
-        is_main = self._thread is threading.main_thread()
-        if is_main and not signal.getsignal(signal.SIGALRM):
+        self._is_main = self._thread is threading.main_thread()
+        if self._is_main and not signal.getsignal(signal.SIGALRM):
             signal.signal(signal.SIGALRM, _rung)
-        self._off_cpu = OffCpu(blocking_max / 10) if is_main and seconds is time.monotonic else None
+        can_measure = self._is_main and seconds is time.monotonic
+        self._off_cpu = OffCpu(blocking_max / 10) if can_measure else None
         self._starved_at: deque[float] = deque(maxlen=STARVED_STEPS)
         """The end times of the latest runs of plugin code that were slow only for lack of a CPU."""
 
@@ -272,7 +273,8 @@ class Watchdog:
         if self._off_cpu is not None:
             step.reading = self._off_cpu.reading(now)
             # The process may have been held up just before the reading, which then misses that.
-            step.excused += max(0.0, step.reading.at - now)
+            if step.reading.at > now:
+                step.excused += step.reading.at - now
 
     def _own_time(self, step: Step, took: float) -> float:
         """Return the `took` seconds of a run of plugin code, less the time it waited for a CPU."""
@@ -308,7 +310,7 @@ class Watchdog:
 
     def _set_timer(self, seconds: float) -> None:
         # A plugin may have taken the signal. `signal.getsignal` would take ten times as long.
-        if _signal.getsignal(signal.SIGALRM) is _rung and self._thread is threading.main_thread():
+        if _signal.getsignal(signal.SIGALRM) is _rung and self._is_main:
             Watchdog._ringing, self._timer = self, seconds
             signal.setitimer(signal.ITIMER_REAL, 0 if seconds == math.inf else seconds)
 

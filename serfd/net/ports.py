@@ -184,8 +184,10 @@ class _Port:
             with suppress(OSError):  # a broadcast address was asked, or one that is gone
                 self._bound.socket.sendmsg([data], [to.asked], 0, (host, to.port))
                 return
-        with suppress(OSError):  # as if the network had lost it
+        try:
             self._bound.socket.sendto(data, (host, to.port))
+        except OSError:
+            return  # as if the network had lost it
 
     def close(self, *, keep: bool = False) -> "Deferred[None]":
         served, self._served = self._served, None
