@@ -110,6 +110,5 @@ def unknown_parts(data: bytes) -> tuple[str, ...]:
     form = _FORMS[data[0]]
     label = form.kind.__name__.lower()
     found, _ = unpack_head(data[1:], label)
-    keys = (key for key in found if key not in form.keys)
-    names = (key.decode(errors="replace") if isinstance(key, bytes) else str(key) for key in keys)
+    names = (key.decode(errors="replace") for key in found if key not in form.keys)
     return tuple(f"{label}/{cut(name, 40)} is ignored" for name in islice(names, NAMED_MAX + 1))
