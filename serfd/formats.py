@@ -4,7 +4,7 @@ What a reader does not know costs at most the entry that has it, is kept, and is
 `serfctl status`. docs/spec/formats.md states that rule, and this module carries it out.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from types import UnionType
 from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, Union, get_args, get_origin
@@ -185,7 +185,12 @@ def ignored_keys(document: Any, known: object, at: _Path) -> Iterator[str]:
         if key in fields:
             yield from ignored_keys(value, fields[key], (*at, key))
         else:
-            yield f"{_shown((*at, key))} is ignored"
+            yield from ignored(at, [key])
+
+
+def ignored(at: _Path, keys: Iterable[Any]) -> list[str]:
+    """Return a phrase for each of these ignored keys of the record at the path `at`."""
+    return [f"{_shown((*at, key))} is ignored" for key in keys]
 
 
 def unknown_in_file(file: object, descriptions: Sequence[str]) -> NodeProblem | None:

@@ -1,5 +1,6 @@
 """Messages of a later release. tests/storage/test_every_file.py has the stored files."""
 
+import json
 from typing import Literal
 
 import msgpack
@@ -99,6 +100,21 @@ def test_the_unknown_part_of_a_question_is_named(serf_cluster, topic, message, i
     assert bool(send(cluster, topic, message)) is is_answered
     expected = f"the messages of n2 have parts that this serfd does not know: {named}"
     assert (causes(cluster, "n1"), causes(cluster, "n2")) == ([expected] if named else [], [])
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_an_unknown_key_of_a_jobs_report_is_named(serf_cluster, own_process):
+    cluster = serf_cluster(2)
+    jobs = {"sweep": {"command": ["true"], "unsigned": True}}
+    cluster.load("runner", own_process=own_process, jobs=jobs)
+    report = {"id": "0123456789abcdef", "node": "n2", "ok": True}
+    cluster.user_event("run-done", json.dumps(report))
+    idle = cluster.load(Idle)
+    assert idle.agent.problems() == []
+    cluster.user_event("run-done", json.dumps(report).encode()[:-1] + b',"next\xff":[1]}')
+    assert [it.cause for it in idle.agent.problems()] == [
+        "the messages of n2 have parts that this serfd does not know: runner/next\ufffd is ignored"
+    ]
 
 
 def test_unknown_parts_of_questions_are_limited_and_forgotten(serf_cluster):

@@ -56,7 +56,20 @@ from .history import OUTPUT_MAX, KeptRuns, Record
 from .jobs import Job
 from .ledger import Ledger
 from .lost_runs import LOST, LostRun
-from .messages import DONE, PROGRESS, RUN, Answer, Done, Gate, NotHere, Progress, Refused, Start
+from .messages import (
+    DONE,
+    PROGRESS,
+    RUN,
+    Answer,
+    Done,
+    Gate,
+    NotHere,
+    Progress,
+    Refused,
+    Report,
+    Start,
+    unknown_keys,
+)
 from .once import CLOCK_CHECK, COUNTED_MAX, OnceJob
 from .outcomes import Outcomes
 from .rolling import Deploys
@@ -198,7 +211,7 @@ class Plugin:
             self._asked(event.payload, f"event {event.ltime}", "", lambda outcome: None)
         elif event.name == DONE:
             try:
-                done = self._gate.open_report(event.payload, Done)
+                done = self._open_report(event.payload, Done)
             except Refused as error:
                 self._log_refusal("report", error)
             else:
@@ -207,10 +220,17 @@ class Plugin:
                     self._deploys.heard(done)
         elif event.name == PROGRESS and self._deploys is not None:
             with suppress(Refused):  # the `DONE` of the same member is logged
-                progress = self._gate.open_report(event.payload, Progress)
+                progress = self._open_report(event.payload, Progress)
                 self._deploys.heard(progress)
                 if progress.state == "working":
                     self._slots.began(progress.id, progress.node)
+
+    def _open_report(self, payload: bytes, kind: type[Report]) -> Report:
+        """Decode another member's report, and name its unknown keys in `status`. Raises Refused."""
+        report = self._gate.open_report(payload, kind)
+        if report.node and (keys := unknown_keys(payload, report)):
+            self._agent.report_unknown_keys(report.node, keys)
+        return report
 
     @hookimpl
     def query(self, query: Query) -> None:

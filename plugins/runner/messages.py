@@ -89,6 +89,21 @@ class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 T = TypeVar("T", bound=Struct)
+Report = TypeVar("Report", Done, Progress)
+
+
+def _split(payload: bytes) -> tuple[bytes | None, bytes]:
+    """Return a message's signature, or None if it has none, and its JSON."""
+    if payload.startswith(b"{"):
+        return None, payload
+    return payload[:_SIGNATURE_SIZE], payload[_SIGNATURE_SIZE + 1 :]
+
+
+def unknown_keys(payload: bytes, report: Struct) -> list[str]:
+    """Return the keys of a message that were ignored when `Gate` decoded it to `report`."""
+    body = _split(payload)[1].decode(errors="replace")  # an ignored key need not be UTF-8
+    keys = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
+    return [key for key in keys if key not in report.__struct_fields__]
 
 
 class Gate:
@@ -135,9 +150,8 @@ class Gate:
 
         Raises Refused if its signature is wrong or its JSON is invalid.
         """
-        is_signed = not payload.startswith(b"{")
-        if is_signed:
-            signature, payload = payload[:_SIGNATURE_SIZE], payload[_SIGNATURE_SIZE + 1 :]
+        signature, payload = _split(payload)
+        if signature is not None:
             # serfctl drops the line end of a secret that comes from a file or a variable.
             right = (
                 self._sign(payload, key) for key in (self._key, self._key.rstrip(b"\r\n")) if key
@@ -145,7 +159,7 @@ class Gate:
             if not any(hmac.compare_digest(signature, each) for each in right):
                 raise Refused("its signature is wrong")
         try:
-            return msgspec.json.decode(payload, type=kind), is_signed
+            return msgspec.json.decode(payload, type=kind), signature is not None
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise Refused(f"it is not valid: {error}") from None
 

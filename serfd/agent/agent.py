@@ -310,7 +310,7 @@ class Agent(RunningNode):
         return lambda: follow(None)
 
     def note_unknown_parts(self, member: str, parts: Sequence[str]) -> None:
-        """List as a problem the parts of a member's question or answer that this release lacks."""
+        """List as a problem the parts of a member's message that this release lacks."""
         self.problem_list.symptoms.sent_unknown(member, parts)
 
     def hand_over(self, plugin: str, value: object) -> None:

@@ -27,6 +27,7 @@ from serfd.config.settings import TlsFiles
 from serfd.denials import permission_hint
 from serfd.errors import ConfigError
 from serfd.events import Event, Instance, Member, ServiceEvent, Status
+from serfd.formats import ignored
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
 from serfd.host.plugin_log import if_unawaited, logs_unawaited_failures
@@ -131,6 +132,13 @@ class PluginAgent(ClusterAgent):
         Stopping the plugin removes it too.
         """
         return self._while_running(lambda: self._agent.report_problem(problem))
+
+    def report_unknown_keys(self, member: str, keys: Sequence[str]) -> None:
+        """Say in `serfctl status` that a member has sent keys which this plugin has ignored.
+
+        The problem advises an upgrade, and ends five minutes after the member's last such message.
+        """
+        self._agent.note_unknown_parts(member, ignored((self.plugin,), keys))
 
     def follow_problems(self, listener: Callable[[], object]) -> Callable[[], None]:
         """Call `listener()` when any member's problems change; return a function that ends this.

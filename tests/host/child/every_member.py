@@ -44,6 +44,7 @@ USES = {
         callable(a.follow_problems(lambda: None)),
         a.problem_followers(),
     ),
+    "report_unknown_keys": lambda a: a.report_unknown_keys("n2", ["later"]),
     "has_member_problems": lambda a: a.has_member_problems(),
     "member_problems": lambda a: a.member_problems(),
     "is_survivor": lambda a: a.is_survivor,
