@@ -114,6 +114,16 @@ def test_a_refused_reload_is_a_problem_until_the_next_success(one: Machine, mist
     assert "role=db" in one.run("serfctl members")
 
 
+def test_a_reload_whose_check_times_out_is_a_problem(one: Machine) -> None:
+    one.configure("")
+    one.run("systemctl start serfd")
+    one.configure("", unit="[Service]\nTimeoutStartSec=3s\n")
+    one.run("mkfifo -m 644 /run/serfd/hangs")
+    one.write("/etc/serfd/serfd.toml", 'keyring_file = "/run/serfd/hangs"')
+    one.fails("systemctl reload serfd")
+    one.until("serfctl status -all | grep 'the last reload has failed: .*crashed or timed out'")
+
+
 def test_an_invalid_configuration_is_not_tried_again(one: Machine) -> None:
     one.configure("event_bufer = 1", unit=QUICKLY)
     one.fails("systemctl start serfd")
