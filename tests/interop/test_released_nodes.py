@@ -29,7 +29,8 @@ def start_release(agents, tmp_path):
 
 
 def serfctl(agent, command):
-    return run(SERFCTL, command, f"-rpc-addr={agent.rpc_addr}")
+    name, *arguments = command.split()
+    return run(SERFCTL, name, f"-rpc-addr={agent.rpc_addr}", *arguments)
 
 
 def test_old_nodes_carry_services_and_events_and_accept_a_fast_verdict(agents, start_release):
@@ -100,3 +101,44 @@ def test_a_rolling_upgrade_has_one_holder_after_each_step(agents, start_release,
         nodes[name] = agents.start("serfd", name, f"-join={nodes[seed].bind}", config=config(name))
         all_see_exactly(nodes.values(), dict.fromkeys(nodes, "alive"))
         until_is("the holders", holders, ["a"])
+
+
+def test_a_member_catches_up_with_a_deploy_that_an_old_one_was_asked_for(
+    agents, start_release, tmp_path
+):
+    secret = "the secret of the jobs"
+
+    def config(name, **new_settings):
+        command = ["sh", "-c", 'echo "$1" >> "$0"', str(tmp_path / f"{name}.runs"), "{version}"]
+        job = {"command": command, "arguments": {"version": "[0-9]+"}, "drain": "web"}
+        job |= {"healthy_for": "1s", "drain_delay": "0s", **new_settings}
+        return {
+            "state_dir": str(tmp_path / name),
+            "services": {"web": {"port": 8080}},
+            "plugins": {"runner": {"secret": secret, "jobs": {"deploy": job}}},
+        }
+
+    def start(name):
+        own = config(name, version="{version}", converge=True)
+        return agents.start("serfd", name, f"-join={old.bind}", config=own)
+
+    def runs():
+        return {each.stem: each.read_text().split() for each in tmp_path.glob("*.runs")}
+
+    old = start_release("0.5.0", "old", config=config("old"))
+    present, away = start("present"), start("away")
+    all_see_exactly([old, present, away], dict.fromkeys(["old", "present", "away"], "alive"))
+    away.kill()
+    all_see([old, present], away="failed")
+    until("both instances are listed", lambda: "present" in serfctl(old, "services web").stdout)
+
+    command = SERFCTL, "run", f"-rpc-addr={old.rpc_addr}", "deploy", "version=2"
+    done = run(*command, env={"SERFD_RUNNER_SECRET": secret})
+    assert (done.returncode, runs()) == (0, {"old": ["2"], "present": ["2"]}), done.stdout
+
+    away = start("away")
+    until_is("the runs", runs, {"old": ["2"], "present": ["2"], "away": ["2"]})
+    until("it is recorded", lambda: "; away caught up" in serfctl(present, "deploys").stdout)
+    assert "Not known: the versions on old" in serfctl(present, "deploys").stdout
+    assert runs() == {"old": ["2"], "present": ["2"], "away": ["2"]}
+    assert not any("Traceback" in agent.log() for agent in agents.all)
