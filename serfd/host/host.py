@@ -127,7 +127,8 @@ class PluginHost:
 
         A plugin that runs already, as the same object, keeps running; if only its settings have
         changed, it gets them. All other running plugins stop, then the new ones start. A plugin
-        that replaces another one of the same name takes over the events that wait for it.
+        that replaces another one of the same name takes over the events that wait for it, and gets
+        the queries that arrive until it has started.
 
         The Deferred fires when every stop and start has ended; it never fails.
         """
@@ -226,12 +227,15 @@ class PluginHost:
     async def _ask(self, query: Query, asker: str | None) -> None:
         """Offer a query to one plugin after another, until one answers or its time is up.
 
-        serfd's own answer comes last.
+        A plugin that a reload is replacing is asked after the others, so that they do not wait for
+        its start. serfd's own answer comes last, and does not wait for such a plugin either.
         """
         try:
             await deferLater(self._clock, 0)  # a hook is never called inside the listener
             call = call_for(query)
-            for runner in self._answerers:
+            for runner in sorted(self._answerers, key=lambda each: each.is_taking_over):
+                if runner.is_taking_over and query.name in BUILT_IN_QUERIES:
+                    break
                 left = query.deadline - self._clock.seconds()
                 if left <= 0:
                     return
@@ -298,7 +302,10 @@ class PluginHost:
             if old is not None:
                 old.hand_over(mailbox)
         plugin.agent.ask_plugin = self._http_requested
-        return PluginRunner(plugin, mailbox, self._agent.metrics, self.runtime, self._hook_timeout)
+        new = PluginRunner(plugin, mailbox, self._agent.metrics, self.runtime, self._hook_timeout)
+        if old is not None:
+            new.take_over_from(old)
+        return new
 
     async def _replace(self, loaded: Sequence[LoadedPlugin]) -> None:
         if self._stopped:

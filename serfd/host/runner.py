@@ -10,6 +10,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import deferLater
 
 from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Lost, Mailbox, Pending
 from serfd.agent.plugin_stats import PluginStats
@@ -202,6 +203,8 @@ class PluginRunner:
         self._why_down = ""
         """Why the plugin is down and must be started again; empty unless its start or process has
         failed."""
+        self._held_queries: list[Deferred[None]] | None = None
+        """While the plugin takes over from a running one: the queries that wait for its start."""
         self._caller = self._make_caller(runtime)
 
     def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
@@ -227,6 +230,11 @@ class PluginRunner:
     def has_failed(self) -> bool:
         """Whether a reload must replace the plugin, because its `start` or `reload` has failed."""
         return self._state in (PluginState.START_FAILED, PluginState.MISCONFIGURED)
+
+    @property
+    def is_taking_over(self) -> bool:
+        """Whether the plugin replaces one that ran, and its first start has not ended yet."""
+        return self._held_queries is not None
 
     def stats(self) -> PluginStats:
         """Return the plugin's state and counters, as `serfctl plugins` shows them."""
@@ -288,8 +296,11 @@ class PluginRunner:
     def ask(self, call: HookCall, limit: float) -> Deferred[bytes | None]:
         """Pass a query to the plugin immediately, and return its answer within `limit` seconds.
 
-        The answer is None if the plugin has none, does not run, or rests after failures.
+        The answer is None if the plugin has none, does not run, or rests after failures. While the
+        plugin is taking over, the query waits for its start.
         """
+        if self._held_queries is not None:
+            return Deferred.fromCoroutine(self._ask_after_start(self._held_queries, call, limit))
         if self._state not in RUNNING or self.clock.seconds() < self._queried_again_at:
             return succeed(None)
 
@@ -303,6 +314,16 @@ class PluginRunner:
             return answer
 
         return self._call(call, limit).addCallback(answered)
+
+    async def _ask_after_start(
+        self, held: list[Deferred[None]], call: HookCall, limit: float
+    ) -> bytes | None:
+        deadline = self.clock.seconds() + limit
+        held.append(started := Deferred[None]())
+        await started
+        await deferLater(self.clock, 0)  # lets the start finish
+        left = deadline - self.clock.seconds()
+        return await self.ask(call, left) if left > 0 else None
 
     def request(self, call: HookCall) -> Deferred[HookResult]:
         """Pass an HTTP request to the plugin. The result is `FAILED` if the plugin does not run."""
@@ -324,6 +345,11 @@ class PluginRunner:
         self._caller.read_certificates()
 
     # The plugin's life.
+
+    def take_over_from(self, old: "PluginRunner") -> None:
+        """Hold queries back until the start, if `old` runs: a reload must not lose them."""
+        if old.state in RUNNING:
+            self._held_queries = []
 
     def start(self) -> Deferred[None]:
         """Call the plugin's `start` hook; fires when it has ended. A failed start is retried."""
@@ -419,6 +445,10 @@ class PluginRunner:
     def _enter(self, state: PluginState) -> None:
         assert state in NEXT[self._state], f"{self._state} → {state}"
         self._state = state
+        if state is not PluginState.STARTING:
+            held, self._held_queries = self._held_queries or [], None
+            for each in held:
+                each.callback(None)
 
     def _started(self, result: HookResult) -> None:
         is_started = result.outcome is Outcome.DONE

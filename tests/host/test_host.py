@@ -588,3 +588,40 @@ def test_a_plugin_that_is_slow_to_hear_misses_queries_and_others_answer_them(
     agent.query_happens("later")
     turns(clock)
     assert "slow heard later" in agent.seen
+
+
+@pytest.fixture
+def replacing(agent, host, plugins):
+    """A reload is replacing the plugin `a`, whose start waits at a gate; `b` has no answer."""
+    for name in ("a", "b"):
+        plugins.write(name, ANSWER.format(name=name, answer=None))
+    start(host, plugins, "a", "b")
+    slow_start = "@hookimpl\nasync def start(self): assert await self.agent.gate('start')"
+    plugins.write("a", ANSWER.format(name="new a", answer="'yes'") + slow_start)
+    host.reload(plugins.load("a", "b", held=host.kept()))
+
+
+def test_a_query_during_a_reload_waits_for_the_new_plugin_and_delays_no_other(
+    agent, clock, replacing
+):
+    asked = agent.query_happens("load", deadline=10.0)
+    agent.query_happens("brief", deadline=1.0)
+    turns(clock)
+    assert (agent.seen, agent.responses) == (["b load", "b brief"], [])
+    clock.advance(2)
+    agent.gate("start").callback(True)
+    turns(clock)
+    assert (agent.seen[2:], agent.responses) == (["new a load"], [(asked, b"yes")])
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_query_stops_waiting_for_a_plugin_that_will_not_run(
+    agent, clock, host, replacing, is_stopped
+):
+    agent.query_happens("load", deadline=100.0)
+    turns(clock)
+    if is_stopped:
+        host.stop()
+    agent.gate("start").callback(is_stopped)
+    turns(clock)
+    assert (agent.seen, agent.responses, host.busy()) == (["b load"], [], [])
