@@ -129,9 +129,9 @@ class Plugin:
         self._selections = {name: Selection(tags=job.tags) for name, job in settings.jobs.items()}
         self._running: dict[str, str] = {}
         """By job name, the id of the run that is in progress or waiting for this member's turn."""
-        self._awaited: dict[str, Timer] = {}
-        """By the name of a job with `once`, the timer of the request that waits until this member
-        gets the job's lease."""
+        self._awaited: dict[str, tuple[Timer, Callable[[], None]]] = {}
+        """By the name of a job with `once`, the request that waits until this member gets the
+        job's lease: its timer, and a function that answers it if the plugin stops first."""
         self._refused = 0
         """How many requests have been refused since the last log line about refusals."""
         self._files: list[StateFile] = []
@@ -290,6 +290,9 @@ class Plugin:
         self._outcomes.close()
         for file in self._files:
             await file.stop()
+        # This comes last, because a request may begin to wait when its id has been written.
+        for _, give_up in self._awaited.values():
+            give_up()
 
     # Requests.
 
@@ -359,8 +362,10 @@ class Plugin:
                 del self._awaited[name]
                 self._begin_if_here(identity, name, argv, answer, deadline)
 
-            self._awaited[name] = Timer.in_plugin(agent, again)
-            self._awaited[name].set_at(deadline)
+            timer = Timer.in_plugin(agent, again)
+            timer.set_at(deadline)
+            stopping = {"id": identity, "skipped": "the plugin is stopping"}
+            self._awaited[name] = timer, partial(answer, stopping)
         else:
             why = agent.trust.reason or "it has not been handed over to this member"
             agent.logger.warning("Job %r is not run here: %s", name, why)
@@ -368,7 +373,8 @@ class Plugin:
 
     def _owner_changed(self, name: str) -> None:
         if name in self._awaited:
-            self._awaited[name].set(0)
+            timer, _ = self._awaited[name]
+            timer.set(0)
 
     def _checked(self, payload: bytes) -> tuple[Start, Job, bool]:
         """Decode and verify a request to run a job; return it, its job, and whether it is signed.

@@ -11,7 +11,7 @@ from random import Random
 from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 
 from plugins.runner import Plugin
 from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, History, Record
@@ -407,6 +407,27 @@ def test_a_request_is_skipped_if_the_handover_of_its_job_takes_too_long(serf_clu
     cluster.run(2 * JOB_TIME)
     assert sum(len(runner.spans) for runner in runners) == 1
     assert "is not run here: it has not been handed over" in cluster.log
+
+
+def test_a_request_that_waits_for_the_handover_is_answered_when_the_plugin_stops(serf_cluster):
+    cluster = serf_cluster(2)
+    runners = load(cluster, once=True, tags={"role": ""})
+    start(cluster)
+    owner, successor = sorted(runners, key=lambda each: not each.spans)
+    _ = owner._agent.update_tags({"role": "other"})
+    cluster.run(0.5)
+    asked = owner._agent.query("run", signed("work", time=int(cluster.now)), timeout=60)
+    results = []
+    Deferred.fromCoroutine(collect(asked, results))
+    cluster.run(1)
+    assert [name for name, _ in results] == [owner._agent.name]
+    cluster.unload(on=successor._agent.name)
+    assert results[1:] == [(successor._agent.name, "the plugin is stopping")]
+
+
+async def collect(query, results):
+    async for answer in query:
+        results.append((answer.sender, json.loads(answer.payload).get("skipped")))
 
 
 class Ledger(Runner):
