@@ -60,8 +60,8 @@ class Sample(NamedTuple):
     name: str
     rss: int
     """Resident memory in bytes."""
-    pss: int
-    """The same, with each shared page divided by the number of its users."""
+    anonymous: int
+    """The part of it that belongs to no file."""
     descriptors: int
     threads: int
     cpu: float
@@ -78,8 +78,19 @@ def measure(agent: AgentProcess, seconds: float) -> Sample:
     ran = sum(int((task / "schedstat").read_text().split()[0]) for task in tasks)
     descriptors = len(list((proc / "fd").iterdir()))
     return Sample(
-        seconds, agent.name, sizes["Rss:"], sizes["Pss:"], descriptors, len(tasks), ran / 1e9
+        seconds, agent.name, sizes["Rss:"], sizes["Anonymous:"], descriptors, len(tasks), ran / 1e9
     )
+
+
+def without_reclaim(samples: Sequence[Sample]) -> Iterator[Sample]:
+    """Yield one daemon's samples as if the kernel had never taken pages of files back from it.
+
+    The kernel does that when it sees fit, and so would hide as much growth.
+    """
+    of_files = 0
+    for each in samples:
+        of_files = max(of_files, each.rss - each.anonymous)
+        yield each._replace(rss=each.anonymous + of_files)
 
 
 class Activity(threading.Thread):
@@ -242,7 +253,9 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped by SIGTERM"))
     samples, faults = run(folder, arguments.minutes * 60, arguments.seed, arguments.speed)
     names = dict.fromkeys(each.name for each in samples)
-    by_name = {name: [each for each in samples if each.name == name] for name in names}
+    by_name = {
+        name: list(without_reclaim([it for it in samples if it.name == name])) for name in names
+    }
     curves = [
         Curve(name, [(each.seconds / 60, each.rss / 2**20) for each in own])
         for name, own in by_name.items()
