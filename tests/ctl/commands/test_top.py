@@ -134,7 +134,7 @@ def wait_for(condition):
     deadline = time.monotonic() + LIMIT
     while not condition():
         assert time.monotonic() < deadline
-        time.sleep(0.01)
+        time.sleep(0.01)  # between two looks at the condition
 
 
 def test_the_members_are_requested_again_only_after_a_change():
