@@ -25,6 +25,12 @@ ALL_RATE, ALL_BURST = 0.03, 0.008
 
 _TOO_LARGE = "pattern too large - compile failed"  # RE2's words
 _REPEAT = re.compile(rb"\{([0-9]{1,4}),?([0-9]{0,4})\}")
+_SIMPLE = re.compile(r"(?:[\w-]|\\\.|\[(?:\w-\w|[\w./+@])++-?\])++[*+]?", re.ASCII)
+"""Matches a simple pattern: ASCII characters and sets, of which only the last may be repeated, as
+in `[a-z][a-z0-9-]*`. Such a pattern means the same to Python's `re`, and leaves it nothing to
+backtrack into."""
+_SIMPLE_MAX = 64
+"""Characters of a simple pattern, so that `re` compiles it well within `PRICE_MAX`."""
 
 
 class PatternTooLong(ValueError):
@@ -85,6 +91,11 @@ def matcher(pattern: str, *, whole: bool) -> Callable[[str], bool]:
     encoded = _checked(pattern)
     if _is_word(pattern):
         return pattern.__eq__ if whole else lambda value: pattern in value
+    # Most patterns of jobs' arguments are simple, and so need no engine either.
+    if whole and len(pattern) <= _SIMPLE_MAX and _SIMPLE.fullmatch(pattern):
+        with suppress(re.error):  # the engine explains a range such as `z-a`
+            simple = re.compile(pattern)
+            return lambda value: simple.fullmatch(value) is not None
     return _test(encoded, whole=whole)
 
 

@@ -1,6 +1,8 @@
 """Go's regular expressions: what they match, which are refused, and what they cost."""
 
+import re
 import sys
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -58,6 +60,41 @@ def test_a_pattern_is_found_anywhere_or_matches_the_whole_string(
 def test_serfs_rpc_anchors_only_the_first_and_the_last_alternative():
     values = ["web", "webmail", "mongodb", "cobweb", "dbus"]
     assert list(filter(rpc_matcher("web|db"), values)) == ["web", "webmail", "mongodb"]
+
+
+@pytest.mark.parametrize("pattern", ["[0-9.]+", "[0-9A-Za-z][0-9A-Za-z_.-]*", r"v1\.[0-9]+"])
+def test_a_usual_pattern_of_an_argument_needs_no_engine(pattern):
+    assert not matcher(pattern, whole=True)("1; reboot")
+    assert compiled.cache_info().misses == 0
+
+
+@pytest.mark.parametrize("pattern", ["[a-z]*[a-z]*", "[a-z]+a", "[^a]+", "a.*", "a++", "[é]+"])
+def test_a_pattern_that_could_backtrack_or_differs_in_python_goes_to_the_engine(pattern):
+    with suppress(ValueError):
+        matcher(pattern, whole=True)
+    assert compiled.cache_info().misses == 1
+
+
+def test_a_simple_pattern_means_what_the_engine_would_make_of_it():
+    random = Random(1)
+    in_sets = [*"az09_./+@-", "a-z", "0-9", "z-a", "A-z", "_-a"]
+    without_engine = 0
+    for _ in range(1500):
+        sets = [f"[{''.join(random.choices(in_sets, k=count))}]" for count in (1, 2, 3)]
+        atoms = random.choices([*sets, "a", "0", "-", "_", r"\."], k=random.randint(1, 2))
+        pattern = "".join(atoms) + random.choice(["", "*", "+"])
+        if isinstance(by_engine := compiled(pattern.encode(), whole=True), str):
+            with pytest.raises(ValueError, match=re.escape(by_engine)):
+                matcher(pattern, whole=True)
+            continue
+        before = compiled.cache_info()
+        test = matcher(pattern, whole=True)
+        without_engine += compiled.cache_info() == before
+        for length in [0, 1, 2, 3] * 8:
+            value = "".join(random.choices("az09_./+@-Z^\né\udcff", k=length))
+            expected = bool(by_engine(value.encode("utf-8", "surrogateescape")))
+            assert test(value) is expected, (pattern, value)
+    assert without_engine > 1000
 
 
 def test_a_pattern_takes_linear_time() -> None:
