@@ -63,9 +63,9 @@ class PluginFile(Struct, frozen=True):
     path: Path
     """The plugin's `.py` file, or its folder if it has several modules."""
     content: bytes
-    others: tuple[tuple[str, bytes], ...] = ()
-    """The paths and contents of the other modules in the plugin's folder, so that a change to any
-    of them changes `digest`."""
+    others: tuple[tuple[str, int], ...] = ()
+    """The path of each other module in the plugin's folder, with a hash of its content, so that a
+    change to any of them changes `digest`."""
     is_bundled: bool = False
     """Whether the plugin comes with serfd."""
     is_dropped: bool = False
@@ -301,8 +301,8 @@ def _read(name: str, path: Path, origin: str) -> PluginFile:
         if not path.is_dir():
             return PluginFile(name, source, path, _source(path))
         files = sorted(each for each in path.rglob("*.py") if not is_litter(each.name))
-        contents = {str(each.relative_to(path)): _source(each) for each in files}
-        return PluginFile(name, source, path, contents.pop(INIT), tuple(contents.items()))
+        others = tuple((str(each), hash(_source(each))) for each in files if each != path / INIT)
+        return PluginFile(name, source, path, _source(path / INIT), others)
     except OSError as error:
         raise _unreadable(name, path, error) from None
 
