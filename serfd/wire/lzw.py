@@ -5,6 +5,8 @@ variant, so it is implemented here, with few Python operations per code: codes a
 out of a large integer, and the table contains complete strings.
 """
 
+from collections.abc import Iterator
+
 from serfd.errors import WireError
 
 _CLEAR = 256
@@ -54,10 +56,10 @@ def compress(data: bytes) -> bytes:
     return bytes(packed)
 
 
-def _matches(data: bytes) -> list[list[int]]:
-    """Return the codes for `data` in lists, each of which ends with a clear or the end code."""
+def _matches(data: bytes) -> Iterator[list[int]]:
+    """Yield the codes for `data` in lists, each of which ends with a clear or the end code."""
+    yield [_CLEAR]
     codes: list[int] = []
-    lists = [[_CLEAR], codes]
     table: dict[int, int] = {}
     newest = _END
     code = _NOTHING
@@ -78,8 +80,8 @@ def _matches(data: bytes) -> list[list[int]]:
             table[string] = newest
             continue
         codes.append(_CLEAR)
+        yield codes
         codes = []
-        lists.append(codes)
         table = {}
         newest = _END
     if code != _NOTHING:
@@ -87,10 +89,10 @@ def _matches(data: bytes) -> list[list[int]]:
         # The last code counts like any other: it can widen the end code, or cause a clear.
         if newest + 1 == _WRITER_MAX:
             codes.append(_CLEAR)
+            yield codes
             codes = []
-            lists.append(codes)
     codes.append(_END)
-    return lists
+    yield codes
 
 
 def decompress(data: bytes, *, limit: int) -> bytes:
