@@ -38,6 +38,9 @@ GROWTH_MAX = 1 << 20
 """A daemon's resident memory must grow by fewer bytes than this in the second half of the run."""
 DESCRIPTORS_MAX = 2
 """How many more descriptors a daemon may have in the end: clients and exchanges come and go."""
+THREADS_MAX = 2
+"""How many more threads a daemon may have in the end. A pool keeps as many threads as it has ever
+needed at once, so a rare overlap of calls adds one. A thread lost at each reload would add 18."""
 DONE_MIN = 0.8
 """Share of each planned action that must succeed. On a busy machine some fail or come too late."""
 
@@ -206,7 +209,7 @@ class Use(NamedTuple):
             yield f"{self.name}: grew by {self.growth / 2**20:.1f} MiB in the second half"
         if self.descriptors[1] > self.descriptors[0] + DESCRIPTORS_MAX:
             yield f"{self.name}: descriptors grew from {self.descriptors}"
-        if self.threads[1] > self.threads[0]:
+        if self.threads[1] > self.threads[0] + THREADS_MAX:
             yield f"{self.name}: threads grew from {self.threads}"
 
 
