@@ -68,8 +68,8 @@ class _Parameter(NamedTuple):
 
 def checks_arguments(kind: C) -> C:
     """Let a class's public methods, also inherited ones, raise ArgumentError for wrong types."""
-    for name in dir(kind):
-        method = inspect.getattr_static(kind, name)
+    members = {name: each for base in reversed(kind.__mro__) for name, each in vars(base).items()}
+    for name, method in members.items():
         is_public = isinstance(method, FunctionType) and not name.startswith("_")
         if is_public and not is_checked(method) and _has_parameters(method):
             setattr(kind, name, checked(method))

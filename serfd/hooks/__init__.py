@@ -26,8 +26,6 @@ from serfd.agent.overview.values import (
     ClusterStatus,
 )
 from serfd.agent.problem_feed.values import PASSING_TIME, MemberProblem, MemberProblems
-from serfd.agent.resources.reports import Resource, ResourceList
-from serfd.agent.resources.resources import Resources
 from serfd.agent.services.checks import CheckStatus
 from serfd.agent.services.node_checks import CheckResult, NodeChecks
 from serfd.agent.services.provisions import ProvidedInstance
@@ -95,6 +93,8 @@ from serfd.toolkit.generated_file import (
 from serfd.user_files import is_litter, read_text
 
 if TYPE_CHECKING:
+    from serfd.agent.resources.reports import Resource, ResourceList
+    from serfd.agent.resources.resources import Resources
     from serfd.checks.plan import CheckPlan
     from serfd.checks.rounds import Rounds
     from serfd.checks.verdict import Health
@@ -271,6 +271,8 @@ __all__ = [
 
 # These are imported when they are first used, because most plugins need none of them.
 _HOMES = {
+    "agent.resources.reports": "Resource ResourceList",
+    "agent.resources.resources": "Resources",
     "config.checks": "CheckSettings",
     "checks.plan": "CheckPlan",
     "checks.rounds": "Rounds",

@@ -4,7 +4,6 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
-from serfd.permissions.commands import needs_of
 from serfd.permissions.values import (
     STATE_DIR,
     AddressFamily,
@@ -48,6 +47,8 @@ class Needs:
 
         `arguments` has a regular expression for each `{NAME}` in the name of a unit.
         """
+        from serfd.permissions.commands import needs_of  # which a daemon need not load to start
+
         for permission in needs_of(command, arguments):
             self._add(permission, reason)
 
