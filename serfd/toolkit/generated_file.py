@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
-from twisted.internet.defer import CancelledError, Deferred, TimeoutError, ensureDeferred
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError, ensureDeferred, succeed
 from twisted.python.failure import Failure
 
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
@@ -351,6 +351,7 @@ class GeneratedFile:
         if new == old or self._unedited(hash(old)) == hash(new):
             return None
         beside = _beside(path, agent.plugin, "tmp")
+        outcome = None
         try:
             can_replace = False
             if settings.check or old is None or not settings.in_place:
@@ -362,14 +363,16 @@ class GeneratedFile:
                 await self._run("check", settings.check, settings.check_timeout, beside)
             if settings.in_place and old is not None:
                 can_replace = False
-            is_done = await self._on_disk(
+            outcome = await self._on_disk(
                 _replace, path, old, new, beside if can_replace else "", marker
             )
         finally:
-            # Eagerly: after a cancellation, a successor may use the same name at once.
-            removed = self._disk.watch(eagerly(agent.in_thread)(_remove, beside))
+            removed = succeed(None)
+            if outcome != "renamed":
+                # Eagerly: after a cancellation, a successor may use the same name at once.
+                removed = self._disk.watch(eagerly(agent.in_thread)(_remove, beside))
         await removed
-        if not is_done:
+        if outcome == "refused":
             agent.logger.info("%s was changed by another program in the meantime", path)
             return settings.wait_max
         agent.logger.info("%s written: %d members", path, len(members))
@@ -652,19 +655,21 @@ def _write_beside(beside: str, path: str, content: bytes, *, mode: int, must: bo
     return can_replace
 
 
-def _replace(path: str, old: bytes | None, new: bytes, beside: str, marker: str) -> bool:
+def _replace(
+    path: str, old: bytes | None, new: bytes, beside: str, marker: str
+) -> Literal["renamed", "overwritten", "refused"]:
     """Replace the content of the file, by renaming `beside` if that is not empty. Raises OSError.
 
-    Return False, and change nothing, if the content is no longer `old`. The marker is a file that
-    says, after a crash, that a reload is due.
+    Refuse, and change nothing, if the content is no longer `old`. The marker is a file that says,
+    after a crash, that a reload is due.
     """
     if _content(path) != old:
-        return False
+        return "refused"
     if marker:
         with suppress(OSError):
             os.close(os.open(marker, os.O_WRONLY | os.O_CREAT, 0o600))
     if beside and atomic_file.renamed(beside, path):
         atomic_file.sync_directory(path)
-    else:
-        atomic_file.write_in_place(path, new)
-    return True
+        return "renamed"
+    atomic_file.write_in_place(path, new)
+    return "overwritten"

@@ -345,7 +345,7 @@ def test_a_failed_render_keeps_the_old_file_and_is_retried(generated, caplog, er
 
 @pytest.mark.parametrize("step", ["_found", "_write_beside", "_replace", "_remove"])
 def test_a_hanging_disk_is_a_problem_until_the_file_has_caught_up(generated, step):
-    one = generated()
+    one = generated(in_place=step == "_remove")  # a rename leaves nothing to remove
     one.start()
     in_thread, thaw = one.agent.in_thread, Deferred()
 
@@ -365,6 +365,21 @@ def test_a_hanging_disk_is_a_problem_until_the_file_has_caught_up(generated, ste
     thaw.callback(None)
     one.cluster.run(1)
     assert (one.content, one.agent.problems()) == ("n1\nfirst\nsecond\n", [])
+
+
+def test_a_change_that_is_renamed_into_place_uses_a_thread_four_times(generated):
+    one = generated()
+    one.start()
+    in_thread, steps = one.agent.in_thread, []
+
+    def note(function, *args, **kwargs):
+        steps.append(function.__name__)
+        return in_thread(function, *args, **kwargs)
+
+    one.agent.in_thread = note
+    one.settle("new")
+    assert steps == ["_found", "read_and_render", "_write_beside", "_replace"]
+    assert (one.content, one.others) == ("n1\nnew\n", set())
 
 
 def test_a_slow_render_is_abandoned_and_not_started_again_while_it_runs(generated, caplog):
