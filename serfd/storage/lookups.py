@@ -36,10 +36,12 @@ class Lookups:
         if (held_back := self._held_back.get(path)) is not None:
             held_back.append(Deferred(held_back.remove))
             return held_back[-1].addCallback(lambda _: self.run(path, look))
+        if (work := self._in_thread(look)).called:
+            return work
         deadline = self._deadlines.get(path) or DiskDeadline(self._clock, partial(self._note, path))
         self._deadlines.renew(path, deadline)
         result: Deferred[T] = Deferred()  # cancelling it must not end the watch over the thread
-        _ = deadline.watch(self._in_thread(look).chainDeferred(result))
+        _ = deadline.watch(work.chainDeferred(result))
         return result
 
     def _note(self, path: str, why: str) -> None:

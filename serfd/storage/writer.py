@@ -7,7 +7,7 @@ and no more memory than the owner's content.
 
 import logging
 from collections.abc import Awaitable, Callable
-from threading import Event
+from threading import Lock
 from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
@@ -157,14 +157,17 @@ def eagerly(in_thread: InThread) -> InThread:
 
     def run(function: Callable[..., object], *args: object) -> Deferred[Any]:
         results: list[object] = []
-        returned = Event()
+        running = Lock()  # an Event would cost several times as much
+        running.acquire()
 
         def work() -> object:
             results.append(function(*args))
-            returned.set()
+            running.release()
             return results[0]
 
         later = in_thread(work)
-        return succeed(results[0]) if not later.called and patience.wait(returned.wait) else later
+        if not later.called and patience.wait(lambda seconds: running.acquire(timeout=seconds)):
+            return succeed(results[0])
+        return later
 
     return run

@@ -83,6 +83,12 @@ def test_a_start_fails_at_its_timeout_and_the_problem_lasts_until_the_disk_answe
     assert (len(disk.waiting), disk.started, disk.problems) == (1, [], [])
 
 
+def test_a_lookup_that_is_answered_at_once_sets_no_timer(disk):
+    disk.hangs, disk.clock.callLater = False, None
+    disk.run("/bin/true")
+    assert len(disk.started) == 1
+
+
 def test_a_slow_lookup_counts_towards_the_timeout(disk):
     disk.run("/bin/true")
     disk.clock.advance(4)
