@@ -24,7 +24,7 @@ from serfd.agent.seed_command import printed_addresses
 from serfd.config.settings import Config
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError, JoinFailed, UnavailableError
-from serfd.events import Event, Member, MemberEvent, Status
+from serfd.events import Event, Member, MemberEvent, Status, UserEvent
 from serfd.limits import Backoff
 from serfd.net.interfaces import check_interface, multicast_interface
 
@@ -295,9 +295,9 @@ class ClusterJoin:
         elif self._answered:
             _log.info("Waiting for another node; with bootstrap = true this one would serve alone")
 
-    def _join_again_when_met(self, _: Event) -> None:
+    def _join_again_when_met(self, event: Event) -> None:
         """A node that has found this one may be as new: the list may lead to the real cluster."""
-        if not self._others:
+        if isinstance(event, UserEvent) or not self._others:
             return
         self._unsubscribe()
         self._has_met = True

@@ -124,7 +124,7 @@ class Mailbox:
             self._make_room()
         self._write(self._next_key, pending)
         self._next_key += 1
-        self._size_changed(len(self))
+        self._size_changed(len(self._pending))
 
     def is_ready(self, ready: Callable[[], object]) -> bool:
         """Whether the journal has the oldest event, and no longer the one before it.
@@ -144,7 +144,7 @@ class Mailbox:
         key = next(iter(self._pending))
         pending = self._pending.pop(key)
         self._changes -= isinstance(pending, _MERGEABLE)
-        self._size_changed(len(self))
+        self._size_changed(len(self._pending))
         return Delivery(self, key, pending)
 
     def empty(self) -> list[Pending]:
@@ -173,7 +173,7 @@ class Mailbox:
     def _put_back(self, key: int, pending: Pending) -> None:
         self._pending = {key: pending, **self._pending}
         self._changes += isinstance(pending, _MERGEABLE)
-        self._size_changed(len(self))
+        self._size_changed(len(self._pending))
 
     def _write(self, key: int, pending: Pending) -> None:
         self._pending[key] = pending

@@ -45,14 +45,14 @@ def hook_of(event: MemberEvent | ServiceEvent | UserEvent) -> str:
 def call_for(event: Pending | Query) -> HookCall:
     """Return the call that hands an event to a plugin."""
     match event:
+        case UserEvent():
+            return HookCall("user_event", {"event": event}, f"({event.name!r})")
         case MemberEvent():
             arguments = {"members": event.members, "before": event.before}
             return HookCall(hook_of(event), arguments, _names([it.name for it in event.members]))
         case ServiceEvent(changes):
             names = [f"{it.instance.service.id} on {it.instance.member.name}" for it in changes]
             return HookCall(hook_of(event), {"changes": changes}, _names(names))
-        case UserEvent():
-            return HookCall(hook_of(event), {"event": event}, f"({event.name!r})")
         case Lost(count):
             return HookCall("events_lost", {"count": count}, f"({count})")
         case Query():

@@ -38,7 +38,7 @@ class Watches:
     """Passes each change of a member to the open watches of one node."""
 
     def __init__(self, source: MemberSource, trust: Callable[[], object]) -> None:
-        """`update` must be called when the result of `trust` has changed."""
+        """`trust` returns a `Trust` or a bool; `update` must be called when that has changed."""
         self.source = source
         self.trust = trust
         self.open: dict[Watch, None] = {}
@@ -75,7 +75,7 @@ class Watches:
     def update(self) -> None:
         """Bring all open watches up to date."""
         names, trust = self.source.take_changed(self.update), self.trust()
-        if names or trust != self._trust:
+        if names or trust is not self._trust:
             self._trust = trust
             changed = {name: self.source.member(name) for name in names}
             if self._everybody is not None:
@@ -217,7 +217,7 @@ class Watch:
 
     def apply(self, changed: Mapping[str, Member | None], trust: object) -> None:
         """Take over changed members, unless the last trusted list must be kept."""
-        if trust != self._trust and self._needs_trust:
+        if trust is not self._trust and self._needs_trust:
             self.report_change()
         self._trust = trust
         self._was_trusted |= bool(trust)
