@@ -614,6 +614,16 @@ def test_a_query_during_a_reload_waits_for_the_new_plugin_and_delays_no_other(
     assert (agent.seen[2:], agent.responses) == (["new a load"], [(asked, b"yes")])
 
 
+def test_a_built_in_query_does_not_wait_for_a_plugin_that_is_taking_over(agent, clock, replacing):
+    agent.built_in_queries.add("_checks", lambda _: b"built in")
+    asked = agent.query_happens("_checks")
+    turns(clock)
+    assert (agent.seen, agent.responses) == (["b _checks"], [(asked, b"built in")])
+    agent.gate("start").callback(True)
+    turns(clock)
+    assert (agent.seen, len(agent.responses)) == (["b _checks"], 1)
+
+
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_a_query_stops_waiting_for_a_plugin_that_will_not_run(
     agent, clock, host, replacing, is_stopped
