@@ -304,7 +304,7 @@ class PluginHost:
         plugin.agent.ask_plugin = self._http_requested
         new = PluginRunner(plugin, mailbox, self._agent.metrics, self.runtime, self._hook_timeout)
         if old is not None:
-            new.take_over_from(old)
+            new.take_over_from(old, self._agent)
         return new
 
     async def _replace(self, loaded: Sequence[LoadedPlugin]) -> None:

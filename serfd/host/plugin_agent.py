@@ -588,6 +588,8 @@ class PluginAgent(ClusterAgent):
         self._subscriptions.serve(caller)
         if caller is not None:
             self._topics.serve(caller)
+            # This is not left to the host, because a plugin's own process begins to answer later.
+            self._agent.set_replacing(self.plugin, is_replacing=False)
 
     def end_answers(self) -> None:
         """Stop answering other members' questions to this plugin, because it has stopped."""

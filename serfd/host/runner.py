@@ -5,13 +5,15 @@ Events wait in a mailbox and are delivered one at a time. Queries and timers do 
 
 import logging
 from collections import deque
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from enum import Enum, auto
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
+from serfd.agent.agent import Agent
 from serfd.agent.mailbox import MAILBOX_SIZE, Delivery, Lost, Mailbox, Pending
 from serfd.agent.plugin_stats import PluginStats
 from serfd.config.durations import Seconds
@@ -205,6 +207,8 @@ class PluginRunner:
         failed."""
         self._held_queries: list[Deferred[None]] | None = None
         """While the plugin takes over from a running one: the queries that wait for its start."""
+        self._admit_absence: Callable[[], None] = lambda: None
+        """Lets the node tell other members that the plugin is absent, if it fails to take over."""
         self._caller = self._make_caller(runtime)
 
     def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
@@ -346,10 +350,15 @@ class PluginRunner:
 
     # The plugin's life.
 
-    def take_over_from(self, old: "PluginRunner") -> None:
-        """Hold queries back until the start, if `old` runs: a reload must not lose them."""
+    def take_over_from(self, old: "PluginRunner", node: Agent) -> None:
+        """If `old` runs, hide from other members that no plugin runs until this one has started.
+
+        Their queries wait for the start. Their questions get no answer, and so are repeated.
+        """
         if old.state in RUNNING:
             self._held_queries = []
+            node.set_replacing(self.plugin.name, is_replacing=True)
+            self._admit_absence = partial(node.set_replacing, self.plugin.name, is_replacing=False)
 
     def start(self) -> Deferred[None]:
         """Call the plugin's `start` hook; fires when it has ended. A failed start is retried."""
@@ -482,6 +491,7 @@ class PluginRunner:
 
     def _start_later(self, streak: FailureStreak, what: str) -> None:
         self._enter(PluginState.START_FAILED)
+        self._admit_absence()
         streak.length += 1
         log.error("plugin %s: %s in %g s", self.plugin.name, what, streak.rest)
         self._next.set(streak.rest)

@@ -313,6 +313,12 @@ class Node(NodeView):
         self._memberlist.questions.follow(plugin, questioner)
         return self._finished("follow questions")
 
+    def set_replacing(self, now: float, plugin: str, *, is_replacing: bool) -> Command[None]:
+        """Say whether a reload is replacing a plugin, which must not seem absent meanwhile."""
+        self._time.now = now
+        self._memberlist.questions.set_replacing(plugin, is_replacing=is_replacing)
+        return self._finished("note a plugin's replacement")
+
     def ask_member(
         self, now: float, plugin: str, question: Question,
         answered: Answered | None = None, timeout: float | None = None,

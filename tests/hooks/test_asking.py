@@ -201,3 +201,44 @@ def test_the_example_in_the_manual_asks_a_member(serf_cluster, tmp_path):
     cluster.user_event("room", "n3")
     assert re.search(r"n2 has \d+ bytes free", cluster.log)
     assert "n3 is absent" in cluster.log
+
+
+class SlowAdder(Adder):
+    class Settings(Struct):
+        start: str = "quick"
+
+    def __init__(self, agent, settings):
+        super().__init__(agent)
+        self.settings = settings
+
+    @hookimpl
+    async def start(self):
+        if self.settings.start != "quick":
+            await asyncio.sleep(1)
+        if self.settings.start == "without the topic":
+            self.end()
+        assert self.settings.start != "failing"
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize(
+    ("start", "expected"),
+    [("slow", ("n2", 3)), ("without the topic", NoAnswer.ABSENT), ("failing", NoAnswer.ABSENT)],
+)
+def test_a_plugin_that_a_reload_replaces_is_not_absent_before_its_start_has_ended(
+    serf_cluster, own_process, start, expected
+):
+    cluster, results = serf_cluster(2), []
+    asker, _ = cluster.load(SlowAdder, on=["n1", "n2"], own_process=own_process)
+    began = cluster.now
+
+    def ask_during_the_start():
+        asked = asker.agent.ask("n2", SUM, Sum([1, 2]))
+        asked.addCallback(lambda result: results.append((result, cluster.now - began >= 1)))
+
+    asker.agent.later(0.5, ask_during_the_start)
+    with cluster.errors_allowed():
+        cluster.reload(on="n2", start=start, own_process=own_process)
+        cluster.run(1)
+        cluster.unload(on="n2")
+    assert results == [(expected, True)]

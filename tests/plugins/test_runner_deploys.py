@@ -407,3 +407,23 @@ def test_a_service_that_tags_imply_is_drained_with_its_member(site):
 def test_invalid_keys_are_rejected(keys, error):
     with pytest.raises(ValueError, match=error):
         Job(command=("true",), **keys)
+
+
+@pytest.mark.parametrize("reloading", ["n2", "n3", "n4"])
+def test_a_member_whose_plugin_is_being_replaced_is_not_taken_for_one_without_the_job(
+    site, reloading
+):
+    site = site()
+    old = site.cluster.plugin("runner", on=reloading)
+    agent, (file, *_) = site.agent(reloading), old._files
+    stop, site.payload = file.stop, request("deploy", {}, "")
+
+    async def stop_on_a_slow_disk():
+        _ = site.agent("n1").query("run", site.payload, timeout=60)
+        await agent.sleep(3)
+        await stop()
+
+    file.stop = stop_on_a_slow_disk
+    site.cluster.reload("runner", on=reloading, jobs={"deploy": JOB})
+    assert site.ends() == dict.fromkeys(site.webs, "done")
+    assert site.runs == [("n2", "n3 n4"), ("n3", "n2 n4"), ("n4", "n2 n3")]
