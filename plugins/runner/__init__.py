@@ -129,9 +129,12 @@ class Plugin:
         self._selections = {name: Selection(tags=job.tags) for name, job in settings.jobs.items()}
         self._running: dict[str, str] = {}
         """By job name, the id of the run that is in progress or waiting for this member's turn."""
-        self._awaited: dict[str, tuple[Timer, Callable[[], None]]] = {}
-        """By the name of a job with `once`, the request that waits until this member gets the
-        job's lease: its timer, and a function that answers it if the plugin stops first."""
+        self._held: dict[Answer, tuple[str, str]] = {}
+        """The accepted requests that wait for the disk, a trusted view or a lease before their run
+        begins: by the function that answers each, the run's id and the job's name."""
+        self._awaited: dict[str, Timer] = {}
+        """By the name of a job with `once`, the timer of the request that waits until this member
+        gets the job's lease."""
         self._refused = 0
         """How many requests have been refused since the last log line about refusals."""
         self._files: list[StateFile] = []
@@ -238,14 +241,14 @@ class Plugin:
         if query.name != RUN:
             return
         is_answered = False
-        timers: list[Callable[[], None]] = []
+        # Unlike the plugin's own timers, this one outlasts a reload, as the job's program does.
+        overdue = Timer(self._agent.reactor, lambda: answer({"id": identity, "running": True}))
 
         def answer(outcome: Mapping[str, Any]) -> None:
             nonlocal is_answered
             if not is_answered:
                 is_answered = True
-                for cancel in timers:
-                    cancel()
+                overdue.cancel()
                 sent = self._agent.respond(query, _short(outcome))
                 self._watch(sent, "Failed to answer a request to run a job")
 
@@ -253,8 +256,7 @@ class Plugin:
         identity = self._asked(query.payload, occasion, query.source, answer)
         left = query.deadline - self._agent.reactor.seconds() - BEFORE_DEADLINE
         if identity and not is_answered:
-            running = {"id": identity, "running": True}
-            timers.append(self._agent.later(max(0.0, left), answer, running))
+            overdue.set(max(0.0, left))
 
     @hookimpl
     def member_join(self, members: Sequence[Member]) -> None:
@@ -280,21 +282,31 @@ class Plugin:
 
     @hookimpl
     async def stop(self) -> None:
-        """Give up runs that wait for their turn, and finish writing the plugin's state files.
+        """Give up the requests and runs that wait, and finish writing the plugin's state files.
 
         Programs that have started are left running.
         """
+        self._view_wait.close()
         if self._deploys is not None:
             self._deploys.stop()
         self._slots.stop()
         self._outcomes.close()
-        for file in self._files:
-            await file.stop()
-        # This comes last, because a request may begin to wait when its id has been written.
-        for _, give_up in self._awaited.values():
-            give_up()
+        try:
+            for file in self._files:
+                await file.stop()
+        finally:  # not sooner, because a request may still run when its id has been written
+            self._give_up_held()
 
     # Requests.
+
+    def _give_up_held(self) -> None:
+        """Tell the sender of each held request, and those who wait for this member, of the stop."""
+        why = "the plugin is stopping"
+        while self._held:
+            answer, (identity, name) = self._held.popitem()
+            self._agent.logger.warning("Job %r (%s) is not run: %s", name, identity, why)
+            answer({"id": identity, "error": f"not run: {why}"})
+            self._report(identity, self._settings.jobs[name], ok=False)
 
     def _asked(self, payload: bytes, occasion: str, author: str, answer: Answer) -> str:
         """Start the job that a request names; return the run's id, or "" if the request is refused.
@@ -320,17 +332,21 @@ class Plugin:
             deadline = self._agent.reactor.seconds() + VIEW_WAIT
 
             def go_on() -> None:
+                if self._held.pop(answer, None) is None:  # the plugin has stopped
+                    return
                 if self._deploys is not None and job.drain:
                     self._deploys.open(identity, start.job, start.args, payload, author)
                 self._begin_if_here(identity, start.job, argv, answer, deadline)
 
             if error:
+                self._held.pop(answer, None)
                 self._refuse(Refused(error), answer)
             elif job.drain or job.at_once:
                 self._view_wait.call(go_on)
             else:
                 go_on()
 
+        self._held[answer] = identity, start.job
         self._watch(stored.addCallback(begin), f"Job {start.job!r}")
         return identity
 
@@ -359,13 +375,12 @@ class Plugin:
         elif owner is not None and agent.reactor.seconds() < deadline and name not in self._awaited:
 
             def again() -> None:
-                del self._awaited[name]
+                del self._awaited[name], self._held[answer]
                 self._begin_if_here(identity, name, argv, answer, deadline)
 
-            timer = Timer.in_plugin(agent, again)
-            timer.set_at(deadline)
-            stopping = {"id": identity, "skipped": "the plugin is stopping"}
-            self._awaited[name] = timer, partial(answer, stopping)
+            self._held[answer] = identity, name
+            self._awaited[name] = Timer.in_plugin(agent, again)
+            self._awaited[name].set_at(deadline)
         else:
             why = agent.trust.reason or "it has not been handed over to this member"
             agent.logger.warning("Job %r is not run here: %s", name, why)
@@ -373,8 +388,7 @@ class Plugin:
 
     def _owner_changed(self, name: str) -> None:
         if name in self._awaited:
-            timer, _ = self._awaited[name]
-            timer.set(0)
+            self._awaited[name].set(0)
 
     def _checked(self, payload: bytes) -> tuple[Start, Job, bool]:
         """Decode and verify a request to run a job; return it, its job, and whether it is signed.

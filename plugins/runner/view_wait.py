@@ -28,11 +28,14 @@ class ViewWait:
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._waiting: list[Callable[[], None]] = []
+        self._is_closed = False
         self._timer = Timer.in_plugin(agent, self._end)
         agent.on_trust_change(self._trust_changed)
 
     def call(self, function: Callable[[], None]) -> None:
-        """Call a function now, or after the wait. Nothing is called once the plugin has stopped."""
+        """Call a function now, or after the wait. Nothing is called after `close`."""
+        if self._is_closed:
+            return
         if 0 < len(self._waiting) < WAITING_MAX:
             self._waiting.append(function)
         elif not self._waiting and self._is_completing():
@@ -40,6 +43,11 @@ class ViewWait:
             self._timer.set(VIEW_WAIT)
         else:
             function()
+
+    def close(self) -> None:
+        """Drop the calls that wait and all later ones, because the plugin stops."""
+        self._is_closed = True
+        self._waiting.clear()
 
     def _is_completing(self) -> bool:
         # A member that is alone is the only one that has heard the request.

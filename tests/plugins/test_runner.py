@@ -422,12 +422,43 @@ def test_a_request_that_waits_for_the_handover_is_answered_when_the_plugin_stops
     cluster.run(1)
     assert [name for name, _ in results] == [owner._agent.name]
     cluster.unload(on=successor._agent.name)
-    assert results[1:] == [(successor._agent.name, "the plugin is stopping")]
+    assert results[1:] == [(successor._agent.name, "not run: the plugin is stopping")]
+
+
+@pytest.mark.parametrize(
+    ("at_once", "expected"), [(0, None), (1, "not run: the plugin is stopping")]
+)
+def test_a_request_whose_id_is_being_written_is_answered_when_the_plugin_stops(
+    serf_cluster, at_once, expected
+):
+    cluster, results, written = serf_cluster(1), [], Deferred()
+    runner = cluster.load(
+        Runner, secret=SECRET, jobs={"work": {"command": ["a"], "at_once": at_once}}
+    )
+    file, stop = runner._gate.file, runner._gate.file.stop
+    file.save_in_time = lambda: written
+    file.stop = lambda: stop().addCallback(written.callback)
+    asked = runner._agent.query("run", signed("work", time=int(cluster.now)), timeout=60)
+    Deferred.fromCoroutine(collect(asked, results))
+    cluster.run(1)
+    cluster.unload()
+    cluster.run(JOB_TIME + 1)
+    assert (results, len(runner.spans)) == ([("n1", expected)], 0 if expected else 1)
+
+
+@pytest.mark.parametrize(("timeout", "key"), [(JOB_TIME / 2, "running"), (2 * JOB_TIME, "exit")])
+def test_a_request_whose_program_outlasts_a_reload_is_answered(cluster, timeout, key):
+    asked = cluster.plugin()._agent.query("run", b'{"job": "open"}', timeout=timeout)
+    first = Deferred.fromCoroutine(asked.__anext__())
+    cluster.run(1)
+    cluster.reload(secret=SECRET, jobs={})
+    cluster.run(timeout)
+    assert key in json.loads(first.result.payload)
 
 
 async def collect(query, results):
     async for answer in query:
-        results.append((answer.sender, json.loads(answer.payload).get("skipped")))
+        results.append((answer.sender, json.loads(answer.payload).get("error")))
 
 
 class Ledger(Runner):

@@ -378,6 +378,27 @@ def test_a_request_waits_for_a_member_that_is_completing_its_view(site, late, jo
     assert found == (dict.fromkeys(site.webs, "done") if job == "deploy" else {})
 
 
+@pytest.mark.parametrize("job", ["deploy", "in_turn"])
+def test_a_request_that_waits_for_the_view_is_answered_when_the_plugin_stops(site, job):
+    site, answers = site(), {}
+    cluster, simulation = site.cluster, site.cluster.simulation
+    for name in site.webs:
+        cluster.update_tags(name, **WEB)
+
+    async def ask():
+        async for each in site.agent("n1").query("run", request(job, {}, ""), timeout=60):
+            answers[each.sender] = json.loads(each.payload)
+
+    with asked_while_returning(site, "n2", "unknown"), simulation.network.without_streams("n2"):
+        Deferred.fromCoroutine(ask())
+        simulation.pass_time(VIEW_WAIT / 2)
+        assert (site.agent("n2").trust, answers) == (Trust.FETCHING, {})
+    cluster.unload("runner", on="n2")
+    cluster.run(30)  # less than the others would wait for a member that does not report
+    assert answers["n2"]["error"] == "not run: the plugin is stopping"
+    assert (sorted(answers), [name for name, _ in site.runs]) == (site.webs, ["n3", "n4"])
+
+
 def test_a_deploy_stops_if_the_view_of_a_member_stays_incomplete(site):
     site = site()
     simulation = site.cluster.simulation
