@@ -51,11 +51,15 @@ def test_another_service_that_runs_the_check_is_left_alone(main_process):
 
 HOOK = "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): pass"
 HANG = "print('hangs', flush=True); threading.Event().wait()"
+LATE_HANG = (
+    f"def hang():\n    threading.main_thread().join(); {HANG}\n"
+    "threading.Thread(target=hang).start()"
+)
 PLUGINS = {
     "crashes": "os.kill(os.getpid(), signal.SIGSEGV)",
     "hangs": HANG,
-    "cannot exit": f"def hang():\n    threading.main_thread().join(); {HANG}\n"
-    "threading.Thread(target=hang).start()",
+    "passes, and cannot exit": f"{LATE_HANG}\n{HOOK}",
+    "refuses a drop-in, and cannot exit": LATE_HANG,
 }
 
 
