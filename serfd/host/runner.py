@@ -557,8 +557,8 @@ class PluginRunner:
                 _ = result.addCallback(self._delivered)
                 return False
             self._handled(result)
-            is_postponed = result.retry_in is not None or self._failures_in_event
-            if is_postponed or self._events.rest or self.clock.seconds() >= until:
+            # After a failure, `_schedule` decides how long the next event waits.
+            if result.outcome is not Outcome.DONE or self.clock.seconds() >= until:
                 break
         return True
 
