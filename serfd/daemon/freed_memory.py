@@ -10,9 +10,9 @@ from typing import Any
 
 from twisted.internet.task import LoopingCall
 
-TRIM_INTERVAL = 60.0
-"""Seconds between two returns. Only their cost depends on it: the kernel must supply each page anew
-that is needed again."""
+TRIM_INTERVAL = 7.5
+"""Seconds between two returns, each of which takes less than a millisecond. A daemon takes part in
+a state exchange every 15 s on average, and would have touched most of the pages again after one."""
 
 
 def keep_returning(reactor: Any) -> None:
