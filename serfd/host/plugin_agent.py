@@ -584,7 +584,11 @@ class PluginAgent(ClusterAgent):
         self._ports = ports
 
     def serve(self, caller: Caller | None) -> None:
-        """Start timers, listeners and log followers, which `caller` calls; with None, stop them."""
+        """Start the plugin's timers, listeners, log followers and answers to other members.
+
+        `caller` runs the plugin's function for each of them. With None, all of them stop but the
+        answers, which go on until `end_answers`.
+        """
         self._subscriptions.serve(caller)
         if caller is not None:
             self._topics.serve(caller)

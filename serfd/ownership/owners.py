@@ -167,8 +167,9 @@ class Owners:
     def mine(self, key: str | bytes) -> bool:
         """Whether this node owns `key`.
 
-        A node that is still joining owns nothing. A function of `on_change` declares the plugin's
-        keys by asking for them: with a quorum, each is then owned only under a lease.
+        A node that is still joining owns nothing. If a function that was given to `on_change`
+        calls this, `key` counts as one of the plugin's keys from then on. With a quorum, this node
+        owns such a key only while it holds its lease.
         """
         if self._is_calling_functions:
             self._declare(key)
