@@ -128,6 +128,7 @@ class Service:
             rpc: the socket that RPC clients connect to; the caller closes it.
             ignored: arguments of the command line that have no effect.
         """
+        freed_memory.keep_returning(self._reactor)
         faulthandler.enable()
         end_with_stacks_on(signal.SIGQUIT)
         losses = queued_output.Losses(
@@ -145,7 +146,6 @@ class Service:
         self._reactor.callWhenRunning(self._begin)
         if os.getpid() == 1:
             Orphans(self._reactor).start()
-        freed_memory.keep_returning(self._reactor)
         self._reactor.run()
         if self._failure is not None:
             # Raised here, so that it is the last line.
@@ -442,5 +442,6 @@ class Service:
         self._refused_reload.succeeded()
         systemd.notify("READY=1")
         _log.info("Reload complete")
+        freed_memory.free_replaced_plugins(self._reactor)
         refused = {each.name: each.why for each in self._daemon.refused_drop_ins.current}
         return Reloaded(needs_restart=waiting, refused=refused)

@@ -567,6 +567,18 @@ def test_a_reload_adds_replaces_and_removes_plugins_but_keeps_unchanged_ones(rel
     assert lines(diaries["kept"]) == ["kept 1 starts"]
 
 
+def test_a_reload_frees_the_plugin_that_it_has_replaced(reloads, tmp_path):
+    folder = tmp_path / "plugins"
+    # The plugin refers to itself, and keeps Python from collecting garbage by its own choice.
+    hooks = "@hookimpl\ndef start(self): import gc; gc.disable(); self.me = self\n"
+    hooks += "def __del__(self): self.write('{0} is freed')\n"
+    diary = plugin(folder, "cyclic", hooks.format("first"))
+    reloading = reloads(enabled(folder, "cyclic"))
+    plugin(folder, "cyclic", hooks.format("second"))
+    reloading.reload(enabled(folder, "cyclic"))
+    until_is("the diary", partial(lines, diary), ["first is freed"])
+
+
 @pytest.mark.parametrize(
     ("broken", "why"),
     [
