@@ -1,7 +1,8 @@
-"""`Lateness`: how long a lease should wait for votes before it repeats its ballot.
+"""`Lateness` and `Workload`: how long a lease should wait before it repeats its ballot.
 
 Votes are late when a daemon lacks CPU. If a hundred leases then repeat their ballots at each step,
-they take the rest of it, and no vote arrives in time to count.
+they take the rest of it, and no vote arrives in time to count. `Lateness` notices that a voter is
+short of CPU, and `Workload` that this process is, even before any other voter has answered.
 """
 
 import math
@@ -11,6 +12,9 @@ from serfd.wire.ballots import Vote
 
 PATIENCE = 3
 """How many of the last round trips pass before a ballot is repeated."""
+BOOKING = 4
+"""How many times its duration a step books. A step causes about as much work again in the voters
+and the plugin, so leases that only repeat their ballots leave half of the CPU time free."""
 
 
 class Lateness:
@@ -35,3 +39,23 @@ class Lateness:
     def patience(self, now: float) -> float:
         """Return the seconds between two ballots at least; 0 unless a recent vote was late."""
         return PATIENCE * self._round_trip if now < self._until else 0.0
+
+
+class Workload:
+    """Measures the time that the steps of all leases in this process take.
+
+    Each step books `BOOKING` times its duration. While the bookings reach into the future,
+    the leases pause for that long, so their repeated ballots leave time for reading the votes.
+    """
+
+    def __init__(self) -> None:
+        self._booked_until = -math.inf
+
+    def note_steps(self, began: float, ended: float, *, most: float) -> None:
+        """Book the time for a lease's steps, but for at most `most` seconds beyond their end."""
+        until = max(self._booked_until, began) + BOOKING * (ended - began)
+        self._booked_until = max(self._booked_until, min(until, ended + most))
+
+    def patience(self, now: float) -> float:
+        """Return the least seconds between two ballots of a lease; 0 if the process has time."""
+        return max(0.0, self._booked_until - now)

@@ -14,7 +14,7 @@ from serfd.agent.resources.resources import Order
 from serfd.host.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.departures import Departures
-from serfd.ownership.lateness import Lateness
+from serfd.ownership.lateness import Lateness, Workload
 from serfd.ownership.lease_problems import LeaseProblems, subject_of
 from serfd.ownership.lease_report import LeaseReport
 from serfd.ownership.protocol.grants import MARGIN
@@ -61,6 +61,7 @@ class Lease:
         self._state, self._known = self._session.state, self._session.state.known
         self._routine = Routine(self._session)
         self._lateness = Lateness(self._state)
+        self._workload = agent.shared(Workload)
         self._at_rest = agent.shared(_AtRest)
         self._fail_after = math.inf
         """This node's `fail_after` when the lease was last fully evaluated, in seconds; infinite if
@@ -395,7 +396,7 @@ class Lease:
         self._must_step = True
         if self._is_stepping or not self._has_members:
             return
-        self._is_stepping = True
+        self._is_stepping, began = True, self._now()
         try:
             if is_timed:
                 self._must_step = False
@@ -405,25 +406,34 @@ class Lease:
                 self._step_once()
         finally:
             self._is_stepping = False
+            self._workload.note_steps(began, self._now(), most=self.terms.term)
 
     def _step_once(self) -> None:
         session = self._session
         self._routine.end()
-        self._state.set_patience(patience := self._lateness.patience(self._now()))
+        self._set_patience(self._now())
         self._fail_after = self._agent.fail_after or math.inf
         session.advance(self._now(), self._fail_after)
         self._note_holder()
         if (change := session.take_change(self._now())) is not None:
             self._tell_users(change)
-        ballots = session.ballots(self._now())
-        self._report(has_asked_others=len(ballots) > 1)
+        ballots = session.ballots(now := self._now())
+        if len(ballots) > 1:
+            self._listing.asked_at = now
+        self._send(ballots)
+        if not self._must_step:  # another step follows if this node's voter has answered already
+            self._after_steps()
+
+    def _after_steps(self) -> None:
+        """Report the state that a run of steps has led to, and wait for the next input."""
+        self._report()
         if self._state.phase in (Phase.HOLDING, Phase.STANDBY):
             self._at_rest[self] = None
         else:
             self._at_rest.pop(self, None)
-        if not (self._must_step or patience):
+        if not self._must_step:
             self._routine.begin(self._report_due)
-        self._send(ballots)
+        self._set_timer()
         if self.view.is_closed and min(self._state.due, self._report_due) == math.inf:
             self._listing.close()
             if self._unsubscribe is not None:
@@ -456,6 +466,7 @@ class Lease:
     def _timed_step_once(self) -> None:
         """Advance the lease after its timer has fired, by a cheap routine renewal if possible."""
         now, is_same_term = self._now(), (self._agent.fail_after or math.inf) == self._fail_after
+        self._set_patience(now)
         if not is_same_term or (ballots := self._routine.ballots(now)) is None:
             self._step_once()
             return
@@ -464,10 +475,13 @@ class Lease:
             (own, ballot), (others, sent) = ballots
             if replace(ballot, local_role=None) == sent:  # one command is cheaper than two
                 ballots = [(own + others, ballot)]
+        self._set_timer()
         self._send(ballots)
 
+    def _set_patience(self, now: float) -> None:
+        self._state.set_patience(max(self._lateness.patience(now), self._workload.patience(now)))
+
     def _send(self, ballots: list[tuple[list[str], Ballot]]) -> None:
-        self._set_timer()
         if ballots and self._unsubscribe is None:
             self._unsubscribe = self._agent.follow_votes(self._number, self._voted)
         for voters, ballot in ballots:
@@ -501,12 +515,10 @@ class Lease:
             log.error("%s: %s", self._name, error, extra={"details": error})
             self._agent.failed(f"{self._name}: {error}")
 
-    def _report(self, *, has_asked_others: bool) -> None:
+    def _report(self) -> None:
         """Update the lease in `serfctl status` and `serfctl owner`, and plan the next update."""
         now = self._now()
         due = self._problems.update(now, self._state)
-        if has_asked_others:
-            self._listing.asked_at = now
         error = "; ".join(why for why, _ in self._errors.values() if why)
         outage_at = min((at for _, at in self._errors.values()), default=math.inf)
         listing_due = self._listing.update(

@@ -102,6 +102,8 @@ class Routine:
             return False
         if not known.terms.quorum or not session.is_at_rest(known.now):
             return False
+        if self._state.expects_asker:  # it only seems calm, for as long as its patience lasts
+            return False
         # What older releases and askers want depends on the age of their last vote.
         return all(
             vote.release is Release.V0_4

@@ -1,6 +1,7 @@
 """Many leases on one node share packets, and take a short path while nothing happens."""
 
 from functools import partial
+from heapq import heappop
 
 import pytest
 from msgspec.structs import replace
@@ -8,6 +9,7 @@ from msgspec.structs import replace
 from serfd.hooks import Owners
 from serfd.ownership.lease import Lease
 from serfd.ownership.routine import Routine
+from serfd.sim.agenda import Agenda
 
 pytestmark = pytest.mark.slow
 
@@ -95,6 +97,47 @@ def test_ballots_are_repeated_less_often_while_votes_are_late_but_not_while_they
 
     assert ballots(lambda simulation: simulation.slow("n1", 0.2)) <= 2
     assert ballots(lambda simulation: simulation.cut(["n2", "n3"], ["n1"])) >= 5
+
+
+def test_late_votes_do_not_make_renewals_take_full_steps(serf_cluster, monkeypatch):
+    plugins, steps = with_keys(cluster := serf_cluster(3), 1), []
+    step = Lease._step_once
+    with cluster.simulation.slow("n1", 0.2):
+        cluster.run(10)
+        monkeypatch.setattr(Lease, "_step_once", lambda lease: (steps.append(lease), step(lease)))
+        cluster.run(30)
+    assert plugins[0].leases["0"].is_held
+    assert len(steps) <= 12
+
+
+def starve(cluster, monkeypatch, seconds):
+    """Let each full step take so long on a core that all nodes share. Return the list of steps."""
+    steps, step = [], Lease._step_once
+
+    def slow_step(lease):
+        steps.append(lease)
+        cluster.simulation._agenda.now += seconds
+        step(lease)
+
+    def run_late(agenda, end):
+        while agenda._queue and max(agenda._queue[0][0], agenda.now) <= end:
+            due, _, function, args = heappop(agenda._queue)
+            agenda.now = max(agenda.now, due)
+            function(*args)
+        agenda.now = max(agenda.now, end)
+
+    monkeypatch.setattr(Lease, "_step_once", slow_step)
+    monkeypatch.setattr(Agenda, "run_to", run_late)
+    return steps
+
+
+def test_leases_that_wait_for_voters_leave_most_of_a_slow_core_free(serf_cluster, monkeypatch):
+    [plugin] = (cluster := serf_cluster(1)).load(Keys, on=["n1"])
+    steps = starve(cluster, monkeypatch, 0.02)
+    for key in range(15):
+        plugin.add(str(key))
+    cluster.run(30)
+    assert len(steps) * 0.02 < 30 / 3
 
 
 @pytest.mark.parametrize(

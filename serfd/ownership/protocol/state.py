@@ -177,6 +177,11 @@ class LeaseState:
         return self.phase is Phase.LOOKING and self._no_quorum.may_be_awaited()
 
     @property
+    def expects_asker(self) -> bool:
+        """Whether this member holds, and a candidate that may replace it will soon ask for that."""
+        return self.phase is Phase.HOLDING and self._succession.expects_asker()
+
+    @property
     def expiry(self) -> float:
         """When a holder must let go unless more votes arrive."""
         return self.grants.last.until if self.known.terms.quorum else math.inf
@@ -357,7 +362,7 @@ class LeaseState:
 
     def _next_ballot(self) -> float:
         is_granted = self.phase is Phase.HOLDING and self.grants.last.at >= self.known.sent_at
-        is_calm = is_granted and not self._succession.expects_asker()
+        is_calm = is_granted and not self.expects_asker
         return self._schedule.next_ballot(self.phase, is_calm=is_calm)
 
     def _new_ballots(self) -> list[tuple[list[str], Ballot]]:
