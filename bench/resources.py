@@ -48,7 +48,15 @@ class Site:
         self._folder = Path(tempfile.mkdtemp(prefix="resources-"))
         self._running = self._folder / "running"
         self._running.mkdir()
-        self.agents = [Agent("serfd", it, f"-config-file={self._configure(it)}") for it in NAMES]
+        self.agents: list[Agent] = []
+        self.start_cpu = 0.0
+        """The seconds of CPU that the daemons took until each was ready."""
+        with ExitStack() as on_failure:
+            on_failure.callback(self.close)
+            for name in NAMES:
+                self.agents.append(Agent("serfd", name, f"-config-file={self._configure(name)}"))
+                self.start_cpu += self.agents[-1].cpu()
+            on_failure.pop_all()
 
     def join(self) -> None:
         for agent in self.agents[1:]:

@@ -1,6 +1,6 @@
 """The trials with which beside_release.py compares two versions of serfd.
 
-A run takes about a second, so that the two runs of a pair meet the machine at the same speed. Each
+A run takes a second or two, so that the two runs of a pair meet the machine at the same speed. Each
 run starts its own daemons, so that pairs are independent. Every value is a cost: less is better.
 
 No trial times a kill, a leave or a crowd that joins. Those times are drawn by the protocol's random
@@ -11,7 +11,7 @@ import itertools
 import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
@@ -24,6 +24,7 @@ from crowds import take_in
 from events import BURST, burst, event_times, query_times
 from footprint import command_cpu, start_once, stats_cpu
 from handlers import own_process_memory, plugin_rate, script_cpu
+from resources import Site
 from rivals import Rival, serfd
 from services import UNPROBED, daemon
 from stand_ins import Crowd
@@ -33,6 +34,7 @@ Costs = Sequence[float]
 Batches = Iterator[Sequence[tuple[Costs, Costs]]]
 """Each step measures one or more pairs of results, the earlier version's first. It never ends."""
 
+RESOURCES = 50
 IDLE_SIZE = 8
 IDLE_SECONDS = 10
 SETTLE_SECONDS = 7
@@ -144,6 +146,14 @@ def _catalog() -> Costs:
         return 1e3 * (known - cpu), 2**20 * grown / (members * each), 1e3 * change
 
 
+def _resources() -> Costs:
+    """Count from when each daemon is ready: the first steps of its leases overlap the join."""
+    with closing(Site(RESOURCES)) as site:
+        site.join()
+        site.wait_until_held()
+        return [1e3 * (site.cpu() - site.start_cpu)]
+
+
 def _idle(earlier: Path, current: Path) -> Batches:
     """Let a cluster of each version idle at the same time, and pair their daemons.
 
@@ -218,6 +228,9 @@ TRIALS = {
             "a change among them into a file, CPU": "ms",
         },
         alternating(_catalog),
+    ),
+    "resources": Trial(
+        {f"taking {RESOURCES} resources, CPU of 3 daemons": "ms"}, alternating(_resources)
     ),
     "idle": Trial(
         {"idle among 8 with dns and http, CPU per minute": "ms", "the same, memory": "MiB"}, _idle
