@@ -309,9 +309,9 @@ class Agent(RunningNode):
         follow(Questioner(asked, answered))
         return lambda: follow(None)
 
-    def set_replacing(self, plugin: str, *, is_replacing: bool) -> None:
-        """Say whether a reload is replacing `plugin`; if so, no member is told it is absent."""
-        self._driver.tell(self._node.set_replacing, plugin, is_replacing=is_replacing)
+    def set_starting(self, plugin: str, *, is_starting: bool) -> None:
+        """Say whether `plugin` has yet to start; if so, no member is told that it is absent."""
+        self._driver.tell(self._node.set_starting, plugin, is_starting=is_starting)
 
     def note_unknown_parts(self, member: str, parts: Sequence[str]) -> None:
         """List as a problem the parts of a member's message that this release lacks."""

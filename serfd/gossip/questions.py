@@ -76,8 +76,8 @@ class Questions:
         self._prober = prober
         self._sender = sender
         self._questioners: dict[bytes, Questioner] = {}
-        self._replaced: set[bytes] = set()
-        """The names of the plugins that a reload is replacing."""
+        self._starting: set[bytes] = set()
+        """The names of the plugins that have yet to start."""
         self._open = acks.open_pings("questions", QUESTIONS_MAX, self._acked)
 
     def follow(self, plugin: str, questioner: Questioner | None) -> None:
@@ -87,13 +87,13 @@ class Questions:
         else:
             self._questioners[as_bytes(plugin)] = questioner
 
-    def set_replacing(self, plugin: str, *, is_replacing: bool) -> None:
-        """Say whether a reload is replacing a plugin.
+    def set_starting(self, plugin: str, *, is_starting: bool) -> None:
+        """Say whether a plugin has yet to start, after the daemon's start or in a reload.
 
         Meanwhile a question that nothing follows gets no answer, so that its sender repeats it: the
         empty answer would say that this member lacks the plugin.
         """
-        (self._replaced.add if is_replacing else self._replaced.discard)(as_bytes(plugin))
+        (self._starting.add if is_starting else self._starting.discard)(as_bytes(plugin))
 
     def ask(
         self, plugin: str, question: Question, answered: Answered | None, timeout: float | None
@@ -139,7 +139,7 @@ class Questions:
         if (questioner := self._questioners.get(topic)) is not None:
             self._context.effects.append(Notify(partial(questioner.asked, question)))
         # A plugin's topic is its name, alone or followed by a space and more.
-        elif not any((topic + b" ").startswith(name + b" ") for name in self._replaced):
+        elif not any((topic + b" ").startswith(name + b" ") for name in self._starting):
             self.answer(question, b"")
 
     def _acked(self, subject: _Open, ack: Ack) -> None:

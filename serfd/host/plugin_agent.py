@@ -593,7 +593,7 @@ class PluginAgent(ClusterAgent):
         if caller is not None:
             self._topics.serve(caller)
             # This is not left to the host, because a plugin's own process begins to answer later.
-            self._agent.set_replacing(self.plugin, is_replacing=False)
+            self._agent.set_starting(self.plugin, is_starting=False)
 
     def end_answers(self) -> None:
         """Stop answering other members' questions to this plugin, because it has stopped."""

@@ -208,7 +208,7 @@ class PluginRunner:
         self._held_queries: list[Deferred[None]] | None = None
         """While the plugin takes over from a running one: the queries that wait for its start."""
         self._admit_absence: Callable[[], None] = lambda: None
-        """Lets the node tell other members that the plugin is absent, if it fails to take over."""
+        """Lets the node tell other members that the plugin is absent, if its start fails."""
         self._caller = self._make_caller(runtime)
 
     def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
@@ -350,6 +350,14 @@ class PluginRunner:
 
     # The plugin's life.
 
+    def hide_absence(self, node: Agent) -> None:
+        """Leave other members' questions unanswered until the plugin's first start has ended.
+
+        They repeat their questions, instead of concluding that this member lacks the plugin.
+        """
+        node.set_starting(self.plugin.name, is_starting=True)
+        self._admit_absence = partial(node.set_starting, self.plugin.name, is_starting=False)
+
     def take_over_from(self, old: "PluginRunner", node: Agent) -> None:
         """If `old` runs, hide from other members that no plugin runs until this one has started.
 
@@ -357,8 +365,7 @@ class PluginRunner:
         """
         if old.state in RUNNING:
             self._held_queries = []
-            node.set_replacing(self.plugin.name, is_replacing=True)
-            self._admit_absence = partial(node.set_replacing, self.plugin.name, is_replacing=False)
+            self.hide_absence(node)
 
     def start(self) -> Deferred[None]:
         """Call the plugin's `start` hook; fires when it has ended. A failed start is retried."""

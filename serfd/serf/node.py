@@ -313,11 +313,11 @@ class Node(NodeView):
         self._memberlist.questions.follow(plugin, questioner)
         return self._finished("follow questions")
 
-    def set_replacing(self, now: float, plugin: str, *, is_replacing: bool) -> Command[None]:
-        """Say whether a reload is replacing a plugin, which must not seem absent meanwhile."""
+    def set_starting(self, now: float, plugin: str, *, is_starting: bool) -> Command[None]:
+        """Say whether a plugin has yet to start, and so must not seem absent to other members."""
         self._time.now = now
-        self._memberlist.questions.set_replacing(plugin, is_replacing=is_replacing)
-        return self._finished("note a plugin's replacement")
+        self._memberlist.questions.set_starting(plugin, is_starting=is_starting)
+        return self._finished("note a plugin's start")
 
     def ask_member(
         self, now: float, plugin: str, question: Question,

@@ -242,3 +242,29 @@ def test_a_plugin_that_a_reload_replaces_is_not_absent_before_its_start_has_ende
         cluster.run(1)
         cluster.unload(on="n2")
     assert results == [(expected, True)]
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize(
+    ("start", "expected"),
+    [("slow", ("n2", 3)), ("without the topic", NoAnswer.ABSENT), ("failing", NoAnswer.ABSENT)],
+)
+def test_the_plugin_of_a_starting_daemon_is_not_absent_before_its_start_has_ended(
+    serf_cluster, own_process, start, expected
+):
+    cluster, results = serf_cluster(2), []
+    asker, _ = cluster.load(SlowAdder, on=["n1", "n2"], own_process=own_process)
+
+    def ask_during_the_start():
+        asked = asker.agent.ask("n2", SUM, Sum([1, 2]))
+        asked.addCallback(lambda result: results.append((result, cluster.now - began >= 1)))
+
+    with cluster.errors_allowed():
+        cluster.reload(on="n2", start=start, own_process=own_process)
+        cluster.stop("n2")
+        began = cluster.now
+        asker.agent.later(0.5, ask_during_the_start)
+        cluster.restart("n2")
+        cluster.run(1)
+        cluster.unload(on="n2")
+    assert results == [(expected, True)]

@@ -13,6 +13,7 @@ from plugins.runner.view_wait import VIEW_WAIT
 from serfd.ctl.commands.run import request
 from serfd.ctl.deploy_progress import Deploy
 from serfd.hooks import ProcessResult, Seconds, Status, Trust
+from serfd.testing.virtual_daemon import JoinOnce
 from tests.plugins.agents import Idle
 
 pytestmark = pytest.mark.slow
@@ -446,5 +447,24 @@ def test_a_member_whose_plugin_is_being_replaced_is_not_taken_for_one_without_th
 
     file.stop = stop_on_a_slow_disk
     site.cluster.reload("runner", on=reloading, jobs={"deploy": JOB})
+    assert site.ends() == dict.fromkeys(site.webs, "done")
+    assert site.runs == [("n2", "n3 n4"), ("n3", "n2 n4"), ("n4", "n2 n3")]
+
+
+@pytest.mark.parametrize("starting", ["n2", "n3", "n4"])
+def test_a_member_whose_plugins_have_yet_to_start_is_not_taken_for_one_without_the_job(
+    site, monkeypatch, starting
+):
+    site = site()
+    first, join, site.payload = site.agent("n1"), JoinOnce.at_start, request("deploy", {}, "")
+
+    async def join_with_an_address_that_is_slow_to_fail(joining):
+        await join(joining)
+        await first.sleep(3)
+        _ = first.user_event("run", site.payload, coalesce=False)
+        await first.sleep(3)
+
+    monkeypatch.setattr(JoinOnce, "at_start", join_with_an_address_that_is_slow_to_fail)
+    site.cluster.restart(starting)
     assert site.ends() == dict.fromkeys(site.webs, "done")
     assert site.runs == [("n2", "n3 n4"), ("n3", "n2 n4"), ("n4", "n2 n3")]
