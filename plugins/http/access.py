@@ -8,7 +8,7 @@ from hashlib import sha256
 from typing import NamedTuple
 from zlib import crc32
 
-from serfd.hooks import HttpAnswer, HttpPeer, HttpRequest, problem
+from serfd.hooks import BoundedMap, HttpAnswer, HttpPeer, HttpRequest, problem
 
 SESSION_TIME = 12 * 3600
 """Seconds after which a browser has to log in again."""
@@ -79,7 +79,7 @@ class Access:
         self._hosts = {"localhost", name.lower(), *rules.hosts}
         # Browsers send a cookie to every port of a host, so the cookie's name depends on the node.
         self._cookie = f"serfd_{crc32(name.encode('utf-8', 'surrogateescape')):08x}"
-        self._sessions: dict[str, tuple[float, Caller]] = {}
+        self._sessions: BoundedMap[str, tuple[float, Caller]] = BoundedMap(SESSIONS_MAX)
         """The clients that are logged in, by the secret in their cookie, each with the time at
         which the session ends; the oldest session comes first."""
 
@@ -119,11 +119,6 @@ class Access:
 
     def log_in(self, caller: Caller, now: float) -> str:
         """Start a session; return the header that lets the browser keep it."""
-        while self._sessions:
-            oldest = next(iter(self._sessions))
-            if now < self._sessions[oldest][0] and len(self._sessions) < SESSIONS_MAX:
-                break
-            del self._sessions[oldest]
         secret = os.urandom(32).hex()
         self._sessions[secret] = now + SESSION_TIME, caller
         return self._set_cookie(secret, SESSION_TIME)

@@ -27,6 +27,7 @@ from serfd.errors import CommandError, ConfigError, JoinFailed, UnavailableError
 from serfd.events import Event, Member, MemberEvent, Status, UserEvent
 from serfd.limits import Backoff
 from serfd.net.interfaces import check_interface, multicast_interface
+from serfd.net.wakeup import Wakeup
 
 if TYPE_CHECKING:
     from serfd.discovery.mdns import Mdns
@@ -68,7 +69,7 @@ class ClusterJoin:
         """How many addresses have answered, for each join list that has been joined."""
         self._is_retrying = True
         """Whether `_retry` runs, or `in_background` is still to come."""
-        self._pause: Any = None
+        self._pause = Wakeup(reactor)
         self._mdns: Mdns | None = None
         self._is_stopped = self._has_met = False
         # What runs in the background; kept here because each Deferred must have an owner.
@@ -161,8 +162,8 @@ class ClusterJoin:
             self._is_retrying = True
             retrying = Deferred.fromCoroutine(self._retry(is_start=False))
             self._retrying = retrying.addErrback(self._cannot_look)
-        elif self._pause is not None and self._pause.active():
-            self._pause.reset(0)
+        else:
+            self._pause.wake()
 
     async def _retry(self, *, is_start: bool) -> None:
         """Go on until the list that is current has been joined; only a start may give up."""
@@ -183,9 +184,7 @@ class ClusterJoin:
                 if targets == self._config.retry_join:
                     if not attempts:
                         return
-                    paused: Deferred[None] = Deferred()
-                    self._pause = self._reactor.callLater(self._wait, paused.callback, None)
-                    await paused
+                    await self._pause.wait(self._wait)
         finally:
             self._is_retrying = False
 

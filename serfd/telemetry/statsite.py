@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IPushProducer
+from twisted.internet.interfaces import IPushProducer
 from twisted.internet.protocol import ClientFactory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -13,6 +13,7 @@ from serfd.config.settings import METRICS_PORT
 from serfd.limits import Backoff
 from serfd.metrics import Metrics
 from serfd.net.resolve import resolve
+from serfd.net.timer import Timer
 from serfd.telemetry.sinks import RETRY_MAX, LineBuffer, OutageLog, Reactor
 
 RETRY: Final = Backoff(first=1.0, longest=RETRY_MAX)
@@ -40,7 +41,7 @@ class Statsite:
         # While none of these three is set, `send` makes the first attempt.
         self._connection: _Connection | None = None
         self._connecting: Deferred[None] | None = None
-        self._next_attempt: IDelayedCall | None = None
+        self._next_attempt = Timer(reactor, self._attempt)
         self._connector: Any = None
         self._failures = 0
         """Attempts that failed since the last connection."""
@@ -50,15 +51,14 @@ class Statsite:
     def send(self, lines: Sequence[bytes]) -> None:
         """Write the lines as soon as there is a connection with room for them."""
         self._waiting.add(lines)
-        if not (self._connection or self._connecting or self._next_attempt):
+        if not (self._connection or self._connecting or self._next_attempt.is_set or self._stopped):
             self._attempt()
         self._write_waiting()
 
     def stop(self) -> "Deferred[None]":
         """Close the connection. Fires when what was written is sent, or the connection is lost."""
         self._stopped = Deferred()
-        if self._next_attempt is not None:
-            self._next_attempt.cancel()
+        self._next_attempt.cancel()
         if self._connection is not None:
             self._connection.close()
         else:
@@ -87,7 +87,7 @@ class Statsite:
             return
         self._outage.failed(why)
         self._failures += 1
-        self._next_attempt = self._reactor.callLater(RETRY.pause(self._failures), self._attempt)
+        self._next_attempt.set(RETRY.pause(self._failures))
 
     def pauseProducing(self) -> None:
         """The transport's buffer is full."""
@@ -104,7 +104,6 @@ class Statsite:
     # Steps.
 
     def _attempt(self) -> None:
-        self._next_attempt = None
         self._connecting = Deferred.fromCoroutine(self._connect()).addErrback(self._not_found)
 
     async def _connect(self) -> None:
