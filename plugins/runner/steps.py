@@ -3,11 +3,14 @@
 from enum import StrEnum
 from typing import Final
 
+from serfd.hooks import WRITE_TIME_MAX
+
 from .jobs import Job
 
-MARGIN: Final = 30.0
+MARGIN: Final = 6 * WRITE_TIME_MAX
 """Seconds that are added to the timeouts in a job's settings, for the work that they do not cover:
-storing a withdrawal or a result, and reporting the end to the other members."""
+storing a withdrawal or a result, and reporting the end to the other members. A slow disk may delay
+each write by `WRITE_TIME_MAX`, and that must not make a step overdue."""
 
 
 class Step(StrEnum):

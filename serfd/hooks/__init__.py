@@ -76,7 +76,7 @@ from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import KeyResult
 from serfd.serf.patterns import matcher
 from serfd.storage.atomic_file import write_atomically
-from serfd.storage.disk_deadline import DiskDeadline
+from serfd.storage.disk_deadline import WRITE_TIME_MAX, DiskDeadline
 from serfd.storage.state_file import StateFile
 from serfd.subprocesses.command import argv_of
 from serfd.subprocesses.process import ProcessResult, inherited_environment, last_lines
@@ -127,6 +127,7 @@ __all__ = [
     "MemberProblem",
     "MemberProblems",
     "PASSING_TIME",
+    "WRITE_TIME_MAX",
     "HistoryEntry",
     "differences",
     "UserEvent",
