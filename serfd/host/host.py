@@ -235,12 +235,19 @@ class PluginHost:
         try:
             await deferLater(self._clock, 0)  # a hook is never called inside the listener
             call = call_for(query)
-            for runner in sorted(self._answerers, key=lambda each: each.is_taking_over):
+            asked: set[str] = set()
+            # The plugins are looked up after each wait, because a reload may have replaced them.
+            while others := [each for each in self._answerers if each.plugin.name not in asked]:
+                runner = min(others, key=lambda each: each.is_taking_over)
                 if runner.is_taking_over and query.name in BUILT_IN_QUERIES:
                     break
                 left = query.deadline - self._clock.seconds()
                 if left <= 0:
                     return
+                if runner.is_taking_over:
+                    await runner.await_takeover()
+                    continue
+                asked.add(runner.plugin.name)
                 answer = await runner.ask(call, left)
                 if answer is not None:
                     await self._respond(runner, query, answer)

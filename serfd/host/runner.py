@@ -300,11 +300,8 @@ class PluginRunner:
     def ask(self, call: HookCall, limit: float) -> Deferred[bytes | None]:
         """Pass a query to the plugin immediately, and return its answer within `limit` seconds.
 
-        The answer is None if the plugin has none, does not run, or rests after failures. While the
-        plugin is taking over, the query waits for its start.
+        The answer is None if the plugin has none, does not run, or rests after failures.
         """
-        if self._held_queries is not None:
-            return Deferred.fromCoroutine(self._ask_after_start(self._held_queries, call, limit))
         if self._state not in RUNNING or self.clock.seconds() < self._queried_again_at:
             return succeed(None)
 
@@ -319,15 +316,12 @@ class PluginRunner:
 
         return self._call(call, limit).addCallback(answered)
 
-    async def _ask_after_start(
-        self, held: list[Deferred[None]], call: HookCall, limit: float
-    ) -> bytes | None:
-        deadline = self.clock.seconds() + limit
-        held.append(started := Deferred[None]())
-        await started
-        await deferLater(self.clock, 0)  # lets the start finish
-        left = deadline - self.clock.seconds()
-        return await self.ask(call, left) if left > 0 else None
+    async def await_takeover(self) -> None:
+        """Wait until `is_taking_over` is false, whether or not the plugin then runs."""
+        if self._held_queries is not None:
+            self._held_queries.append(started := Deferred[None]())
+            await started
+            await deferLater(self.clock, 0)  # lets the start finish
 
     def request(self, call: HookCall) -> Deferred[HookResult]:
         """Pass an HTTP request to the plugin. The result is `FAILED` if the plugin does not run."""

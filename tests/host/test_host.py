@@ -614,6 +614,18 @@ def test_a_query_during_a_reload_waits_for_the_new_plugin_and_delays_no_other(
     assert (agent.seen[2:], agent.responses) == (["new a load"], [(asked, b"yes")])
 
 
+def test_a_query_that_waits_reaches_the_plugin_of_a_second_reload(
+    agent, clock, host, plugins, replacing
+):
+    asked = agent.query_happens("load", deadline=10.0)
+    turns(clock)
+    plugins.write("a", ANSWER.format(name="newest a", answer="'yes'"))
+    host.reload(plugins.load("a", "b", held=host.kept()))
+    agent.gate("start").callback(True)
+    turns(clock)
+    assert (agent.seen, agent.responses) == (["b load", "newest a load"], [(asked, b"yes")])
+
+
 def test_a_built_in_query_does_not_wait_for_a_plugin_that_is_taking_over(agent, clock, replacing):
     agent.built_in_queries.add("_checks", lambda _: b"built in")
     asked = agent.query_happens("_checks")
