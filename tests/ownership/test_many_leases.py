@@ -110,6 +110,25 @@ def test_late_votes_do_not_make_renewals_take_full_steps(serf_cluster, monkeypat
     assert len(steps) <= 12
 
 
+def test_a_holder_that_expects_to_be_asked_renews_often_again_once_votes_are_in_time(
+    serf_cluster, monkeypatch
+):
+    lease = with_keys(cluster := serf_cluster(3), 1)[0].leases["0"]
+    monkeypatch.setattr(lease._state._succession, "expects_asker", lambda: True)
+    cluster.run(lease.terms.survey)
+
+    def ballots_in_three_seconds():
+        before = lease._known.number
+        cluster.run(3)
+        return lease._known.number - before
+
+    usual = ballots_in_three_seconds()
+    with cluster.simulation.slow("n1", 0.2):
+        assert ballots_in_three_seconds() < usual / 2
+    cluster.run(1)
+    assert ballots_in_three_seconds() == pytest.approx(usual, abs=1)
+
+
 def starve(cluster, monkeypatch, seconds):
     """Let each full step take so long on a core that all nodes share. Return the list of steps."""
     steps, step = [], Lease._step_once
