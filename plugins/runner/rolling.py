@@ -103,7 +103,7 @@ class Deploys:
             ledger.put(record.with_author(author).with_author(self._authors.get(run, "")))
 
     def heard(self, report: Progress | Done) -> None:
-        """Add a member's progress report, or the name of a deploy's author, to its record."""
+        """Note what a report says about a deploy: a member's step or end, or who asked for it."""
         record = self._ledger.get(report.id)
         if isinstance(report, Done):
             self._loose_ends.reported(report.id, report.node, ok=report.ok)

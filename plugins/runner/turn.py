@@ -40,7 +40,7 @@ class OwnTurn:
         """Do nothing, because no other member is watched."""
 
     def check(self) -> None:
-        """Do nothing, because no other member can stop this one."""
+        """Never raise: no other member's failure can end a deploy that this member does alone."""
 
     async def is_another_working(self) -> bool:
         """Return False, so that a drain which would leave too few instances is given up soon."""

@@ -194,9 +194,9 @@ class _Asking(Generic[A]):
 
 
 def _read(carrier: Carrier, topic: str, encoding: Encoding[T], arrived: Question) -> T:
-    """Decode a question or an answer, and report what a later serfd has added to it.
+    """Decode a question or an answer, and name in `status` what a later serfd has added to it.
 
-    A plugin's own types are left to the plugin. Raises ValueError if the message is unreadable.
+    Additions to a plugin's own types are not named. Raises ValueError if the message is unreadable.
     """
     is_readable, label = False, topic.lstrip("".join(_OWN_TOPICS))
     try:
