@@ -116,6 +116,7 @@ class Daemon:
         agent.registry.start(config.services, config.state_dir)
         agent.remember_members(config.state_dir)
         self.host.attach(self.plugins)
+        self.host.hide_absence()
 
     async def start(self) -> None:
         """Join `start_join`, then start the plugins. Raises JoinFailed."""

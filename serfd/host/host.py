@@ -104,17 +104,20 @@ class PluginHost:
     def attach(self, loaded: Sequence[LoadedPlugin]) -> None:
         """Take on the plugins at the daemon's start, and set their tags before the node gossips.
 
-        From now on events wait for each plugin until it is started, and other members' questions
-        to it get no answer. Raises ConfigError or UnavailableError if a `first_tags` hook fails.
+        From now on events wait for each plugin until it is started. Raises ConfigError or
+        UnavailableError if a plugin's `first_tags` fails.
         """
         assert self._unsubscribe is None, "attached twice"
         self._unsubscribe = self._agent.subscribe(self._event_happened)
         self._agent.built_in_queries.plugins_come_first = True
         self._install({plugin.name: self._runner(plugin) for plugin in loaded})
-        for runner in self._runners.values():
-            runner.hide_absence(self._agent)
         self._agent.declare_readers({each.name: each.agent.reads for each in loaded})
         without_waiting(self.first_tags.set(loaded, blocking=True))
+
+    def hide_absence(self) -> None:
+        """Leave other members' questions to each attached plugin unanswered until it starts."""
+        for runner in self._runners.values():
+            runner.hide_absence(self._agent)
 
     def start(self) -> Deferred[None]:
         """Start the plugins in order, without waiting for one to finish before the next.
