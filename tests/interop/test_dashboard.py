@@ -139,7 +139,8 @@ def test_names_and_tags_are_shown_as_text(dashboard: Dashboard, agents: Agents) 
 def test_a_failing_check_shows_in_every_view(dashboard: Dashboard, agents: Agents) -> None:
     check = {"ttl": "1h", "status": "passing"}
     services = {"web": {"port": 80, "tags": [HOSTILE], "check": check}, "api": {"port": 81}}
-    other = agents.start("serfd", "h3", f"-tag=long={'x' * 300}", config={"services": services})
+    long_tag = f"-tag=long={'x' * 300}"
+    other = agents.start("serfd", "h3", LOCAL, long_tag, config={"services": services})
     dashboard.agent.join(other)
     page = dashboard.open()
     expect(row(page, "h3").locator(".state")).to_have_text("passing")
