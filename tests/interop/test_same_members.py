@@ -61,6 +61,21 @@ def test_the_same_packets_make_the_same_members(agents, seed):
     def event_time() -> str:
         return str(serf.stats()["serf"]["event_time"])
 
+    def differences() -> dict[str, object]:
+        found = {name: (seen.status, dict(seen.tags)) for name, seen in serf.members().items()}
+        own = {}
+        for member in core.node.members():
+            status = member.status.text
+            serf_says, _ = found.get(member.name, ("", {}))
+            if state(core, member.name) is State.LEFT and serf_says == "failed":
+                status = "failed"  # on purpose: Serf ignores a farewell without a leave intent
+            own[member.name] = (status, dict(member.tags))
+        return {
+            name: (found.get(name), own.get(name), history[name])
+            for name in found.keys() | own.keys()
+            if found.get(name) != own.get(name)
+        }
+
     rng = Random(seed)
     # With this profile, the first probe comes after five seconds.
     serf = agents.start("serf", "n1", "-profile=wan")
@@ -75,7 +90,7 @@ def test_the_same_packets_make_the_same_members(agents, seed):
                 message = drawn(rng, name_of(number), turn)
                 history.setdefault(name_of(number), []).append(message)
                 messages.append(message)
-            # Serf handles it after all others; its time shows when that has happened.
+            # The event's time shows when Serf has received the round's last packet.
             last = UserEventMessage(turn, "round", b"", coalesce=False)
             messages.append(User(encode_serf(last)))
             for start in range(0, len(messages), 20):
@@ -84,19 +99,7 @@ def test_the_same_packets_make_the_same_members(agents, seed):
                 udp.sendto(packet, (host, int(port)))
                 core.hear_bytes(packet)
             until_is("the clock of events", event_time, str(turn + 1))
-    found = {name: (seen.status, dict(seen.tags)) for name, seen in serf.members().items()}
-    own = {}
-    for member in core.node.members():
-        status = member.status.text
-        serf_says, _ = found.get(member.name, ("", {}))
-        if state(core, member.name) is State.LEFT and serf_says == "failed":
-            status = "failed"  # on purpose: Serf ignores a farewell without a leave intent
-        own[member.name] = (status, dict(member.tags))
-    differences = {
-        name: (found.get(name), own.get(name), history[name])
-        for name in found.keys() | own.keys()
-        if found.get(name) != own.get(name)
-    }
-    assert not differences
-    assert len({status for status, _ in found.values()}) == 4
+            # Serf empties its queues newest first, so the event may have overtaken other messages.
+            until_is(f"the differences after round {turn}", differences, {})
+    assert len({seen.status for seen in serf.members().values()}) == 4
     assert serf.stats()["serf"]["member_time"] == core.stat("member_time")
