@@ -105,7 +105,7 @@ class Mailbox:
         self._changes = sum(isinstance(each, _MERGEABLE) for each in self._pending.values())
         self._catching_up: Deferred[str] | None = None
         """What the next delivery waits for, or has waited for."""
-        self._ready: Callable[[], object] = lambda: None
+        self._ready: Callable[[], object] = _nothing
         self.merged = 0
         """The number of events that were merged into others."""
         self.lost = 0
@@ -136,7 +136,10 @@ class Mailbox:
             self._catching_up = self._journal.catching_up()
             if self._catching_up is not None:
                 _ = self._catching_up.addCallback(lambda _: self._ready())
-        return self._catching_up is None or self._catching_up.called
+        if self._catching_up is not None and not self._catching_up.called:
+            return False
+        self._ready = _nothing  # or a quiet mailbox would keep its replaced plugin alive
+        return True
 
     def take(self) -> Delivery:
         """Take out the oldest event. The caller must end its delivery before it takes another."""
@@ -272,3 +275,7 @@ def _together(last: Pending, new: MemberEvent | ServiceEvent) -> Pending | None:
 
 def _has_room(present: Set[object], added: Iterable[object]) -> bool:
     return len(present) < TOGETHER_MAX and present.isdisjoint(added)
+
+
+def _nothing() -> None:
+    pass

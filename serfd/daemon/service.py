@@ -19,9 +19,10 @@ from twisted.internet.defer import Deferred, DeferredLock, TimeoutError, maybeDe
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.config.settings import Config
-from serfd.daemon import failed_check, freed_memory, systemd
+from serfd.daemon import failed_check, systemd
 from serfd.daemon.assembly import Daemon
 from serfd.daemon.exposure import exposed, is_only_serfs
+from serfd.daemon.freed_memory import FreedMemory
 from serfd.daemon.open_access import open_access, unknown_rpc_users
 from serfd.daemon.outdated_packages import report_outdated_packages
 from serfd.daemon.pending_restart import PendingRestart
@@ -103,6 +104,7 @@ class Service:
         self._signals = Signals(self._reactor, self._on_signal, is_ending=self._is_ending)
         self._metrics = Metrics()
         self._telemetry: Telemetry | None = None
+        self._freed_memory = FreedMemory(self._reactor)
         self._node: LocalNode
         self._daemon: Daemon
         self._joining: ClusterJoin
@@ -128,7 +130,7 @@ class Service:
             rpc: the socket that RPC clients connect to; the caller closes it.
             ignored: arguments of the command line that have no effect.
         """
-        freed_memory.keep_returning(self._reactor)
+        self._freed_memory.start()
         faulthandler.enable()
         end_with_stacks_on(signal.SIGQUIT)
         losses = queued_output.Losses(
@@ -216,6 +218,7 @@ class Service:
             stop=self._give_up,
             shut_down=lambda: self._stop(EXIT_DONE, has_left=node.core.is_leaving_or_left),
         )
+        node.driver.after_stream = self._freed_memory.return_soon
         agent = node.agent
         agent.log, agent.reload = ring, self._reload
         self._pending_restart = PendingRestart(config, agent.report_problem)
@@ -442,6 +445,6 @@ class Service:
         self._refused_reload.succeeded()
         systemd.notify("READY=1")
         _log.info("Reload complete")
-        freed_memory.free_replaced_plugins(self._reactor)
+        self._freed_memory.free_replaced_plugins()
         refused = {each.name: each.why for each in self._daemon.refused_drop_ins.current}
         return Reloaded(needs_restart=waiting, refused=refused)

@@ -127,6 +127,8 @@ class Driver:
         self._beat_due: float | None = None
         self._limited_log = LimitedLog(_log)
         self._wall_clock = WallClock()
+        self.after_stream: Callable[[], None] = lambda: None
+        """Called whenever a stream has ended, such as that of a state exchange."""
         self.internal_errors = 0
         """Inputs and effects that raised because of a bug. Each was logged and dropped."""
         self.send_errors = 0
@@ -284,6 +286,7 @@ class Driver:
         if cut is not None:
             cut.cancel()
         self._feed(self._node.stream_closed, stream, error)
+        self.after_stream()
 
     # Steps.
 

@@ -14,7 +14,8 @@ from serfd.daemon import freed_memory
 def resident():
     return int(Path("/proc/self/status").read_text().split("RssAnon:")[1].split()[0]) * 1024
 
-freed_memory.keep_returning(clock := Clock())
+memory = freed_memory.FreedMemory(clock := Clock())
+memory.start()
 """
 
 BETWEEN_OTHERS = """
@@ -23,7 +24,7 @@ for _ in range(2):
     kept = blocks[1::2]  # these lie between the large ones, so the heap cannot simply shrink
     del blocks
     before = resident()
-    clock.advance(freed_memory.TRIM_INTERVAL)
+    {wait}
     print(before - resident())
 """
 
@@ -51,8 +52,16 @@ def figures_of(program):
     return list(map(int, done.stdout.split()))
 
 
-def test_the_pages_of_freed_objects_are_returned_again_and_again():
-    assert min(figures_of(BETWEEN_OTHERS)) > 400 * 50_000 / 2
+@pytest.mark.parametrize(
+    "wait",
+    [
+        "clock.advance(freed_memory.TRIM_INTERVAL)",
+        "memory.return_soon(); clock.advance(freed_memory.TRIM_DELAY)",
+        "memory.free_replaced_plugins(); clock.advance(freed_memory.TRIM_DELAY)",
+    ],
+)
+def test_the_pages_of_freed_objects_are_returned_again_and_again(wait):
+    assert min(figures_of(BETWEEN_OTHERS.format(wait=wait))) > 400 * 50_000 / 2
 
 
 def test_the_pages_that_a_thread_has_used_are_returned_too():

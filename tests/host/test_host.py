@@ -1,7 +1,9 @@
 """The plugins of a daemon: their order, reloads, stops, and the queries they answer."""
 
+import gc
 import logging
 import re
+import weakref
 
 import pytest
 
@@ -194,6 +196,18 @@ def test_a_reload_replaces_only_what_changed(agent, host, plugins):
     assert again == loaded
     assert outcome(host.reload(again)) == [None]
     assert agent.seen == []
+
+
+def test_a_replaced_plugin_is_freed_before_the_next_event(agent, clock, host, plugins):
+    write_recorders(plugins, "edited")
+    old = weakref.ref(start(host, plugins, "edited")[0][0].agent)
+    agent.happen("n2")
+    turns(clock)
+    plugins.write("edited", RECORDER.format(name="new"))
+    assert outcome(host.reload(plugins.load("edited", held=host.kept()))) == [None]
+    turns(clock)
+    gc.collect()
+    assert old() is None
 
 
 def test_a_reload_loses_no_event(agent, clock, host, plugins):

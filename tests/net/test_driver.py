@@ -618,6 +618,15 @@ def test_an_invalid_stream_is_closed_and_aborted_if_the_peer_keeps_it_open():
     assert harness.node.stats()["dropped_input"] == "1"
 
 
+def test_the_end_of_a_stream_is_told():
+    harness, told = Harness().start(), []
+    harness.driver.after_stream = lambda: told.append("ended")
+    link, _ = harness.accept()
+    assert told == []
+    link.connectionLost(Failure(ConnectionDone()))
+    assert told == ["ended"]
+
+
 def test_a_closed_stream_leaves_no_timer():
     harness = Harness().start()
     link, pipe = harness.accept()
