@@ -127,6 +127,7 @@ def _checks() -> Costs:
 
 
 def _catalog() -> Costs:
+    """Take the median of the changes: the intake's write of members.json falls into any of them."""
     members, each, ports = 500, 10, range(20_000, 20_010)
     with Crowd(members, each) as crowd, serfd(UNPROBED, files_of([0]), key="") as agent:
         file = agent.folder / "app0"
@@ -134,16 +135,19 @@ def _catalog() -> Costs:
         def wait_for(text: bytes, count: int) -> None:
             until(lambda: file.exists() and file.read_bytes().count(text) == count, "the file")
 
+        def change(port: int) -> float:
+            before = agent.cpu()
+            crowd.change_port(agent.gossip, port)
+            wait_for(b":%d" % port, 1)
+            return agent.cpu() - before
+
         cpu, memory = agent.cpu(), agent.rss()
         crowd.introduce(agent.gossip)
         wait_for(b"server ", each)
         agent.rest()
         known, grown = agent.cpu(), agent.rss() - memory
-        for port in ports:
-            crowd.change_port(agent.gossip, port)
-            wait_for(b":%d" % port, 1)
-        change = (agent.cpu() - known) / len(ports)
-        return 1e3 * (known - cpu), 2**20 * grown / (members * each), 1e3 * change
+        usual = statistics.median(map(change, ports))
+        return 1e3 * (known - cpu), 2**20 * grown / (members * each), 1e3 * usual
 
 
 def _resources() -> Costs:
