@@ -132,6 +132,8 @@ def main() -> int:
     # As with Ctrl-C, end the agents and remove the files before exiting.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     os.chdir(tempfile.gettempdir())
+    # The speed of a shared core changes from moment to moment, and differs from the next core's.
+    os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
     chosen = {name: TRIALS[name] for name in given.names or TRIALS}
     rows = sum(len(trial.rows) for trial in chosen.values())
     all_series = [Series(*each, given.earlier, all_rows=rows) for each in chosen.items()]

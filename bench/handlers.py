@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from cluster import Agent, agents, both, row, say, until
+from rivals import cpu_of
 
 from serfd.client.connection import Connection
 from serfd.client.errors import SerfError
@@ -22,6 +23,8 @@ SCRIPT_EVENTS = 200
 """Events per run; fewer than wait in the queue before either kind drops any."""
 BACKLOG = 500
 """Events that wait in the queue; few enough that neither kind drops any."""
+BACKLOGS = 6
+"""Backlogs of which `plugin_cpu` takes the mean; one alone takes only a few milliseconds."""
 
 COUNTER = '''
 """Waits until all events are queued, then writes their number and the time they took."""
@@ -34,7 +37,7 @@ class Plugin:
         file: str
 
     def __init__(self, agent, settings):
-        self._file, self._first, self._count, self._gate = settings.file, 0.0, 0, Deferred()
+        self._file = settings.file
 
     @hookimpl
     def query(self, query):
@@ -44,6 +47,7 @@ class Plugin:
     @hookimpl
     def user_event(self, event):
         if event.name == "wait":
+            self._first, self._count, self._gate = 0.0, 0, Deferred()
             return self._gate
         if event.name == "last":
             took = time.monotonic() - self._first
@@ -226,11 +230,32 @@ def plugin_rate(*, own_process: bool = False) -> float:
     """Return how many queued events a plugin gets in a second."""
     with _daemon(own_process=own_process, counter=COUNTER) as (agent, files):
         _send(agent)
-        assert [a["Payload"] for a in agent.client.query("go") if a["Type"] == "response"]
-        found = until(lambda: _read(files["counter"]), "the plugin received the last event")
-        count, took = json.loads(found)
-        assert count == BACKLOG + 1, count
-        return count / took
+        return (BACKLOG + 1) / _release(agent, files["counter"])
+
+
+def plugin_cpu(*, own_process: bool) -> float:
+    """Return the CPU microseconds in which a plugin gets a queued event, in all processes."""
+    with _daemon(own_process=own_process, counter=COUNTER) as (agent, files):
+        pids = {agent.process.pid}
+        if own_process:
+            pids.add(until(lambda: agent.client.plugins()[0]["Pid"], "the plugin has a process"))
+        used = 0.0
+        for _ in range(BACKLOGS):
+            _send(agent)
+            used -= sum(map(cpu_of, pids))
+            _release(agent, files["counter"])
+            used += sum(map(cpu_of, pids))
+        return 1e6 * used / (BACKLOGS * BACKLOG)
+
+
+def _release(agent: Agent, file: Path) -> float:
+    """Let the plugin `COUNTER` take its queued events. Return the seconds that this has taken."""
+    file.unlink(missing_ok=True)
+    with Connection(agent.rpc) as client:  # closed before the query's time is over
+        assert any(each["Type"] == "response" for each in client.query("go"))
+    count, took = json.loads(until(lambda: _read(file), "the plugin received the last event"))
+    assert count == BACKLOG + 1, count
+    return took
 
 
 def _latencies(*, slow: bool = False, own_process: bool = False) -> list[float]:

@@ -1,18 +1,22 @@
 """The trials with which beside_release.py compares two versions of serfd.
 
-A run takes a second or two, so that the two runs of a pair meet the machine at the same speed. Each
-run starts its own daemons, so that pairs are independent. Every value is a cost: less is better.
+The two runs of a pair take place at the same time, and beside_release.py keeps them on one core.
+They then take turns every few milliseconds, and so meet the machine at the same speed. Each run
+starts its own daemons, so that pairs are independent. Every value is a cost: less is better. None
+may be the duration of work that keeps the core busy, which would include the other version's work.
 
 No trial times a kill, a leave or a crowd that joins. Those times are drawn by the protocol's random
 timers, and hundreds of runs would be needed to see 15 %; the simulator enforces their limits.
 """
 
 import itertools
+import multiprocessing
+import random
 import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,7 +27,7 @@ from cluster import Agent, agents, free_port, installation, until
 from crowds import take_in
 from events import BURST, burst, event_times, query_times
 from footprint import command_cpu, start_once, stats_cpu
-from handlers import own_process_memory, plugin_rate, script_cpu
+from handlers import own_process_memory, plugin_cpu, script_cpu
 from resources import Site
 from rivals import Rival, serfd
 from services import UNPROBED, daemon
@@ -34,6 +38,7 @@ Costs = Sequence[float]
 Batches = Iterator[Sequence[tuple[Costs, Costs]]]
 """Each step measures one or more pairs of results, the earlier version's first. It never ends."""
 
+DELAY_ROUNDS = 3
 RESOURCES = 50
 IDLE_SIZE = 8
 IDLE_SECONDS = 10
@@ -50,20 +55,25 @@ class Trial(NamedTuple):
     """Measures the programs in two folders: those of the earlier and of the current version."""
 
 
-def alternating(run: Callable[[], Costs]) -> Callable[[Path, Path], Batches]:
-    """Make pairs from one run after the other. Each version is first in every other pair."""
+def side_by_side(run: Callable[[], Costs]) -> Callable[[Path, Path], Batches]:
+    """Make each pair from two runs at the same time. The versions take turns at starting first.
 
-    def run_with(folder: Path) -> Costs:
-        with installation(folder):
-            return run()
+    `run` is called in two new processes, so it must be a function of a module, or a `partial`.
+    """
 
     def batches(earlier: Path, current: Path) -> Batches:
-        while True:
-            yield [(run_with(earlier), run_with(current))]
-            first = run_with(current)
-            yield [(run_with(earlier), first)]
+        for step in itertools.cycle((1, -1)):
+            with multiprocessing.get_context("fork").Pool(2) as pool:
+                costs = pool.map(partial(_run_with, run), (earlier, current)[::step], chunksize=1)
+            theirs, ours = costs[::step]
+            yield [(theirs, ours)]
 
     return batches
+
+
+def _run_with(run: Callable[[], Costs], folder: Path) -> Costs:
+    with installation(folder):
+        return run()
 
 
 def _start() -> Costs:
@@ -87,18 +97,35 @@ def _rpc() -> Costs:
     )
 
 
-def _events() -> Costs:
-    pause = partial(time.sleep, 0.01)  # for the daemons to finish with the request before
+def _delays() -> Costs:
+    def pause() -> None:
+        """Let the daemons finish the request before, and fall out of step with the other run."""
+        time.sleep(random.uniform(0.01, 0.05))
+
     with agents("serfd", 3) as made:
-        event = statistics.median(event_times(made, pause))
-        query = statistics.median(query_times(made, pause))
+        return [
+            statistics.median(it for _ in range(DELAY_ROUNDS) for it in times(made, pause))
+            for times in (event_times, query_times)
+        ]
+
+
+def _burst() -> Costs:
+    with agents("serfd", 3) as made:
         heard = burst(made)
     delivered = sum(BURST * node.share / 100 for node in heard)
-    return event, query, 1e6 * sum(node.cpu for node in heard) / delivered
+    return [1e6 * sum(node.cpu for node in heard) / delivered]
+
+
+def _subscribers() -> Costs:
+    return [fan_out("serfd", count=100, interval=0).cpu]
+
+
+def _script() -> Costs:
+    return [script_cpu("serfd")]
 
 
 def _plugins() -> Costs:
-    return 1e6 / plugin_rate(), 1e6 / plugin_rate(own_process=True), own_process_memory()
+    return plugin_cpu(own_process=False), plugin_cpu(own_process=True), own_process_memory()
 
 
 def _answers() -> Costs:
@@ -108,11 +135,8 @@ def _answers() -> Costs:
         return answers.cost(pid, answers.ask_dns, dns), answers.cost(pid, answers.ask_http, http)
 
 
-_target = cache(Target)
-
-
 def _checks() -> Costs:
-    target = _target()
+    target = Target()
 
     def wait_for(checks: int) -> int:
         before = target.checks
@@ -161,7 +185,7 @@ def _resources() -> Costs:
 def _idle(earlier: Path, current: Path) -> Batches:
     """Let a cluster of each version idle at the same time, and pair their daemons.
 
-    Idling cannot be measured in a second, but it leaves the machine free for the other version.
+    Idling takes long to measure, so one run gives a pair for each daemon.
     """
     for order in itertools.cycle(((0, 1), (1, 0))):
         clusters: tuple[list[Rival], list[Rival]] = [], []
@@ -182,59 +206,55 @@ def _idle(earlier: Path, current: Path) -> Batches:
 
 
 TRIALS = {
-    "start": Trial({"start, CPU": "ms", "bare agent, resident memory": "MiB"}, alternating(_start)),
+    "start": Trial(
+        {"start, CPU": "ms", "bare agent, resident memory": "MiB"}, side_by_side(_start)
+    ),
     "start-plugins": Trial(
         {"start with dns, http, template and health, CPU": "ms", "the same, memory": "MiB"},
-        alternating(_start_with_plugins),
+        side_by_side(_start_with_plugins),
     ),
-    "ctl": Trial({"`serfctl members`, CPU of the whole process": "ms"}, alternating(_command)),
+    "ctl": Trial({"`serfctl members`, CPU of the whole process": "ms"}, side_by_side(_command)),
     "rpc": Trial(
         {"`stats`, CPU of the agent": "µs", "`members` of 1,000, CPU of the agent": "µs"},
-        alternating(_rpc),
+        side_by_side(_rpc),
     ),
     "intake": Trial(
         {"taking in 5,000 members, CPU": "ms", "the same, memory per member": "B"},
-        alternating(partial(take_in, "serfd")),
+        side_by_side(partial(take_in, "serfd")),
     ),
-    "events": Trial(
-        {
-            "event to each of 2 others": "ms",
-            "query, last of 3 answers": "ms",
-            "1,000 events into 3, CPU per event delivered": "µs",
-        },
-        alternating(_events),
+    "delays": Trial(
+        {"event to each of 2 others": "ms", "query, last of 3 answers": "ms"}, side_by_side(_delays)
     ),
+    "events": Trial({"1,000 events into 3, CPU per event delivered": "µs"}, side_by_side(_burst)),
     "subscribers": Trial(
-        {"events to 100 streams, CPU per record": "µs"},
-        alternating(lambda: [fan_out("serfd", count=100, interval=0).cpu]),
+        {"events to 100 streams, CPU per record": "µs"}, side_by_side(_subscribers)
     ),
     "script": Trial(
-        {"script handler, CPU per event with the script's": "ms"},
-        alternating(lambda: [script_cpu("serfd")]),
+        {"script handler, CPU per event with the script's": "ms"}, side_by_side(_script)
     ),
     "plugins": Trial(
         {
-            "a queued event to a plugin": "µs",
+            "a queued event to a plugin, CPU": "µs",
             "the same to a plugin in its own process": "µs",
             "memory of a plugin's own process": "MiB",
         },
-        alternating(_plugins),
+        side_by_side(_plugins),
     ),
     "answers": Trial(
         {"DNS answer of five instances, CPU": "µs", "the same over HTTP": "µs"},
-        alternating(_answers),
+        side_by_side(_answers),
     ),
-    "checks": Trial({"HTTP check, CPU": "µs"}, alternating(_checks)),
+    "checks": Trial({"HTTP check, CPU": "µs"}, side_by_side(_checks)),
     "catalog": Trial(
         {
             "taking in 5,000 instances, CPU": "ms",
             "the same, memory per instance": "B",
             "a change among them into a file, CPU": "ms",
         },
-        alternating(_catalog),
+        side_by_side(_catalog),
     ),
     "resources": Trial(
-        {f"taking {RESOURCES} resources, CPU of 3 daemons": "ms"}, alternating(_resources)
+        {f"taking {RESOURCES} resources, CPU of 3 daemons": "ms"}, side_by_side(_resources)
     ),
     "idle": Trial(
         {"idle among 8 with dns and http, CPU per minute": "ms", "the same, memory": "MiB"}, _idle

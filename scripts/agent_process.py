@@ -61,7 +61,9 @@ def free_port(host: str = "127.0.0.1") -> int:
     """Return a port that was free for TCP and UDP a moment ago."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     while True:
-        port = _choice.choice(PORTS)
+        # Reserved first: trying a port that another process has chosen could make its agent fail.
+        if not _reserve(port := _choice.choice(PORTS)):
+            continue
         with (
             socket.socket(family, socket.SOCK_STREAM) as tcp,
             socket.socket(family, socket.SOCK_DGRAM) as udp,
@@ -71,8 +73,7 @@ def free_port(host: str = "127.0.0.1") -> int:
                 udp.bind((host.strip("[]"), port))
             except OSError:
                 continue
-        if _reserve(port):
-            return port
+        return port
 
 
 def _reserve(port: int) -> bool:
