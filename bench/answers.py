@@ -14,6 +14,7 @@ from pathlib import Path
 
 from cluster import Agent, free_port, row, until
 from dns import SRV, cpu, query
+from partner import keep_step
 
 PATH = "/v1/health/service/web?passing"
 QUERY = b"id" + query("web.service.consul", SRV)
@@ -56,6 +57,7 @@ def cost(pid: int, ask: Callable[[int, int], bool], port: int) -> float:
             return False
 
     until(is_up, "five instances", every=0.1)
+    keep_step()
     before = cpu(pid)
     assert ask(port, TIMES)
     return 1e6 * (cpu(pid) - before) / TIMES

@@ -25,6 +25,7 @@ from cluster import (
     until,
     within,
 )
+from partner import keep_step
 
 from serfd.client.connection import Connection
 from serfd.client.errors import SerfError
@@ -60,6 +61,7 @@ def members_cpu(kind: str, *, size: int, requests: int) -> float:
     with Agent(kind, "n1") as agent:
         announce(agent, size - 1)
         agent.client.members()
+        keep_step()
         before = agent.cpu()
         for _ in range(requests):
             agent.client.members()
@@ -93,6 +95,7 @@ def subscribers(quick: bool) -> None:
 
 def fan_out(kind: str, count: int, interval: float) -> Fanout:
     with agents(kind, 1) as made, Streams(made * SUBSCRIBERS, "*") as streams:
+        keep_step()
         before = made[0].cpu()
         for i in range(count):
             made[0].client.event("news", b"%04d" % i * 25, coalesce=False)

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from cluster import KINDS, Agent, agents, announce, by_field, in_turn, row, say, until
+from partner import keep_step
 
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
@@ -116,6 +117,7 @@ def intake(quick: bool) -> None:
 
 def take_in(kind: str) -> Intake:
     with Crowd() as crowd, Agent(kind, "n1") as agent:
+        keep_step()
         cpu, memory = agent.cpu(), agent.rss()
         announce(agent, MERGED, port=crowd.port)
         return Intake(1000 * (agent.cpu() - cpu), 2**20 * (agent.rss() - memory) / MERGED)

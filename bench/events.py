@@ -24,6 +24,7 @@ from cluster import (
     tool,
     until,
 )
+from partner import keep_step
 
 from serfd.client.connection import Connection
 
@@ -72,6 +73,7 @@ def _burst(kind: str) -> list[Heard]:
 def burst(made: Sequence[Agent]) -> list[Heard]:
     """Send `BURST` events to the first agent, and return what each agent has received."""
     with Streams(made, "user") as streams:
+        keep_step()
         before = [agent.cpu() for agent in made]
         start = time.monotonic()
         for i in range(BURST):

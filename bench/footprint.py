@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import msgpack
 from cluster import Agent, agents, announce, both, by_field, in_turn, row, tool
+from partner import keep_step
 
 from serfd.client.connection import Connection
 
@@ -79,6 +80,7 @@ def stats_cpu(kind: str, *, at_once: int, requests: int) -> float:
     """Return a new agent's CPU microseconds for each `stats` request."""
     with Agent(kind, "n1") as agent:
         _ask_stats(agent, at_once, PIPELINED)
+        keep_step()
         before = agent.cpu()
         _ask_stats(agent, at_once, requests)
         return 1e6 * (agent.cpu() - before) / requests

@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from cluster import Agent, agents, both, row, say, until
+from partner import keep_step
 from rivals import cpu_of
 
 from serfd.client.connection import Connection
@@ -128,6 +129,7 @@ def script_cpu(kind: str) -> float:
                 until(lambda: not agent.has_children(), "the last script has ended")
 
             handle(10)
+            keep_step()
             before = agent.cpu() + agent.children_cpu()
             handle(SCRIPT_EVENTS)
             return 1000 * (agent.cpu() + agent.children_cpu() - before) / SCRIPT_EVENTS
@@ -242,6 +244,7 @@ def plugin_cpu(*, own_process: bool) -> float:
         used = 0.0
         for _ in range(BACKLOGS):
             _send(agent)
+            keep_step()
             used -= sum(map(cpu_of, pids))
             _release(agent, files["counter"])
             used += sum(map(cpu_of, pids))

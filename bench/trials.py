@@ -28,6 +28,7 @@ from crowds import take_in
 from events import BURST, burst, event_times, query_times
 from footprint import command_cpu, start_once, stats_cpu
 from handlers import own_process_memory, plugin_cpu, script_cpu
+from partner import keep_step, partnership, withdraw
 from resources import Site
 from rivals import Rival, serfd
 from services import UNPROBED, daemon
@@ -62,8 +63,9 @@ def side_by_side(run: Callable[[], Costs]) -> Callable[[Path, Path], Batches]:
     """
 
     def batches(earlier: Path, current: Path) -> Batches:
+        context = multiprocessing.get_context("fork")
         for step in itertools.cycle((1, -1)):
-            with multiprocessing.get_context("fork").Pool(2) as pool:
+            with partnership(context.Barrier(2)), context.Pool(2) as pool:
                 costs = pool.map(partial(_run_with, run), (earlier, current)[::step], chunksize=1)
             theirs, ours = costs[::step]
             yield [(theirs, ours)]
@@ -72,8 +74,11 @@ def side_by_side(run: Callable[[], Costs]) -> Callable[[Path, Path], Batches]:
 
 
 def _run_with(run: Callable[[], Costs], folder: Path) -> Costs:
-    with installation(folder):
-        return run()
+    try:
+        with installation(folder):
+            return run()
+    finally:
+        withdraw()
 
 
 def _start() -> Costs:
@@ -88,6 +93,7 @@ def _start_with_plugins() -> Costs:
 
 def _command() -> Costs:
     with Agent("serfd", "n1") as agent:
+        keep_step()
         return [statistics.median(command_cpu("serfd", agent) for _ in range(3))]
 
 
@@ -103,6 +109,7 @@ def _delays() -> Costs:
         time.sleep(random.uniform(0.01, 0.05))
 
     with agents("serfd", 3) as made:
+        keep_step()
         return [
             statistics.median(it for _ in range(DELAY_ROUNDS) for it in times(made, pause))
             for times in (event_times, query_times)
@@ -145,6 +152,7 @@ def _checks() -> Costs:
 
     with checker("serfd", "http", target.port) as agent:
         wait_for(CHECKS * 3 // 2)  # The first result of a check is a new verdict, which costs more.
+        keep_step()
         before = agent.cpu()
         done = wait_for(CHECKS)
         return [1e6 * (agent.cpu() - before) / done]
@@ -160,11 +168,13 @@ def _catalog() -> Costs:
             until(lambda: file.exists() and file.read_bytes().count(text) == count, "the file")
 
         def change(port: int) -> float:
+            keep_step()
             before = agent.cpu()
             crowd.change_port(agent.gossip, port)
             wait_for(b":%d" % port, 1)
             return agent.cpu() - before
 
+        keep_step()
         cpu, memory = agent.cpu(), agent.rss()
         crowd.introduce(agent.gossip)
         wait_for(b"server ", each)
@@ -177,6 +187,7 @@ def _catalog() -> Costs:
 def _resources() -> Costs:
     """Count from when each daemon is ready: the first steps of its leases overlap the join."""
     with closing(Site(RESOURCES)) as site:
+        keep_step()
         site.join()
         site.wait_until_held()
         return [1e3 * (site.cpu() - site.start_cpu)]
