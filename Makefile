@@ -190,9 +190,9 @@ bench-release: .venv/dev  ## measure an installed serfd beside the RELEASE=commi
 	rm -rf build/release && mkdir -p build/release/source
 	git archive $(RELEASE) | tar --extract --directory build/release/source
 	$(BIN)/python -m venv build/release/earlier
-	timeout 4m build/release/earlier/bin/pip install --quiet 'build/release/source[metrics,template]'
+	timeout 2m build/release/earlier/bin/pip install --quiet 'build/release/source[metrics,template]'
 	$(BIN)/python -m venv build/release/current
-	timeout 4m build/release/current/bin/pip install --quiet '.[metrics,template]'
+	timeout 2m build/release/current/bin/pip install --quiet '.[metrics,template]'
 	SERFD_BIN="$(CURDIR)/build/release/current/bin" $(BIN)/python bench/beside_release.py build/release/earlier/bin $(ARGS)
 
 storm: .venv/dev  ## attack real daemons for MINUTES=10, then as long with encryption

@@ -120,7 +120,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("earlier", metavar="BIN", type=lambda text: Path(text).absolute())
     parser.add_argument("names", nargs="*", help=f"of {', '.join(TRIALS)} (default: all)")
-    parser.add_argument("--minutes", type=float, default=11, help="the limit (default: 11)")
+    parser.add_argument("--minutes", type=float, default=15, help="the limit (default: 15)")
     given = parser.parse_intermixed_args()
     if unknown := set(given.names) - TRIALS.keys():
         parser.error(f"unknown trial {min(unknown)!r}, expected one of {', '.join(TRIALS)}")

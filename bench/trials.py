@@ -34,6 +34,8 @@ from rivals import Rival, serfd
 from services import UNPROBED, daemon
 from stand_ins import Crowd
 
+from serfd.daemon.freed_memory import TRIM_DELAY
+
 Costs = Sequence[float]
 """The result of one run: a value for each row of its trial."""
 Batches = Iterator[Sequence[tuple[Costs, Costs]]]
@@ -179,8 +181,10 @@ def _catalog() -> Costs:
         crowd.introduce(agent.gossip)
         wait_for(b"server ", each)
         agent.rest()
-        known, grown = agent.cpu(), agent.rss() - memory
+        known = agent.cpu()
         usual = statistics.median(map(change, ports))
+        time.sleep(TRIM_DELAY)  # until the daemon has returned the buffers of that write
+        grown = agent.rss() - memory
         return 1e3 * (known - cpu), 2**20 * grown / (members * each), 1e3 * usual
 
 
