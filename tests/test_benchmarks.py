@@ -32,6 +32,29 @@ kinds = {"equal": steady(1), "worse": steady(1.15), "noisy": steady(0.5, 2), "br
 TRIALS.update({name: Trial({name: "ms"}, it) for name, it in (kinds | {"hangs": hangs}).items()})
 sys.exit(beside_release.main())
 """
+PAIRS = """
+import itertools, sys
+from pathlib import Path
+from cluster import tool
+from partner import keep_step
+from trials import side_by_side
+
+def run():
+    version = int(Path(tool("serfd")).parent.name)
+    Path(sys.argv[1], str(version)).touch()
+    keep_step()
+    met = len(list(Path(sys.argv[1]).iterdir()))
+    keep_step()
+    Path(sys.argv[1], str(version)).unlink()
+    return [version, met]
+
+def fails():
+    assert tool("serfd") != "2/serfctl", "the current version is broken"
+    keep_step()
+
+print(list(itertools.islice(side_by_side(run)(Path("1"), Path("2")), 2)))
+next(side_by_side(fails)(Path("1"), Path("2")))
+"""
 
 
 def losses(rng: Random, loss: float, noise: float, pairs: int = 64) -> list[float]:
@@ -121,6 +144,15 @@ def test_a_comparison_succeeds_only_if_every_row_is_not_worse(trial, status, lin
         command, cwd=page.ROOT / "bench", capture_output=True, text=True, timeout=120, check=False
     )
     assert (done.returncode, line in done.stdout.splitlines()) == (status, True), done
+
+
+def test_the_runs_of_a_pair_keep_step_and_a_failed_one_releases_the_other(tmp_path) -> None:
+    command = [sys.executable, "-c", PAIRS, tmp_path]
+    done = subprocess.run(
+        command, cwd=page.ROOT / "bench", capture_output=True, text=True, timeout=120, check=False
+    )
+    assert done.stdout.strip() == str([[([1, 2], [2, 2])]] * 2), done
+    assert done.stderr.endswith("AssertionError: the current version is broken\n")
 
 
 @pytest.mark.parametrize(
