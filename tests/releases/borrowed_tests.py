@@ -28,12 +28,17 @@ HARM = re.compile(r"\bharm: \S")
 """Only a result that harmed a user counts as wrong. Users rely on all others."""
 SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.bundled_plugins())"
 
+RENAMED = {}
+"""Today's names of internal classes and functions, by their module and name in the release."""
+
 _import = builtins.__import__
+_setattr = pytest.MonkeyPatch.setattr
 
 
 def pytest_configure():
     check_product()
     builtins.__import__ = lenient_import
+    pytest.MonkeyPatch.setattr = lenient_setattr
 
 
 def check_product():
@@ -153,8 +158,19 @@ def lenient_import(module, globals=None, locals=None, fromlist=(), level=0):
     return _import(module, globals, locals, fromlist, level)
 
 
+def lenient_setattr(patch, target, *arguments, **keywords):
+    """Patch as usual, but follow a target such as "serfd.old.LIMIT" to a module that has moved."""
+    if isinstance(target, str) and target.partition(".")[0] in ("serfd", "plugins"):
+        module, _, name = target.rpartition(".")
+        package, _, last = module.rpartition(".")
+        if exists(package) and not exists(module):
+            return _setattr(patch, find(package, last), name, *arguments, **keywords)
+    return _setattr(patch, target, *arguments, **keywords)
+
+
 def find(module, name):
     """Return what `from module import name` gave in the release."""
+    name = RENAMED.get(f"{module}.{name}", name)
     if exists(module):
         found = _import(module, fromlist=[name])
         if hasattr(found, name):

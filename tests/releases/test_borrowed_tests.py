@@ -24,6 +24,10 @@ from tests.helper import ANNOUNCEMENT_BURST, Derived, Mailbox, Vanished, stop_de
 def test_moved():
     assert len(Mailbox()) == 0 < stop_deadline.EXIT_TIME * ANNOUNCEMENT_BURST
 
+def test_patched(monkeypatch):
+    monkeypatch.setattr("serfd.stop_deadline.EXIT_TIME", 0)
+    assert stop_deadline.EXIT_TIME == 0
+
 def test_gone():
     Vanished()
 
@@ -74,6 +78,7 @@ def test_only_the_use_of_a_lost_name_fails_and_an_entry_that_matches_no_test(run
     assert {name.partition("::")[2]: result for result, name in results} == {
         "test_moved": "PASSED", "test_listed_not": "PASSED", "test_gone": "FAILED",
         "test_derived": "FAILED", "test_public": "FAILED", "left_out": "FAILED",
+        "test_patched": "PASSED",
     }, output  # fmt: skip
     assert "nothing matches tests/test_old.py::test_typo\n" in output
 
