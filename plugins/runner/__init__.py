@@ -52,9 +52,11 @@ from serfd.hooks import (
     problem,
 )
 
+from .deploys.ledger import Ledger
+from .deploys.rolling import Deploys
+from .deploys.showing import shown
 from .history import OUTPUT_MAX, KeptRuns, Record
 from .jobs import Job
-from .ledger import Ledger
 from .lost_runs import LOST, LostRun
 from .messages import (
     DONE,
@@ -70,12 +72,10 @@ from .messages import (
     Start,
     unknown_keys,
 )
-from .once import CLOCK_CHECK, COUNTED_MAX, OnceJob
 from .outcomes import Outcomes
-from .rolling import Deploys
-from .showing import shown
+from .scheduled.once import CLOCK_CHECK, COUNTED_MAX, OnceJob
+from .scheduled.successes import Successes
 from .slots import Slots
-from .successes import Successes
 from .view_wait import VIEW_WAIT, ViewWait
 
 ANSWER_MAX: Final = 800

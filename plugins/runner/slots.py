@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, BoundedMap, Member, Timer, Wakeup
 
+from .deploys.steps import MARGIN
 from .jobs import Job
-from .steps import MARGIN
 
 REPORTS_MAX = 64
 """The most runs for which other members' reports are kept. A report that a member has finished may

@@ -10,7 +10,7 @@ from typing import Final
 
 from serfd.hooks import Agent, Status, Timer, Trust
 
-from .turn import REQUEST_TIME_MAX
+from .deploys.turn import REQUEST_TIME_MAX
 
 VIEW_WAIT: Final = REQUEST_TIME_MAX / 2
 """The most seconds for which a request to run a job waits until this member has a complete list of

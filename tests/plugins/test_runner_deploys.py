@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from plugins.runner import Plugin
-from plugins.runner.announcer import PROGRESS_MAX
+from plugins.runner.deploys.announcer import PROGRESS_MAX
 from plugins.runner.jobs import Job
 from plugins.runner.view_wait import VIEW_WAIT
 from serfd.ctl.commands.run import request

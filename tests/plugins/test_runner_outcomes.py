@@ -2,7 +2,7 @@
 
 import pytest
 
-from plugins.runner.exchange import EXCHANGE_INTERVAL
+from plugins.runner.deploys.exchange import EXCHANGE_INTERVAL
 from serfd.ctl.commands.run import request
 from tests.plugins.test_runner import JOB_TIME, Runner
 

@@ -7,14 +7,15 @@ import pytest
 from msgspec.structs import replace
 
 from plugins.runner import Plugin
-from plugins.runner.catch_up import CatchUp
-from plugins.runner.exchange import EXCHANGE_INTERVAL, Exchange
+from plugins.runner.deploys import exchange
+from plugins.runner.deploys.catch_up import CatchUp
+from plugins.runner.deploys.exchange import EXCHANGE_INTERVAL, Exchange
+from plugins.runner.deploys.ledger import LATEST_KEPT
+from plugins.runner.deploys.records import EXPECTED, Entry, Record
+from plugins.runner.deploys.steps import Step
+from plugins.runner.deploys.turn import REQUEST_TIME_MAX
+from plugins.runner.deploys.withdrawals import Withdrawals
 from plugins.runner.jobs import Job
-from plugins.runner.ledger import LATEST_KEPT
-from plugins.runner.records import EXPECTED, Entry, Record
-from plugins.runner.steps import Step
-from plugins.runner.turn import REQUEST_TIME_MAX
-from plugins.runner.withdrawals import Withdrawals
 from serfd.ctl.commands.deploys import deploys_text
 from serfd.ctl.commands.run import request
 from serfd.ctl.deploy_progress import Deploy
@@ -418,7 +419,7 @@ def test_a_drain_that_fails_is_repeated_after_each_round_of_the_exchange(site, m
 
 @pytest.mark.slow
 def test_catching_up_begins_when_a_program_from_before_the_restart_has_ended(site, monkeypatch):
-    monkeypatch.setattr("plugins.runner.exchange.EXCHANGE_INTERVAL", 600)  # so no round begins it
+    monkeypatch.setattr(exchange, "EXCHANGE_INTERVAL", 600)  # so no round begins it
     site = site(converge=True)
     site.deploy(1)
     site.cluster.plugin("runner", on="n4")._outcomes.began("restart", "0" * 16, 0.0)
@@ -437,7 +438,7 @@ def test_catching_up_begins_when_a_program_from_before_the_restart_has_ended(sit
 
 @pytest.mark.slow
 def test_a_member_that_hears_nobody_ends_its_hold_in_time(site, monkeypatch):
-    monkeypatch.setattr("plugins.runner.exchange.EXCHANGE_INTERVAL", 60)  # so no round ends it
+    monkeypatch.setattr(exchange, "EXCHANGE_INTERVAL", 60)  # so no round ends it
     site = site(converge=True)
     site.deploy(1)
     site.cluster.fail("n4")

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from plugins.runner import roll_call
+from plugins.runner.deploys import roll_call
 from plugins.webhook import questions as webhook
 from serfd.agent import surveys
 from serfd.agent.drain.topic import DRAINS

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Topic, Watch
 
+from ..jobs import Job
+from ..messages import Gate, Refused, Start
 from .exchange import Exchange
-from .jobs import Job
 from .ledger import Ledger
-from .messages import Gate, Refused, Start
 from .records import EXPECTED, Record
 from .roll_call import ASK_INTERVAL
 from .steps import Step

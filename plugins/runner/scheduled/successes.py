@@ -9,10 +9,10 @@ from typing import Final
 
 from serfd.hooks import Agent, NoAnswer, Status, Timer, Topic
 
-from .exchange import EXCHANGE_INTERVAL
-from .jobs import Job
+from ..deploys.exchange import EXCHANGE_INTERVAL
+from ..jobs import Job
+from ..outcomes import Outcomes
 from .once import OnceJob
-from .outcomes import Outcomes
 
 OTHERS_ASKED: Final = 2
 """Members that one round asks besides the holder. The job may have succeeded on an earlier holder,

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from serfd.hooks import Agent, StateFile, Struct
 
-from .jobs import Job
+from ..jobs import Job
 from .records import TEXT_MAX, Date, Entry, Record
 
 LATEST_KEPT: Final = 10

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from serfd.hooks import Meta, Struct
 
-from .messages import Id
+from ..messages import Id
 from .steps import Step
 
 TEXT_MAX: Final = 200

@@ -9,11 +9,11 @@ from typing import Final
 
 from serfd.hooks import Agent, BoundedMap, Status, Timer
 
+from ..slots import REPORTS_MAX
 from .exchange import Exchange
 from .ledger import Ledger
 from .records import Entry, Record
 from .roll_call import DeployState, RollCall
-from .slots import REPORTS_MAX
 from .steps import Step
 from .turn import REQUEST_TIME_MAX
 

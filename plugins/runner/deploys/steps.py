@@ -5,7 +5,7 @@ from typing import Final
 
 from serfd.hooks import WRITE_TIME_MAX
 
-from .jobs import Job
+from ..jobs import Job
 
 MARGIN: Final = 6 * WRITE_TIME_MAX
 """Seconds that are added to the timeouts in a job's settings, for the work that they do not cover:

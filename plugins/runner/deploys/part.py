@@ -13,9 +13,9 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Timer, Withdrawal
 
-from .jobs import DRAIN_TIME_MAX, Job
-from .messages import Answer
-from .outcomes import Outcomes
+from ..jobs import DRAIN_TIME_MAX, Job
+from ..messages import Answer
+from ..outcomes import Outcomes
 from .reporter import Reporter
 from .roll_call import ASK_INTERVAL, DeployState
 from .steps import TRANSITIONS, Step, time_limits

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from serfd.hooks import Agent
 
-from .messages import DONE, PROGRESS, Done, Gate, Progress
+from ..messages import DONE, PROGRESS, Done, Gate, Progress
 from .records import Entry
 from .steps import Step
 

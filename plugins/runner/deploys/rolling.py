@@ -8,20 +8,20 @@ from msgspec.structs import replace
 
 from serfd.hooks import Agent, BoundedMap, Member, Selection, Status, Timer, Trust
 
+from ..jobs import Job
+from ..messages import Answer, Done, Gate, Progress
+from ..outcomes import Outcomes
+from ..slots import REPORTS_MAX, Slots
 from .announcer import Announcer, entry_of
 from .catch_up import PENDING, CatchUp
 from .exchange import Exchange
-from .jobs import Job
 from .ledger import Ledger
 from .loose_ends import LooseEnds
-from .messages import Answer, Done, Gate, Progress
-from .outcomes import Outcomes
 from .part import Part, RunProgram
 from .records import EXPECTED, TEXT_MAX, Entry, Record
 from .reporter import Reporter
 from .roll_call import DeployState, RollCall
 from .showing import Showing
-from .slots import REPORTS_MAX, Slots
 from .steps import Step
 from .turn import OwnTurn, Turn
 from .withdrawals import HELD, NODE, Withdrawals, is_left_without_instance, named

@@ -14,7 +14,7 @@ import msgspec
 
 from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct, Timer
 
-from .jobs import Job
+from ..jobs import Job
 
 CLOCK_CHECK: Final = 60.0
 """The most seconds that a job's timer sleeps before it checks whether the wall clock was set."""

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from serfd.hooks import Agent, Member, NodeProblem, ProblemSet, Withdrawal
 
-from .jobs import Job
+from ..jobs import Job
 from .steps import Step
 
 NODE: Final = ""

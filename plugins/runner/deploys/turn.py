@@ -11,10 +11,10 @@ import msgspec
 
 from serfd.hooks import Agent, CommandError
 
+from ..messages import RUN, Gate, Progress, Start
+from ..slots import Slot
 from .announcer import Announcer
-from .messages import RUN, Gate, Progress, Start
 from .roll_call import ASK_INTERVAL, DeployState, RollCall
-from .slots import Slot
 from .steps import MARGIN
 
 REQUEST_TIME_MAX: Final = MARGIN / 3

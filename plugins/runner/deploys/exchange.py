@@ -21,8 +21,8 @@ from serfd.hooks import (
     Topic,
 )
 
+from ..messages import Gate, Refused
 from .ledger import RECORDS_MAX, Ledger
-from .messages import Gate, Refused
 from .records import Record
 
 EXCHANGE_INTERVAL: Final = 10.0

@@ -1,0 +1,1 @@
+"""Rolling deploys: jobs with `drain`, which each member runs in turn while it serves nothing."""

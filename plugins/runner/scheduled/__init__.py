@@ -1,0 +1,1 @@
+"""Jobs that run by themselves: those with `every` or `cron`."""
