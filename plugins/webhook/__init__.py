@@ -28,16 +28,16 @@ from serfd.hooks import (
     hookimpl,
 )
 
-from . import alerts
-from .duty import Duty, SharedDuty
-from .findings import Findings
-from .formats import Format
-from .once import Once
+from .events import alerts
+from .events.once import Once
+from .formats.own import Format
+from .formats.slack import Slack
+from .formats.template import TEXT_MAX, ContentType, Template
 from .posting import Poster
+from .problems.duty import Duty, SharedDuty
+from .problems.findings import Findings
+from .problems.rounds import Rounds
 from .reports import PROBLEMS, SERVICE_CHANGED, Report, Subject, name_of, new_id
-from .rounds import Rounds
-from .slack import Slack
-from .template import TEXT_MAX, ContentType, Template
 
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
 

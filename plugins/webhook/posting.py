@@ -21,9 +21,9 @@ from serfd.hooks import (
     RetryLater,
 )
 
-from .formats import Format
+from .formats.own import Format
+from .formats.sentences import NAMED_MAX
 from .reports import Report, new_id
-from .sentences import NAMED_MAX
 
 RETRY = Backoff(first=1.0, longest=60.0)
 """The pauses, in seconds, between failed attempts to post; they grow with each failure."""

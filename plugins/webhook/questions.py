@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.hooks import Agent, BoundedMap, Encoding, NoAnswer, Topic
 
-from .ledger import DIGEST_SIZE, ENTRIES_MAX, Ledger, Stage, digest_of
+from .events.ledger import DIGEST_SIZE, ENTRIES_MAX, Ledger, Stage, digest_of
 from .reports import ROUND, Round
 
 DIGESTS_MAX = 20

@@ -3,8 +3,8 @@
 import pytest
 
 from plugins.http.listings import WAIT_TIME_MAX
-from plugins.webhook import ledger
-from plugins.webhook.ledger import RETIRED_AT_ONCE, Entry, Ledger, Stage, digest_of
+from plugins.webhook.events import ledger
+from plugins.webhook.events.ledger import RETIRED_AT_ONCE, Entry, Ledger, Stage, digest_of
 from serfd.hooks import UserEvent
 from tests.plugins.http_clients import ask
 

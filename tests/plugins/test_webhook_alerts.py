@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pytest
 
-from plugins.webhook import alerts
+from plugins.webhook.events import alerts
 from tests.plugins.values import member
 
 pytestmark = pytest.mark.slow

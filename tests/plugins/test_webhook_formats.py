@@ -8,9 +8,10 @@ from urllib.parse import parse_qs
 import pytest
 from msgspec.structs import replace
 
-from plugins.webhook import posting, sentences
+from plugins.webhook import posting
+from plugins.webhook.formats import sentences
+from plugins.webhook.formats.template import Template
 from plugins.webhook.reports import Report
-from plugins.webhook.template import Template
 from serfd.hooks import ConfigError, Service, Status, UserEvent
 from tests.plugins.agents import built
 from tests.plugins.test_webhook import PAGE, Hosted

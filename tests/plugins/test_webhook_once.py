@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 from msgspec.structs import replace
 
-from plugins.webhook.ledger import key_of
+from plugins.webhook.events.ledger import key_of
 from serfd.gossip.memberlist import Memberlist
 from serfd.hooks import Backlog, Owners, Rendezvous, Status, UserEvent, hookimpl
 from tests.plugins.agents import agent_in

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from serfd.hooks import BoundedMap, Member, ServiceChange, Struct, UserEvent
 
-from .reports import Round, Subject, name_of
+from ..reports import Round, Subject, name_of
 
 ENTRIES_MAX = 8192
 """A ledger remembers this many joins, and this many other events. It forgets the oldest first."""

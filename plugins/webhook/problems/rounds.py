@@ -13,17 +13,17 @@ from typing import NamedTuple
 
 from serfd.hooks import PASSING_TIME, Agent, Timer, Trust
 
-from .alerts import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, Alerts, is_stale
+from ..events.alerts import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, Alerts, is_stale
+from ..events.false_alarms import RETURN_TIME
+from ..events.reporters import INTERVAL
+from ..notices import Notice
+from ..posting import Poster
+from ..reports import PROBLEMS, Report, new_id
 from .changes import Changes, changes_of
 from .duty import Duty
-from .false_alarms import RETURN_TIME
 from .findings import Finding, Findings
-from .notices import Notice
-from .posting import Poster
-from .reporters import INTERVAL
-from .reports import PROBLEMS, Report, new_id
-from .service_alerts import UnheldResources
 from .told import Told
+from .unheld import UnheldResources
 
 ROUND_INTERVAL = PROBLEM_REPEAT_INTERVAL / 2
 """Seconds between two rounds while something is wrong, and between two surveys of the resources."""

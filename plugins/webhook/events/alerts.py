@@ -32,11 +32,11 @@ from serfd.hooks import (
     readable,
 )
 
+from ..formats.own import Format, encode, text_of, timestamp
+from ..formats.sentences import lines_of, names_of, plain, tags_of
+from ..notices import MEMBER, Notice
+from ..reports import PROBLEMS, SERVICE_CHANGED, Report
 from .false_alarms import RETURN_TIME
-from .formats import Format, encode, text_of, timestamp
-from .notices import MEMBER, Notice
-from .reports import PROBLEMS, SERVICE_CHANGED, Report
-from .sentences import lines_of, names_of, plain, tags_of
 
 EVENTS = ("member-failed", "member-join", "member-leave", "member-reap")
 """The member events that concern alerts. `member-failed` raises the alert about a member, and the

@@ -15,9 +15,9 @@ from serfd.hooks import (
     is_printable,
 )
 
-from .formats import text_of
-from .notices import INSTANCE, PROBLEM, Notice
-from .reports import Report
+from ..notices import INSTANCE, PROBLEM, Notice
+from ..reports import Report
+from .own import text_of
 
 NAMED_MAX = 15
 """The most lines of a message, each about a member, problem or change; the rest are counted."""

@@ -19,8 +19,8 @@ from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, ConfigError, LongTopic, Meta, StateFile, Struct
 
-from .alerts import ALERTS_MAX
-from .notices import Notice
+from ..events.alerts import ALERTS_MAX
+from ..notices import Notice
 
 ENDED_TIME = 86_400.0
 """Seconds for which the end of a notice is remembered."""

@@ -5,9 +5,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from .alerts import ALERTS_MAX, END_DELAY
+from ..events.alerts import ALERTS_MAX, END_DELAY
+from ..notices import Notice
 from .findings import Finding
-from .notices import Notice
 
 
 class Changes(NamedTuple):

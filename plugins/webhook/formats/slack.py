@@ -1,7 +1,7 @@
 """`Slack`: messages for Slack's incoming webhooks, and for the chats that imitate them."""
 
-from .formats import Format, encode, timestamp
-from .reports import Report
+from ..reports import Report
+from .own import Format, encode, timestamp
 from .sentences import as_code, escaped, lines_of, shortened
 
 BLOCK_MAX = 3000

@@ -7,8 +7,8 @@ from typing import Any
 
 from serfd.hooks import Instance, Member, UserEvent, readable
 
-from .notices import Notice, severity_of
-from .reports import Report
+from ..notices import Notice, severity_of
+from ..reports import Report
 
 
 class Format:

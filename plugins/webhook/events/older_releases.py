@@ -8,8 +8,8 @@ import math
 
 from serfd.hooks import Agent, MemberEvent
 
+from ..questions import Answer, State
 from .ledger import Entry
-from .questions import Answer, State
 
 SPREAD = 5.0
 """Seconds after which an event has reached every member."""

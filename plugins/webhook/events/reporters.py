@@ -22,10 +22,10 @@ from msgspec import field
 
 from serfd.hooks import Agent, Backlog, Member, Rendezvous, Status, Struct, Timer, Trust, Wakeup
 
+from ..questions import Answer, Questions, State
+from ..reports import ROUND, SERVICE_CHANGED, Round, Subject
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
 from .older_releases import OlderReleases
-from .questions import Answer, Questions, State
-from .reports import ROUND, SERVICE_CHANGED, Round, Subject
 
 INTERVAL = 2.0
 """Seconds that a member waits after an event before it asks the member ranked first whether that

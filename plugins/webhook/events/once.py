@@ -31,13 +31,13 @@ from serfd.hooks import (
     UserEvent,
 )
 
+from ..posting import Poster, Yielded
+from ..reports import SERVICE_CHANGED, Report, Subject, new_id
+from ..yielding import Yielding
 from .alerts import is_stale
 from .false_alarms import RETURN_TIME, FalseAlarms
 from .ledger import BEFORE_START, ENTRIES_MAX, Entry, Ledger, Stage, digest_of, time_of
-from .posting import Poster, Yielded
 from .reporters import CLAIM_TIME, UNAWARE_MAX, Reporters
-from .reports import SERVICE_CHANGED, Report, Subject, new_id
-from .yielding import Yielding
 
 LAG = 30.0
 """Another member may learn of a member's change up to this many seconds before this node."""

@@ -25,10 +25,10 @@ from serfd.hooks import (
     readable,
 )
 
-from .alerts import annotations_of, is_withdrawn
-from .notices import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE, Notice, severity_of
-from .reports import PROBLEMS, SERVICE_CHANGED
-from .sentences import NAMED_MAX, PLACES_MAX, plain
+from ..events.alerts import annotations_of, is_withdrawn
+from ..formats.sentences import NAMED_MAX, PLACES_MAX, plain
+from ..notices import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE, Notice, severity_of
+from ..reports import PROBLEMS, SERVICE_CHANGED
 
 _NAMES = {"member": MEMBER, "service": SERVICE, "instance": INSTANCE}
 _OF_RESOURCES = ("owner", "quorum")

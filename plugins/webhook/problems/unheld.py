@@ -8,10 +8,10 @@ from collections.abc import Collection, Mapping
 
 from serfd.hooks import Agent, Member, NodeProblem, Status, readable
 
-from .alerts import LIFETIME, is_withdrawn
+from ..events.alerts import LIFETIME, is_withdrawn
+from ..formats.sentences import plain
+from ..notices import RESOURCE, Notice
 from .findings import Finding, Findings
-from .notices import RESOURCE, Notice
-from .sentences import plain
 
 GRACE = LIFETIME / 10
 """Seconds after this node's start in which a resource that no member knows keeps its alert. After a

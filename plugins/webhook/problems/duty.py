@@ -10,11 +10,11 @@ from types import NoneType
 
 from serfd.hooks import Agent, Topic
 
-from .ledger import Entry, Stage
-from .posting import Poster
-from .reporters import QUESTIONS_RATE, UNAWARE_MAX, Reporters
-from .reports import ROUND, Round
-from .yielding import Yielding
+from ..events.ledger import Entry, Stage
+from ..events.reporters import QUESTIONS_RATE, UNAWARE_MAX, Reporters
+from ..posting import Poster
+from ..reports import ROUND, Round
+from ..yielding import Yielding
 
 _OF_0_5_0 = Topic("alerts", NoneType, bool)
 """Members of 0.5.0 ask with this whether a member can raise the alerts of `service-changed`."""

@@ -13,8 +13,8 @@ from urllib.parse import quote_plus
 
 from serfd.hooks import UserEvent, readable
 
-from .formats import Format, encode, fields_of
-from .reports import Report
+from ..reports import Report
+from .own import Format, encode, fields_of
 from .sentences import as_code, length_of, lines_of, plain
 
 ContentType: TypeAlias = Literal[

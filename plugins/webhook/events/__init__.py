@@ -1,0 +1,1 @@
+"""Posts what happens: changes of members and instances, and user events, in their order."""

@@ -1,0 +1,1 @@
+"""Builds the body of a post, for each kind of receiver."""

@@ -1,0 +1,1 @@
+"""Keeps a receiver in step with what is wrong in the cluster."""
