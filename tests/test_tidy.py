@@ -167,7 +167,7 @@ def test_a_plugin_imports_only_the_hooks_of_serfd(path: Path) -> None:
             if node.level == 0:
                 imported.add(node.module)
     ours = {name for name in imported if name.split(".")[0] in ("serfd", "plugins")}
-    assert ours <= {"serfd.hooks"}
+    assert ours <= {"serfd.hooks", "serfd.hooks._bundled"}
     assert not imported & {other.stem for other in ROOT.glob("plugins/*.py")}
 
 

@@ -11,6 +11,7 @@ from functools import partial
 
 from twisted.internet.defer import DeferredLock
 
+from serfd.agent.view.may_act import may_take_lease
 from serfd.arguments import checked, checks_arguments
 from serfd.events import STICKY, Member, Status, Trust
 from serfd.host.plugin_agent import PluginAgent
@@ -382,15 +383,9 @@ class Owners:
                 self._inheritances.leave(agent.plugin, key, inheritance, now=now)
 
     def _update_leases(self) -> None:
-        # A node that acts alone is in the position of the survivor of two members.
-        trust = Trust.ISOLATED if self.acts_alone else self._agent.trust
-        has_joined = trust is not Trust.JOINING
-        if self._terms.quorum > 1:
-            may_begin = has_joined and trust is not Trust.LEFT
-        else:
-            # The list of members says who is gone, so it must be right. The survivor of two members
-            # is isolated, and has to take over all the same.
-            may_begin = trust in (Trust.TRUSTED, Trust.ISOLATED)
+        trust, acts_alone = self._agent.trust, self.acts_alone
+        has_joined = acts_alone or trust is not Trust.JOINING
+        may_begin = may_take_lease(trust, quorum=self._terms.quorum, acts_alone=acts_alone)
         population = self._candidates.count if self._is_majority else 0
         for key, lease in list(self._leases.items()):
             if self._is_stopped:

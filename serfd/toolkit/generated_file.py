@@ -18,6 +18,7 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, ensureDeferred, succeed
 from twisted.python.failure import Failure
 
+from serfd.agent.view.may_act import is_usual_distrust, may_write_list
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.view.watches import Watch
 from serfd.arguments import checked, checks_arguments
@@ -37,7 +38,7 @@ from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
 from serfd.toolkit.kept_list import KeptList
 from serfd.toolkit.run_progress import Phrases
-from serfd.toolkit.runs import USUAL_DISTRUST, WAIT, WAIT_MAX, Runs, watch_served
+from serfd.toolkit.runs import WAIT, WAIT_MAX, Runs, watch_served
 
 T = TypeVar("T")
 
@@ -389,14 +390,14 @@ class GeneratedFile:
         `would_lose` says that the file may name members that this node does not know at present.
         """
         before, allow_empty = self._refusal, self._settings.allow_empty
-        is_blind = trust in (Trust.JOINING, Trust.FETCHING) or not (trust or allow_empty)
+        is_blind = not may_write_list(trust, allow_empty=allow_empty)
         is_empty = not (members or allow_empty)
         if is_blind:
             self._refusal = trust.reason
         else:
             self._refusal = "no member is selected" if is_empty else ""
         if self._refusal not in ("", before):
-            is_usual = trust in USUAL_DISTRUST
+            is_usual = is_usual_distrust(trust)
             self._agent.logger.log(
                 logging.INFO if is_usual else logging.WARNING, "%s: %s, leaving it unchanged%s",
                 self._settings.target, self._refusal,
@@ -406,7 +407,7 @@ class GeneratedFile:
 
     def _report_outdated(self, trust: Trust, *, has_content: bool) -> None:
         problem = None
-        if self._refusal and has_content and trust not in USUAL_DISTRUST:
+        if self._refusal and has_content and not is_usual_distrust(trust):
             cause = f"{self._settings.target} keeps an outdated list: {self._refusal}"
             remedy = "bring a member back; allow_empty = true would write the file all the same"
             problem = NodeProblem("file", cause, remedy)

@@ -23,9 +23,10 @@ from serfd.agent.drain.target import DrainTarget
 from serfd.agent.drain.values import DrainState, ShowProgress, Stage
 from serfd.agent.services.node_health import MAINTENANCE, TAG
 from serfd.agent.services.withdrawals import WHOLE_NODE, Withdrawal
+from serfd.agent.view.may_act import is_completing, is_on_its_own
 from serfd.checks.verdict import one_line
 from serfd.errors import DrainIncomplete, LastInstance
-from serfd.events import Event, MemberEvent, Status, Trust
+from serfd.events import Event, MemberEvent, Status
 from serfd.net.wakeup import Wakeup
 from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Apply, Count, Progress
@@ -215,7 +216,7 @@ class DrainWait:
         version = None
         while open_rounds := {k: v for k, v in self._peers.items() if not v.is_granted}:
             waiting = {node.name: node.trust.reason}
-            if node.trust not in (Trust.JOINING, Trust.FETCHING, Trust.RECOVERING):
+            if not is_completing(node.trust):
                 if version != (version := node.members_version):
                     self._list_instances()
                 waiting = self._ask_peers(open_rounds, keep)
@@ -322,7 +323,7 @@ class DrainWait:
             waiting = {k: why for it in self._readers.values() for k, why in it.waiting.items()}
             if self._kept is None:
                 waiting.setdefault(node.name, self._handover_delay)
-            is_hopeless = is_forced and node.trust in (Trust.ISOLATED, Trust.LEFT)
+            is_hopeless = is_forced and is_on_its_own(node.trust)
             if not (node.trust or is_hopeless):  # it may not know all readers
                 waiting[node.name] = node.trust.reason
             if not waiting:

@@ -13,6 +13,7 @@ from twisted.internet.task import deferLater
 from serfd.agent.outages.rules import GRACE, OutageRules, Verdict
 from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
+from serfd.agent.view.may_act import Situation, doubt_about_outages
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch, Watches
 from serfd.events import Member, Status, Trust
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from serfd.serf.node import Node
 
 _ALIVE = Selection(statuses=(Status.ALIVE,))
-_PAUSED = "catching up: this process was suspended, and is asking others what it has missed"
 
 
 class Outages:
@@ -49,21 +49,22 @@ class Outages:
     @property
     def doubt(self) -> str:
         """Why this node cannot tell now what is down; empty if it can."""
-        node, now = self._node, self._reactor.seconds()
-        # A process that has just woken up may get here before its core has noticed the pause.
-        due = node.memberlist.next_wakeup()
-        if node.layer.trust_rule.is_catching_up or (due is not None and now - due >= TIME_LOST):
-            return _PAUSED
-        if node.is_survivor or (self._may_be_survivor and now >= self._started_at + GRACE):
-            return ""
-        return node.trust.reason
+        return doubt_about_outages(self._situation())
+
+    def situation(self) -> Situation:
+        """Return the facts for the rules of `may_act`.
+
+        If they leave a doubt, the listeners are called when it ends, however short it was.
+        """
+        situation = self._situation()
+        if self._announced is not None and doubt_about_outages(situation):
+            self._announced = None
+            self.review()
+        return situation
 
     def current(self) -> tuple[Outage, ...] | None:
         """Return what is down, sorted; None while there is a `doubt`."""
-        if self.doubt:
-            if self._announced is not None:
-                self._announced = None
-                self.review()
+        if doubt_about_outages(self.situation()):
             return None
         now = self._reactor.seconds()
         if self._followed is not None:
@@ -102,6 +103,18 @@ class Outages:
         if self._followed is not None:
             self._followed.watch.stop()
         self._followed = self._announced = None
+
+    def _situation(self) -> Situation:
+        node, now = self._node, self._reactor.seconds()
+        # A process that has just woken up may get here before its core has noticed the pause.
+        due = node.memberlist.next_wakeup()
+        has_just_woken = due is not None and now - due >= TIME_LOST
+        return Situation(
+            node.trust,
+            is_survivor=node.is_survivor,
+            is_restarted_survivor=self._may_be_survivor and now >= self._started_at + GRACE,
+            is_catching_up=has_just_woken or node.layer.trust_rule.is_catching_up,
+        )
 
     @property
     def _may_be_survivor(self) -> bool:
