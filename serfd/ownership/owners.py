@@ -118,6 +118,8 @@ class Owners:
         self._recorded: dict[str, str] = {}
         """For each leased key, the owner that was last written to the node's history."""
         self._is_fit: dict[str, bool] = {}
+        self._given_up: set[str] = set()
+        """The keys for which this node is unfit, and says so only in its votes."""
         self._held_back: set[str] = set()
         """The keys that this node does not take from a working holder, even if it ranks higher."""
         self._inheritances: Inheritances = agent.shared(Inheritances)
@@ -335,6 +337,17 @@ class Owners:
         """Return the member that releases up to 0.3.0 would choose for a key."""
         return self._candidates.elected(key)
 
+    # For `OneCaller`.
+
+    def vote_as_unfit(self, key: str, *, is_unfit: bool) -> None:
+        """Set whether this node is unfit for a leased key, without using the tag `unfit-KEY`.
+
+        The tag would also move other plugins' resources that have the same name.
+        """
+        if is_unfit is not (key in self._given_up):
+            self._given_up ^= {key}
+            self._plan(0)
+
     # Leases.
 
     @property
@@ -398,7 +411,7 @@ class Owners:
             is_fit, last_owner = self._is_fit.get(key, True), self._last_owner.get(key, "")
             view = self._candidates.view(
                 key,
-                is_fit=is_fit and not self._is_booting,
+                is_fit=is_fit and not self._is_booting and key not in self._given_up,
                 last_owner=last_owner,
                 chosen=lease.chosen,
                 is_held=lease.is_held or lease.is_heir,
@@ -411,7 +424,7 @@ class Owners:
                 view = view._replace(settled={name for name in others if name in view.settled})
             view = view._replace(
                 has_joined=has_joined, may_begin=may_begin, population=population,
-                lacks_unfit_tag=UNFIT + key in self._tags.missing,
+                lacks_unfit_tag=UNFIT + key in self._tags.missing or key in self._given_up,
             )  # fmt: skip
             if not self._settings["follows"]:
                 lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
