@@ -24,6 +24,8 @@ from serfd.events import Member, Service, Status, Trust
 from serfd.net.timer import Timer
 from serfd.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
 
+WHOLE_MEMBERS = "~members"
+"""The `service` of a reader that only drains of whole members concern, not those of instances."""
 REQUESTS_MAX = 1024
 """The most drain requests that this node works on at a time; further requests stay pending."""
 SILENCE_MAX = 2 * asking.TIMEOUT + RENEWAL
@@ -177,7 +179,8 @@ class Readers:
 
     def _announced(self, services: set[str]) -> bytes:
         # Rules make services of tags, which the member that drains cannot know by these names.
-        return READS_ALL if services and self._watches.rules else encode_trailer(services)
+        reads_all = WHOLE_MEMBERS in services or (services and self._watches.rules)
+        return READS_ALL if reads_all else encode_trailer(services)
 
     def _announce(self) -> None:
         services = self._for_clients.union(*self._declared.values())
@@ -262,7 +265,7 @@ class Readers:
         if apply.instance:
             instance = self._index_of(member).by_id.get(apply.instance)
             return {"", apply.service, "" if instance is None else instance.name.lower()}
-        return {"", *Catalog(self._watches.rules).names_of(member)}
+        return {"", WHOLE_MEMBERS, *Catalog(self._watches.rules).names_of(member)}
 
     def _index_of(self, member: Member) -> _Index:
         """Return the index of a member's instances.
