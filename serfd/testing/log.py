@@ -48,7 +48,8 @@ class PluginLog(logging.Handler):
             error = record.exc_info[1] if record.exc_info else None
             why = f": {type(error).__name__}: {error}" if error is not None else ""
             failure = HookFailed(record.getMessage() + why)
-            failure.__cause__ = error
+            # A line that has the error's text but no traceback carries the error as `cause`.
+            failure.__cause__ = record.__dict__.get("cause", error)
             self._failures.append(failure)
 
     def take_failures(self) -> list[HookFailed]:
