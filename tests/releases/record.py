@@ -6,6 +6,7 @@ Only the release's own code runs. Record each release once, and never edit the r
 """
 
 import json
+import os
 import re
 import shutil
 import socket
@@ -28,6 +29,7 @@ IS_FIRST = serfd.__version__ == "0.1.0"
 HAS_SERVICES = serfd.__version__ not in ("0.1.0", "0.2.0")
 HAS_DRAINS = HAS_SERVICES and serfd.__version__ != "0.3.0"
 HAS_WITHDRAWALS = HAS_DRAINS and serfd.__version__ != "0.4.0"
+HAS_OUTAGES = HAS_WITHDRAWALS and serfd.__version__ != "0.5.0"
 KEYS = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="]
 RUNNER = """
 [plugins.runner]
@@ -230,6 +232,73 @@ def record_journal_with_changes_of_instances(folder):
     shutil.rmtree(folder / "n2", ignore_errors=True)
 
 
+def record_outage(folder):
+    """n1 stops at second 100. It misses n3, has told a chat so, and knows that n4 has left."""
+    from tests.plugins.receivers import Receiver
+
+    with Receiver() as chat, SerfCluster(4, state_dir=str(folder)) as cluster:
+        chat.plug_in()
+        cluster.set_service("n3", "db", port=5432)
+        cluster.load("webhook", "chat", url=f"http://{chat.address}", events=["problems"])
+        cluster.run(5)
+        cluster.leave("n4")
+        cluster.fail("n3")
+        cluster.run(100 - cluster.now)
+        assert chat.posts()
+        cluster.stop()
+        chat.stop()
+    for other in folder.glob("n[2-4]"):
+        shutil.rmtree(other)
+
+
+def record_deploys(folder):
+    """n1 stops at second 100. It has installed version 7, and a scheduled job has failed."""
+    from serfd.ctl.commands.run import request
+
+    secret = "correct horse battery staple"
+    ship = {
+        "command": ["true", "{version}"], "arguments": {"version": "[0-9]+"},
+        "version": "v{version}", "drain": "web", "healthy_min": 0, "healthy_for": "0s",
+    }  # fmt: skip
+    jobs = {"ship": ship, "backup": {"command": ["false"], "cron": "1 0 * * *"}}
+    cluster = SerfCluster(1, state_dir=str(folder), services={"web": {"port": 80}})
+    with cluster, cluster.errors_allowed():
+        cluster.load("runner", secret=secret, jobs=jobs)
+        cluster.run(5)
+        cluster.user_event("run", request("ship", {"version": "7"}, secret))
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+
+
+def record_crash(folder):
+    """n1 stops at second 100. Of its two containers, one has crashed and one was stopped."""
+    from tests.plugins.containers.mock_engine import SOCKET, MockEngine
+
+    engine = MockEngine(is_docker=True)
+    with SerfCluster(1, state_dir=str(folder)) as cluster:
+        cluster.load(engine.plugin(), socket=SOCKET)
+        for name in "crashed", "stopped":
+            engine.run(name, {"serfd.service": "shop"})
+        cluster.run(5)
+        engine.end("crashed", 137)
+        engine.stop("stopped", 137)
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+
+
+def record_added_packages(folder, temporary):
+    from serfd.ctl.added_packages import changing
+    from serfd.ctl.pip import Pip
+    from tests.ctl.wheels import wheel
+
+    wheel(temporary / "index", "serfd_greeting", "1", {"greeting": ""})
+    os.environ.update(PIP_NO_INDEX="1", PIP_FIND_LINKS=str(temporary / "index"))
+    with changing(temporary / "added", Pip(temporary / "added")) as change:
+        change.install(["serfd-greeting[loud]"])
+        folder.mkdir()
+        shutil.copyfile(change.new.folder / "requested.json", folder / "requested.json")
+
+
 def program(name, *words):
     module = {"serfd": "daemon", "serfctl": "ctl"}[name] if IS_FIRST else "program"
     code = f"import sys; from serfd.{module} import main; sys.argv[0] = {name!r}; sys.exit(main())"
@@ -348,4 +417,9 @@ if __name__ == "__main__":
             holder = Path(temporary, "holder")
             record_holder(holder)
             (holder / "owner").rename(stored / "state/owner")
+        if HAS_OUTAGES:
+            record_outage(stored / "outage")
+            record_deploys(stored / "deploys")
+            record_crash(stored / "crash")
+            record_added_packages(stored / "packages", Path(temporary))
         shutil.copytree(stored, HERE / "stored")

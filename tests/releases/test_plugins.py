@@ -59,8 +59,12 @@ def commands(monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_tests_of_the_manual_pass(examples, example, tmp_path):
-    example("notebook", "Write down")
+def test_the_tests_of_the_manual_pass(release, examples, example, tmp_path):
+    if release.name < "0.6.0":
+        example("notebook", "Write down")
+    else:
+        example("pool", "def put_pool")
+        example("journal", "journal.txt")
     (tmp_path / "casualties.py").write_text(skeleton.files("casualties")["casualties.py"])
     code = "\n".join(each["code"] for each in examples["tests"])
     (tmp_path / "test_manual.py").write_text(code)
@@ -72,16 +76,22 @@ def test_the_tests_of_the_manual_pass(examples, example, tmp_path):
     assert f"\n{code.count('def test_')} passed" in done.stdout, done.stdout + done.stderr
 
 
+@only("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
 @pytest.mark.usefixtures("both_modes")
-def test_the_examples_greet_and_deploy(example, serf_cluster, commands):
+def test_the_example_greets(example, serf_cluster):
     cluster = serf_cluster(2)
     cluster.load(example("greeter", "greets"))
-    cluster.load(example("deploy", "deploy-report"))
     cluster.join("n3")
+    assert "n1 greets n3" in cluster.log
+
+
+@pytest.mark.usefixtures("both_modes")
+def test_the_example_deploys(example, serf_cluster, commands):
+    cluster = serf_cluster(2)
+    cluster.load(example("deploy", "deploy-report"))
     cluster.update_tags("n1", role="web")
     cluster.user_event("deploy", "1.2")
     cluster.user_event("deploy-report")
-    assert "n1 greets n3" in cluster.log
     assert commands == ["/usr/local/bin/deploy 1.2"]
     assert "n1 has 1.2: exit status 0" in cluster.log
 

@@ -8,11 +8,13 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from serfd import client
+from serfd.ctl.added_packages import Generation
 from serfd.hooks import ProvidedInstance, Withdrawal, hookimpl
 from serfd.serf.snapshot import replay
 from serfd.storage.keyring_file import load_keyring
 from serfd.storage.tags_file import load_tags
 from serfd.subprocesses.pid_file import PidFiles, boot_id
+from tests.plugins.containers.mock_engine import SOCKET, MockEngine
 from tests.plugins.receivers import receiver
 from tests.releases.conftest import since
 from tests.releases.surface import get
@@ -239,9 +241,10 @@ def restarted(serf_cluster, stored, tmp_path):
         cluster.stop()
         shutil.rmtree(state, ignore_errors=True)
         shutil.copytree(stored / folder, state)
-        boot = read_state(state / "last-health.json")["boot"]
-        for path in state.glob("*.json"):
-            path.write_text(path.read_text().replace(boot, boot_id()))
+        if (state / "last-health.json").exists():
+            boot = read_state(state / "last-health.json")["boot"]
+            for path in state.glob("*.json"):
+                path.write_text(path.read_text().replace(boot, boot_id()))
         cluster.run(102 - cluster.now)
         cluster.restart("n1")
         return cluster
@@ -320,6 +323,7 @@ def test_registrations_and_each_kind_of_maintenance_continue(restarted, stored, 
     cluster.stop()
     later = read_state(tmp_path / "state/services.json")
     del earlier["until_restart"]
+    assert all(each.startswith("shutdown ") for each in earlier.pop("since", {}))
     if withdrawals := earlier.get("withdrawals"):  # 0.4.0 has none
         assert withdrawals["entries"].pop()["author"] == "shutdown"
         del withdrawals["services"]["cache"]
@@ -379,3 +383,73 @@ def test_a_holder_uses_the_pid_file_of_its_last_program(cluster, stored):
     cluster.run(30)
     assert list(path.parent.glob("*.pid")) == [path]
     assert path.read_text() != earlier
+
+
+@since("0.6.0")
+def test_a_missing_member_stays_missing_with_its_service(restarted):
+    cluster = restarted("outage", {Bystander: {}})
+    cluster.run(90)
+    down = {each.problem.subject for each in cluster.plugin().agent.outages()}
+    assert down == {"n3", "db", "db/db on n3"}
+
+
+@since("0.6.0")
+@pytest.mark.slow
+def test_a_receiver_is_told_the_end_of_a_problem_but_not_its_beginning_again(
+    restarted, stored, receiver
+):
+    (stored / "outage/chat").rename(stored / "outage/webhook")
+    table = {"url": f"http://{receiver.address}", "events": ["problems"]}
+    cluster = restarted("outage", {"webhook": table})
+    receiver.posts()
+    cluster.run(120)
+    assert receiver.posts() == []
+    cluster.join("n3")
+    cluster.set_service("n3", "db", port=5432)
+    cluster.run(120)
+    told = json.dumps(receiver.posts())
+    assert "n3 has failed" in told
+    assert "db has no healthy instance" in told
+
+
+@since("0.6.0")
+def test_the_runner_remembers_a_deploy_and_a_failed_job(restarted):
+    ship = {"command": ["true"], "version": "v7", "drain": "web"}
+    jobs = {"ship": ship, "backup": {"command": ["true"], "cron": "0 3 * * *"}}
+    plugins = {Bystander: {}, "runner": {"jobs": jobs, "secret": "correct horse battery staple"}}
+    cluster = restarted("deploys", plugins, services={"web": {"port": 80}})
+    agent, found = cluster.plugin("bystander").agent, []
+    agent.cluster_deploys().addBoth(found.append)
+    cluster.run(5)
+    (web,) = found[0].services
+    assert [(each.version, each.result) for each in web.deploys] == [("v7", "succeeded")]
+    assert web.versions["n1"].version == "v7"
+    assert "job 'backup' has failed: exit status 1" in [each.cause for each in agent.problems()]
+
+
+@since("0.6.0")
+def test_a_crash_is_still_told_from_a_stop_when_the_engine_has_forgotten_both(serf_cluster, stored):
+    cluster, engine = serf_cluster(1, state_dir=stored / "crash"), MockEngine(is_docker=True)
+    engine.wall_clock = cluster.load(Bystander).agent.wall_clock
+    verdicts = read_state(stored / "crash/containers/crashes.json")["records"]
+    for key, record in verdicts.items():
+        name = record["verdict"]
+        engine.run(name, {"serfd.service": "shop"}, id=key, began_at=record["began_at"])
+        engine.end(name, 137, ended_at=record["began_at"] + 5)
+    engine.past.clear()
+    cluster.run(200)
+    cluster.load(engine.plugin(), socket=SOCKET)
+    cluster.run(5)
+    instances = cluster.member("n1").services
+    assert [(each.id, each.health) for each in instances] == [("crashed", "critical")]
+
+
+@since("0.6.0")
+def test_the_packages_that_the_operator_has_named(stored):
+    assert Generation(stored / "packages").requested() == {
+        "serfd-greeting": {
+            "source": "serfd-greeting[loud]",
+            "extras": "[loud]",
+            "wheel": "serfd_greeting-1-py3-none-any.whl",
+        }
+    }
