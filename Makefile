@@ -185,7 +185,7 @@ bench: .venv/dev  ## measure an installed serfd beside Serf; another benchmark: 
 	build/bench/bin/pip install --quiet '.[metrics,template]'
 	SERFD_BIN="$(CURDIR)/build/bench/bin" $(BIN)/python bench/$(or $(BENCH),compare).py $(ARGS)
 
-# Each installation may take four minutes and the measurements eleven, so this ends within twenty.
+# Each of the two installations may take two minutes and the measurements fifteen, so this ends within twenty.
 bench-release: .venv/dev  ## measure an installed serfd beside the RELEASE=commit; fails if a row is worse or undecided
 	rm -rf build/release && mkdir -p build/release/source
 	git archive $(RELEASE) | tar --extract --directory build/release/source
