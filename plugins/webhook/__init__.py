@@ -33,6 +33,7 @@ from .events.once import Once
 from .formats.own import Format
 from .formats.slack import Slack
 from .formats.template import TEXT_MAX, ContentType, Template
+from .peers import Peers
 from .posting import Poster
 from .problems.duty import Duty, SharedDuty
 from .problems.findings import Findings
@@ -137,6 +138,7 @@ class Plugin:
             timeout=settings.timeout,
             rate=settings.rate,
         )
+        self._peers: Peers | None = None
         self._once: Once | None = None
         self._postponed: Report | None = None
         """The report whose post was put off, to be reused when the mailbox delivers its event
@@ -156,23 +158,20 @@ class Plugin:
         if self._alerts is not None:
             self._alerts.start(self._poster.repeat, raised)
         if settings.once:
-            tags = settings.once_tags
-            self._once = Once(self._agent, self._poster, tags, self._is_wanted, ledger)
+            self._peers = Peers(self._agent, self._poster, settings.once_tags)
+            self._once = Once(self._agent, self._poster, self._peers, self._is_wanted, ledger)
             if SERVICE_CHANGED in settings.events and self._alerts is None:
                 self._once.follow_services()
         self._start_rounds(told)
 
     def _start_rounds(self, kept: object) -> None:
-        agent, events, once = self._agent, self._settings.events, self._once
+        agent, events, peers = self._agent, self._settings.events, self._peers
         as_alerts = self._alerts is not None
         surveys_resources = as_alerts and SERVICE_CHANGED in events
         if PROBLEMS in events or surveys_resources:
             duty = Duty(agent)
-            if once is not None:
-                duty = SharedDuty(
-                    agent, self._poster, once.reporters, once.yielding,
-                    follows_problems=PROBLEMS in events,
-                )  # fmt: skip
+            if peers is not None:
+                duty = SharedDuty(agent, self._poster, peers, follows_problems=PROBLEMS in events)
             findings = Findings(agent, events, self._settings.labels, as_alerts=as_alerts)
             self._rounds = Rounds(
                 agent, self._poster, findings, duty, surveys_resources=surveys_resources, kept=kept
@@ -181,6 +180,8 @@ class Plugin:
     @hookimpl
     async def stop(self) -> None:
         """Stop, and hand unfinished posts and open alerts to the plugin's next instance."""
+        if self._peers is not None:
+            self._peers.questions.close()
         ledger = None if self._once is None else self._once.close()
         raised = None if self._alerts is None else self._alerts.kept()
         told = None if self._rounds is None else self._rounds.told.kept()

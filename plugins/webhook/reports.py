@@ -1,6 +1,6 @@
 """`Report`: an event as it is posted."""
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 from uuid import UUID
 
@@ -10,20 +10,8 @@ from .notices import Notice
 
 SERVICE_CHANGED = "service-changed"
 PROBLEMS = "problems"
-ROUND = "alerts"
-"""The event of a `Round`. It is also the key that orders the members, as it was in 0.5.0."""
 
-
-class Round(NamedTuple):
-    """The duty to post the changes of problems now. Its reporter is chosen as an event's is."""
-
-    among: Set[str] | None = None
-    """The members that take part; None: all that may report events."""
-    is_claim: bool = False
-    """Whether this node is about to post, and so must make sure that no later member is posting."""
-
-
-Subject: TypeAlias = Member | ServiceChange | UserEvent | Round
+Subject: TypeAlias = Member | ServiceChange | UserEvent
 """What an event is about; it has several, unless it is a user event."""
 
 

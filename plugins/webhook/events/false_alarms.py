@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 from serfd.hooks import Agent, Backlog, Status, Wakeup
 
+from ..peers import CLAIM_TIME
 from .ledger import Entry
-from .reporters import CLAIM_TIME
 
 RETURN_TIME = 5.0
 """Seconds in which a node whose network has returned meets the other members again."""

@@ -4,16 +4,15 @@ import math
 import struct
 from collections.abc import Callable
 from enum import Enum, auto
-from hashlib import sha256
 from typing import Any, NamedTuple
 
 from serfd.hooks import BoundedMap, Member, ServiceChange, Struct, UserEvent
 
-from ..reports import Round, Subject, name_of
+from ..questions import DIGEST_SIZE, hashed
+from ..reports import Subject, name_of
 
 ENTRIES_MAX = 8192
 """A ledger remembers this many joins, and this many other events. It forgets the oldest first."""
-DIGEST_SIZE = 12
 RETIRED_AT_ONCE = 32
 """A ledger looks for entries to retire when it has gained this many, or an eighth if that is
 more."""
@@ -136,7 +135,7 @@ def key_of(event: str, subject: Subject) -> bytes:
     """
     if isinstance(subject, UserEvent):
         return _bytes(f"user\0{subject.ltime}\0{subject.name}\0") + subject.payload
-    if isinstance(subject, ServiceChange | Round):
+    if isinstance(subject, ServiceChange):
         return _bytes(event)  # one reporter for all, so that a dead rack is one post
     return _bytes(f"{event}\0{subject.name}")
 
@@ -149,7 +148,7 @@ def digest_of(event: str, subject: Subject) -> bytes:
     elif isinstance(subject, ServiceChange):
         # Not `before`, which differs on a node that has missed a change.
         text += ascii((subject.instance.key, subject.after and subject.after.health)).encode()
-    return sha256(text).digest()[:DIGEST_SIZE]
+    return hashed(text)
 
 
 class Ledger:

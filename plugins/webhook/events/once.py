@@ -9,7 +9,7 @@ The hook of this node's own event lasts until it is posted: so a durable mailbox
 
 import math
 from bisect import insort
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count, takewhile
@@ -31,13 +31,13 @@ from serfd.hooks import (
     UserEvent,
 )
 
+from ..peers import CLAIM_TIME, UNAWARE_MAX, Peers
 from ..posting import Poster, Yielded
 from ..reports import SERVICE_CHANGED, Report, Subject, new_id
-from ..yielding import Yielding
 from .alerts import is_stale
 from .false_alarms import RETURN_TIME, FalseAlarms
 from .ledger import BEFORE_START, ENTRIES_MAX, Entry, Ledger, Stage, digest_of, time_of
-from .reporters import CLAIM_TIME, UNAWARE_MAX, Reporters
+from .reporters import Reporters
 
 LAG = 30.0
 """Another member may learn of a member's change up to this many seconds before this node."""
@@ -57,24 +57,24 @@ class Once:
         self,
         agent: Agent,
         poster: Poster,
-        tags: Mapping[str, str],
+        peers: Peers,
         is_wanted: Callable[[str, Subject], bool],
         kept: Any,
     ) -> None:
         """Begin to follow events.
 
-        `tags` select the members that may post, and `is_wanted` the events to post. `kept` is what
-        `close` returned before a reload, or None.
+        `is_wanted` selects the events to post. `kept` is what `close` returned before a reload, or
+        None.
         """
         self._agent = agent
         self._poster = poster
+        self._peers = peers
         self._is_wanted = is_wanted
         self._started = agent.reactor.seconds()
         reached, entries, receipts = kept or (0, [], (b"", b""))
         self._ledger = Ledger(receipts)
         self._backlog = Backlog(agent, self._backlog_answered)
-        self.reporters = Reporters(agent, self._ledger, tags, self._backlog, self._decided)
-        self.yielding = Yielding(agent, poster)
+        self.reporters = Reporters(agent, self._ledger, peers, self._backlog, self._decided)
         self._false_alarms = FalseAlarms(agent, self._backlog)
         self._numbers = count(reached + 1)
         self._reached: int = reached
@@ -202,7 +202,7 @@ class Once:
             entry.not_before = min(self._started, entry.arrived) - LAG
         if self._repeats_latest(entry) and same is not None:
             return
-        is_mine = entry.about != self._agent.name and self.reporters.ranking.includes_me
+        is_mine = entry.about != self._agent.name and self._peers.ranking.includes_me
         if is_mine and not self._repeats_latest(entry):
             self.reporters.inquire(entry, delay=delay)
         else:
@@ -291,10 +291,9 @@ class Once:
         if is_stale(self._agent):
             raise Yielded
         if not (has_connected or any(each.has_yielded for each in entries)):
-            first = entries[0]
-            order = self.reporters.order(first.subject, first.event, besides=first.about)
+            order = self.reporters.order(entries[0])
             others = [name for name in order if name != self._agent.name][:UNAWARE_MAX]
-            if member := await self.yielding.successor(others):
+            if member := await self._peers.yielding.successor(others):
                 self._agent.logger.warning("Leaving a post to %r, which can connect", member)
                 raise Yielded(member)
 

@@ -7,46 +7,35 @@ it, so no two members ever wait for each other.
 
 The event may still reach n1 afterwards. So before a member posts, it asks the next few in the
 order, and whoever has asked it too early, whether they are posting already.
-
-The reporter of a `Round` is found in the same way, but the search ends at the first member that
-says that it is able to report.
 """
 
 import heapq
 import math
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from itertools import count, islice
 
 from msgspec import field
 
-from serfd.hooks import Agent, Backlog, Member, Rendezvous, Status, Struct, Timer, Trust, Wakeup
+from serfd.hooks import Agent, Backlog, Member, Struct, Timer, Wakeup
 
-from ..questions import Answer, Questions, State
-from ..reports import ROUND, SERVICE_CHANGED, Round, Subject
+from ..peers import (
+    ANSWER_TIME,
+    CLAIM_QUESTIONS,
+    CLAIM_TIME,
+    INTERVAL,
+    NEXT_MAX,
+    QUESTIONS_RATE,
+    UNAWARE_MAX,
+    Peers,
+)
+from ..questions import Answer, State
+from ..reports import SERVICE_CHANGED
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
 from .older_releases import OlderReleases
 
-INTERVAL = 2.0
-"""Seconds that a member waits after an event before it asks the member ranked first whether that
-one has posted it, and between repetitions of the question."""
-ANSWER_TIME = 5 * INTERVAL
-"""Seconds for which a node waits for a member to answer whether it has posted an event."""
-QUESTIONS_RATE = 100
-"""The most members per second that begin to ask one member whether it has posted an event. The
-further back a member is ranked, the longer it waits."""
-CLAIM_TIME = INTERVAL / 4
-"""Seconds for which a member that is about to post an event waits to hear whether another member is
-posting it already."""
-CLAIM_QUESTIONS = 3
-"""How many times within `CLAIM_TIME` a member that is about to post asks one that does not answer.
-A question may be lost, or ignored by a member that does not yet list the asker as alive again."""
-NEXT_MAX = 3
-"""Before a node posts an event, it asks this many members ranked after it whether they already
-do."""
-UNAWARE_MAX = 8
-"""When this many members have turned out not to know an event, a node stops asking those ranked
-before it, and prepares to post the event itself."""
+AGE_MAX = 1e6
+"""The greatest age, in seconds, that an answer gives for an event."""
 SILENCES_MAX = 60
 """A node stops expecting a living member to post an event after this many unanswered questions."""
 STEPS_MAX = 20
@@ -67,8 +56,6 @@ class _Inquiry(Struct, eq=False):
     node."""
     unaware: set[str] = field(default_factory=set)
     """The members that are not expected to post the event, mostly because they do not know it."""
-    silent: set[str] = field(default_factory=set)
-    """The members that are no longer expected to post the event because they did not answer."""
     askers: set[str] = field(default_factory=set)
     """The members that searched for the event's reporter before this node did."""
     interval: float = INTERVAL
@@ -77,9 +64,6 @@ class _Inquiry(Struct, eq=False):
     """How many questions the first member of `asked` has left unanswered in a row."""
     is_shared: bool = False
     """Whether another member has said that it knows the event."""
-    reporter: str = ""
-    """In a search for the member that posts the cluster's problems: the one that says that it
-    does."""
 
 
 class Reporters:
@@ -89,7 +73,7 @@ class Reporters:
         self,
         agent: Agent,
         ledger: Ledger,
-        tags: Mapping[str, str],
+        peers: Peers,
         backlog: Backlog,
         decided: Callable[[Entry], None],
     ) -> None:
@@ -97,8 +81,10 @@ class Reporters:
         self._agent = agent
         self._backlog = backlog
         self._decided = decided
-        self.ranking = Rendezvous(agent, tags)
-        self._questions = Questions(agent, ledger, self._answered)
+        self._ledger = ledger
+        self._peers = peers
+        self._questions = peers.questions
+        self._questions.answer_with(self._answer)
         self._older = OlderReleases(agent)
         self._inquiries: dict[Entry, _Inquiry] = {}
         self._by_digest: dict[bytes, list[_Inquiry]] = {}
@@ -119,40 +105,17 @@ class Reporters:
         been posted already."""
 
     def close(self) -> None:
-        """Stop all searches for reporters, and stop answering the questions of other members."""
-        self._questions.close()
-        for entry in [each for each in self._inquiries if each.event == ROUND]:
-            self.abandon(entry)
+        """Stop all searches for reporters."""
         self._agenda.clear()
         self._timer.cancel()
 
     def entries(self) -> list[Entry]:
         """Return the entries of the events for which it is still undecided who posts them."""
-        return [each for each in self._inquiries if each.event != ROUND]
+        return list(self._inquiries)
 
-    def order(self, subject: Subject, event: str = ROUND, *, besides: str = "") -> list[str]:
-        """Return the members that may post an event or the cluster's problems, in rank order."""
-        ranked = self.ranking.of(key_of(event, subject), besides=besides)
-        if isinstance(subject, Round) and subject.among is not None:
-            return [name for name in ranked if name in subject.among]
-        return ranked
-
-    def answer_rounds(self, stage: Callable[[], Stage]) -> None:
-        """Have `stage()` answer members that ask if this node posts the cluster's problems."""
-        self._questions.stage_of_round = stage
-
-    async def search(self, entry: Entry) -> tuple[str, set[str]]:
-        """Find the member that is to post the cluster's problems, which may be this node.
-
-        Returns its name, and the names of the members that did not answer during the search.
-        """
-        self.inquire(entry)
-        inquiry = self._inquiries[entry]
-        try:
-            await self.changes.until(lambda: entry not in self._inquiries)
-        finally:
-            self.abandon(entry)
-        return self._agent.name if entry.stage is Stage.OWN else inquiry.reporter, inquiry.silent
+    def order(self, entry: Entry) -> list[str]:
+        """Return the members that may post an event, in rank order."""
+        return self._peers.ranking.of(key_of(entry.event, entry.subject), besides=entry.about)
 
     def leave_to(self, member: str, entry: Entry) -> None:
         """Let `member` post an event instead of this node.
@@ -200,8 +163,8 @@ class Reporters:
     # Questions.
 
     def _ask_informant(self, inquiry: _Inquiry) -> None:
-        if sum(map(self._may_answer, self._informants)) < 2:
-            self._informants = self.ranking.of(b"", besides=self._agent.name)[:2]
+        if sum(map(self._peers.may_answer, self._informants)) < 2:
+            self._informants = self._peers.ranking.of(b"", besides=self._agent.name)[:2]
         others = [name for name in self._informants if name != inquiry.entry.about]
         inquiry.asked = dict.fromkeys(others[:1], False)
 
@@ -226,21 +189,20 @@ class Reporters:
         self.changes.wake()
         for (member, stage), digests in questions.items():
             if stage is Stage.CLAIMING:
-                self._questions.ask(member, digests, timeout=CLAIM_TIME, times=CLAIM_QUESTIONS)
+                timeout, times = CLAIM_TIME, CLAIM_QUESTIONS
             else:
-                self._questions.ask(member, digests, timeout=ANSWER_TIME, times=1)
+                timeout, times = ANSWER_TIME, 1
+            self._questions.ask(member, digests, self._answered, timeout=timeout, times=times)
 
     def _step(self, inquiry: _Inquiry) -> list[str]:
         """Advance the search for the member that posts an event; return the members to ask now."""
         if inquiry.entry.stage is Stage.CLAIMING:
             self._decide(inquiry, Stage.OWN)
             return []
-        is_round = inquiry.entry.event == ROUND  # its reporter can be replaced without a loss
-        if inquiry.silences >= (CLAIM_QUESTIONS if is_round else SILENCES_MAX):
-            inquiry.silent.add(first := next(iter(inquiry.asked)))
-            self._pass(inquiry, first)
+        if inquiry.silences >= SILENCES_MAX:
+            self._pass(inquiry, next(iter(inquiry.asked)))
         for member in list(inquiry.asked):
-            if not self._may_answer(member):
+            if not self._peers.may_answer(member):
                 self._drop(inquiry, member)
         if not inquiry.asked:
             is_new = not (inquiry.unaware or inquiry.is_shared or inquiry.entry.is_replayed)
@@ -252,7 +214,7 @@ class Reporters:
                 self._plan(inquiry, wait)
                 return []
         inquiry.silences += 1
-        self._plan(inquiry, CLAIM_TIME if is_round else inquiry.interval)
+        self._plan(inquiry, inquiry.interval)
         # While the first member is silent, the next ones may know that it has posted.
         return list(islice(inquiry.asked, min(inquiry.silences, NEXT_MAX)))
 
@@ -262,7 +224,7 @@ class Reporters:
         If there are none, prepare to post it from this node.
         """
         entry, me = inquiry.entry, self._agent.name
-        ranked = self.order(entry.subject, entry.event, besides=entry.about)
+        ranked = self.order(entry)
         if inquiry.unaware:
             ranked = [name for name in ranked if name not in inquiry.unaware]
         place = ranked.index(me) if me in ranked else len(ranked)
@@ -270,12 +232,9 @@ class Reporters:
         if before := ranked[: min(place, max(0, UNAWARE_MAX - len(inquiry.unaware)))]:
             inquiry.asked = dict.fromkeys(before, True)
             return
-        if isinstance(entry.subject, Round) and not entry.subject.is_claim:
-            self._decide(inquiry, Stage.OWN)
-            return
         askers = {*inquiry.askers, self._questions.take_asker(inquiry.digest)} - inquiry.unaware
         others = [*ranked[place + 1 : place + 1 + NEXT_MAX], *sorted(askers - {me})]
-        others = [*filter(self._may_answer, others), *self._doubted(besides=entry.about)]
+        others = self._peers.rivals(others, besides=entry.about)
         inquiry.asked = dict.fromkeys(others, False)
         if inquiry.asked:
             entry.stage = Stage.CLAIMING
@@ -283,22 +242,22 @@ class Reporters:
         else:
             self._decide(inquiry, Stage.OWN)
 
-    def _doubted(self, *, besides: str) -> list[str]:
-        """Return some members that may only seem to have failed.
-
-        n4 returns from a partition. The state that brings it the events which n1 has posted
-        meanwhile does not yet bring n1 back to life, so n4 is the only reporter that it knows.
-        """
-        if self._agent.trust not in (Trust.ISOLATED, Trust.RECOVERING):
-            return []
-        failed = (member.name for member in self._agent.members(status=Status.FAILED))
-        return list(islice((name for name in failed if name != besides), NEXT_MAX))
-
-    def _may_answer(self, name: str) -> bool:
-        member = self._agent.member(name)
-        return member is not None and member.status in (Status.ALIVE, Status.LEAVING)
-
     # Answers.
+
+    def _answer(self, digest: bytes) -> Answer | None:
+        """Return what this node tells a member that asks about an event; None if it is unknown."""
+        entry = self._ledger.get(digest)
+        if entry is not None and entry.stage is Stage.WAITING:
+            return Answer(State.UNKNOWN if entry.has_yielded else State.WAITING)
+        if entry is not None and entry.is_open:
+            return Answer(State.POSTING)
+        receipt = self._ledger.receipt(digest)
+        if receipt is None or not receipt.is_done:
+            return None
+        return Answer(State.DONE, self._age(receipt.arrived), self._age(receipt.posted))
+
+    def _age(self, time: float) -> int:
+        return int(min(self._agent.reactor.seconds() - time, AGE_MAX) * 1000)
 
     def _answered(self, member: str, digest: bytes, answer: Answer | None) -> None:
         for inquiry in list(self._by_digest.get(digest, ())):
@@ -307,7 +266,7 @@ class Reporters:
             elif (
                 inquiry.entry.stage is Stage.CLAIMING
                 or inquiry.unaware
-                or inquiry.entry.event in (SERVICE_CHANGED, ROUND)
+                or inquiry.entry.event == SERVICE_CHANGED
             ):
                 # An older release may have left the event to a member that does not know it, and
                 # knows no changes of instances.
@@ -328,10 +287,7 @@ class Reporters:
         is_relied_on = answer.state is State.POSTING or (
             answer.state is State.WAITING and inquiry.asked[member]
         )
-        if entry.event == ROUND and is_relied_on:
-            inquiry.reporter = member
-            self._decide(inquiry, Stage.DONE)
-        elif answer.state is State.DONE and arrived >= entry.not_before:
+        if answer.state is State.DONE and arrived >= entry.not_before:
             entry.arrived, entry.posted = min(entry.arrived, arrived), now - answer.posted / 1000
             self._decide(inquiry, Stage.DONE)
         elif answer.state is State.POSTING and entry.stage is Stage.CLAIMING:
@@ -377,5 +333,4 @@ class Reporters:
         if not self._by_digest[inquiry.digest]:
             del self._by_digest[inquiry.digest]
         self.changes.wake()
-        if inquiry.entry.event != ROUND:
-            self._decided(inquiry.entry)
+        self._decided(inquiry.entry)

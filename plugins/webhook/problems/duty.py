@@ -1,21 +1,33 @@
 """`Duty`: whether this node is the one that posts in a round.
 
-`Reporters` decides that as it does for an event. A round is an event that every member has, and
-that is never done: a member answers *waiting* as long as it is able to report.
+With `once`, all members put each other in one order, say n1, n2, n3. The reporter is the first that
+is able to report: n3 asks n1, and then n2. n1 may return while n2 is posting. So before a post, the
+reporter also asks the next few in the order whether one of them is posting.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from types import NoneType
 
-from serfd.hooks import Agent, Topic
+from serfd.hooks import Agent, Topic, Wakeup
 
-from ..events.ledger import Entry, Stage
-from ..events.reporters import QUESTIONS_RATE, UNAWARE_MAX, Reporters
+from ..peers import (
+    ANSWER_TIME,
+    CLAIM_QUESTIONS,
+    CLAIM_TIME,
+    NEXT_MAX,
+    QUESTIONS_RATE,
+    UNAWARE_MAX,
+    Peers,
+)
 from ..posting import Poster
-from ..reports import ROUND, Round
-from ..yielding import Yielding
+from ..questions import Answer, State, hashed
 
+_KEY = b"alerts"
+"""The key that orders the members. All releases since 0.5.0 use the same."""
+_DIGEST = hashed(_KEY)
+"""The name of the duty in a question."""
 _OF_0_5_0 = Topic("alerts", NoneType, bool)
 """Members of 0.5.0 ask with this whether a member can raise the alerts of `service-changed`."""
 
@@ -56,23 +68,25 @@ class Duty:
 
 
 class SharedDuty(Duty):
-    """The duty of a table with `once`. Create it in the plugin's `start`."""
+    """The duty of a table with `once`: the members agree on one reporter.
+
+    Create it in the plugin's `start`.
+    """
 
     def __init__(
-        self, agent: Agent, poster: Poster, reporters: Reporters, yielding: Yielding,
-        *, follows_problems: bool,
-    ) -> None:  # fmt: skip
+        self, agent: Agent, poster: Poster, peers: Peers, *, follows_problems: bool
+    ) -> None:
         """With `follows_problems`, only the members whose table has `problems` take part."""
         super().__init__(agent)
         self._poster = poster
-        self._reporters = reporters
-        self._yielding = yielding
+        self._peers = peers
         self._follows_problems = follows_problems
         self._order: list[str] = []
         self._has_yielded = False
-        self._claimed: Entry | None = None
-        reporters.answer_rounds(self._stage)
-        agent.answer(_OF_0_5_0, lambda *_: self._stage() is not Stage.IGNORED)
+        self._is_posting = False
+        """Whether this node is posting, or is asking the members after it whether it may."""
+        peers.questions.answer_with(lambda it: Answer(self._state()) if it == _DIGEST else None)
+        agent.answer(_OF_0_5_0, lambda *_: self._state() is not State.UNKNOWN)
 
     @property
     def spacing(self) -> float:
@@ -81,13 +95,13 @@ class SharedDuty(Duty):
 
     def on_offer(self, function: Callable[[], object]) -> None:
         """Call the function when this node has told a reporter that it reaches the receiver."""
-        self._yielding.on_offer = function
+        self._peers.yielding.on_offer = function
 
     async def reporter(self) -> str:
         """Ask the members before this node; it reports if none of them is able to."""
-        me, reporters = self._agent.name, self._reporters
+        me = self._agent.name
         among = {me, *self._agent.problem_followers()} if self._follows_problems else None
-        self._order = reporters.order(Round(among))
+        self._order = self._ranked(among)
         place = self._order.index(me) if me in self._order else len(self._order)
         self.delay, self.is_standby = place / QUESTIONS_RATE, place <= UNAWARE_MAX
         if me not in self._order:
@@ -96,8 +110,11 @@ class SharedDuty(Duty):
             await self.yield_if_cut_off()
         if self._has_yielded:
             return ""
-        reporter, silent = await reporters.search(self._entry(is_claim=False))
-        self._order = [name for name in self._order if name not in silent]  # for this round
+        search = _Search(self._agent, self._peers)
+        reporter = await search.first_able(self._order[:place]) or me
+        if self._peers.questions.is_closed:  # the plugin stops, so a silence meant nothing
+            return ""
+        self._order = [name for name in self._order if name not in search.silent]  # for this round
         if reporter != me:
             await self._poster.review_problem(is_standing_by=True)
         return reporter
@@ -109,31 +126,90 @@ class SharedDuty(Duty):
     @asynccontextmanager
     async def claim(self) -> AsyncIterator[bool]:
         """Also ask the next members in the order whether one of them is posting."""
-        self._claimed = entry = self._entry(is_claim=True)
+        me, search = self._agent.name, _Search(self._agent, self._peers)
+        order = self._ranked(set(self._order))
+        place = order.index(me) if me in order else len(order)
+        if await search.first_able(order[:place]):
+            yield False
+            return
+        self._is_posting = True
         try:
-            reporter, _ = await self._reporters.search(entry)
-            yield reporter == self._agent.name
+            rivals = self._peers.rivals(order[place + 1 :][:NEXT_MAX])
+            yield not (await search.is_any_posting(rivals) or self._peers.questions.is_closed)
         finally:
-            self._claimed = None
+            self._is_posting = False
 
     async def yield_if_cut_off(self) -> None:
         """Yield if only another member gets through. Each later round then checks that again."""
         was_yielding = self._has_yielded
-        self._has_yielded = bool(await self._yielding.successor(self.standbys()))
+        self._has_yielded = bool(await self._peers.yielding.successor(self.standbys()))
         if was_yielding and not self._has_yielded:
             await self._poster.review_problem(is_standing_by=False)
 
-    def _entry(self, *, is_claim: bool) -> Entry:
-        agent = self._agent
-        return Entry(
-            event=ROUND, subject=Round(set(self._order), is_claim=is_claim),
-            date=agent.wall_clock(), arrived=agent.reactor.seconds(), place=(0, 0),
-            is_replayed=True,
-        )  # fmt: skip
+    def _ranked(self, among: Collection[str] | None) -> list[str]:
+        ranked = self._peers.ranking.of(_KEY, besides="")
+        return [name for name in ranked if among is None or name in among]
 
-    def _stage(self) -> Stage:
-        """Return what this node tells a member that searches for the reporter of a round."""
-        if self._claimed is not None and self._claimed.stage in (Stage.CLAIMING, Stage.OWN):
-            return self._claimed.stage
+    def _state(self) -> State:
+        """Return what this node tells a member that searches for the reporter."""
+        if self._is_posting:
+            return State.POSTING
         is_able = not self._has_yielded and self._agent.outages() is not None
-        return Stage.WAITING if is_able and self._reporters.ranking.includes_me else Stage.IGNORED
+        return State.WAITING if is_able and self._peers.ranking.includes_me else State.UNKNOWN
+
+
+class _Search:
+    """Asks other members about the duty, for one decision of this node."""
+
+    def __init__(self, agent: Agent, peers: Peers) -> None:
+        self._peers = peers
+        self._states: dict[str, State] = {}
+        """The members' answers, in the order of their arrival."""
+        self._answers = Wakeup(agent.reactor)
+        self.silent: set[str] = set()
+        """The members that were passed over because they did not answer."""
+
+    async def first_able(self, members: Sequence[str]) -> str:
+        """Return a member that is able to report, asking the first ones first; else empty."""
+        members, silences = members[:UNAWARE_MAX], 0
+        while not self._able() and (waiting := list(filter(self._is_awaited, members))):
+            first, silences = waiting[0], silences + 1
+            # While the first member is silent, one of the next may have taken its place.
+            self._ask(waiting[: min(silences, NEXT_MAX)], timeout=ANSWER_TIME, times=1)
+            is_answered = await self._answers.until(partial(self._is_settled, first), CLAIM_TIME)
+            if not is_answered and silences == CLAIM_QUESTIONS:
+                self.silent.add(first)
+            if not self._is_awaited(first):
+                silences = 0
+        return self._able()
+
+    async def is_any_posting(self, members: Sequence[str]) -> bool:
+        """Return whether one of these members says within `CLAIM_TIME` that it is posting."""
+
+        def is_any_posting() -> bool:
+            return State.POSTING in map(self._states.get, members)
+
+        self._ask(members, timeout=CLAIM_TIME, times=CLAIM_QUESTIONS)
+        await self._answers.until(
+            lambda: is_any_posting() or self._states.keys() >= set(members), CLAIM_TIME
+        )
+        return is_any_posting()
+
+    def _able(self) -> str:
+        able = (name for name, state in self._states.items() if state is not State.UNKNOWN)
+        return next(able, "")
+
+    def _is_settled(self, first: str) -> bool:
+        return first in self._states or bool(self._able())
+
+    def _is_awaited(self, name: str) -> bool:
+        return name not in self._states and name not in self.silent and self._peers.may_answer(name)
+
+    def _ask(self, members: Sequence[str], *, timeout: float, times: int) -> None:
+        for name in members:
+            self._peers.questions.ask(name, [_DIGEST], self._answered, timeout=timeout, times=times)
+
+    def _answered(self, member: str, _: bytes, answer: Answer | None) -> None:
+        if member not in self.silent:
+            self._states.setdefault(member, State.UNKNOWN if answer is None else answer.state)
+            self._answers.wake()

@@ -15,8 +15,8 @@ from serfd.hooks import PASSING_TIME, Agent, Timer, Trust
 
 from ..events.alerts import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, Alerts, is_stale
 from ..events.false_alarms import RETURN_TIME
-from ..events.reporters import INTERVAL
 from ..notices import Notice
+from ..peers import INTERVAL
 from ..posting import Poster
 from ..reports import PROBLEMS, Report, new_id
 from .changes import Changes, changes_of

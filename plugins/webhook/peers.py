@@ -1,0 +1,64 @@
+"""`Peers`: with `once`, the members that have this table, and that agree on who posts what.
+
+All of them compute the same order for an event, and one order for all problems. The first that is
+able to post is called the reporter.
+"""
+
+from collections.abc import Iterable, Mapping
+from itertools import islice
+
+from serfd.hooks import Agent, Rendezvous, Status, Trust
+
+from .posting import Poster
+from .questions import Questions
+from .yielding import Yielding
+
+INTERVAL = 2.0
+"""Seconds that a member waits after an event before it asks the member ranked first whether that
+one has posted it, and between repetitions of the question."""
+ANSWER_TIME = 5 * INTERVAL
+"""Seconds for which a node waits for a member to answer whether it has posted an event."""
+QUESTIONS_RATE = 100
+"""The most members per second that begin to ask one member whether it has posted an event. The
+further back a member is ranked, the longer it waits."""
+CLAIM_TIME = INTERVAL / 4
+"""Seconds for which a member that is about to post an event waits to hear whether another member is
+posting it already."""
+CLAIM_QUESTIONS = 3
+"""How many times within `CLAIM_TIME` a member that is about to post asks one that does not answer.
+A question may be lost, or ignored by a member that does not yet list the asker as alive again."""
+NEXT_MAX = 3
+"""Before a node posts an event, it asks this many members ranked after it whether they already
+do."""
+UNAWARE_MAX = 8
+"""When this many members have turned out not to know an event, a node stops asking those ranked
+before it, and prepares to post the event itself."""
+
+
+class Peers:
+    """Ranks the members that may post, and asks them. Create it in the plugin's `start`."""
+
+    def __init__(self, agent: Agent, poster: Poster, tags: Mapping[str, str]) -> None:
+        """`tags` select the members that may post."""
+        self._agent = agent
+        self.ranking = Rendezvous(agent, tags)
+        self.questions = Questions(agent)
+        self.yielding = Yielding(agent, poster)
+
+    def may_answer(self, name: str) -> bool:
+        """Whether a member is still running, as far as this node knows."""
+        member = self._agent.member(name)
+        return member is not None and member.status in (Status.ALIVE, Status.LEAVING)
+
+    def rivals(self, likely: Iterable[str], *, besides: str = "") -> list[str]:
+        """Return the members to ask before a post, since one of them may be posting already.
+
+        These are the living ones among `likely`, and some that may only seem to have failed: n4
+        returns from a partition. The state that brings it the events which n1 has posted meanwhile
+        does not yet bring n1 back to life, so n4 is the only reporter that it knows.
+        """
+        rivals = list(filter(self.may_answer, likely))
+        if self._agent.trust in (Trust.ISOLATED, Trust.RECOVERING):
+            failed = (member.name for member in self._agent.members(status=Status.FAILED))
+            rivals += islice((name for name in failed if name != besides), NEXT_MAX)
+        return rivals
