@@ -1,6 +1,6 @@
 """Serf's part of a state exchange: encoding this node's, merging a peer's (spec/serf 7)."""
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from operator import itemgetter
 from typing import TypeVar
 
@@ -91,24 +91,35 @@ class PushPullMerger:
                 "state", "Failed to decode remote state of %s: %s", source, error
             )
             return Listing({})
+        self._merge_clocks(remote, source, join=join, asked=asked)
+        left = yield from self._merge_leaves(remote, source)
+        yield from self._merge_joins(remote, left, source)
+        yield from self._merge_missing(remote, source)
+        yield from self._merge_events(remote, self._end_of_past(remote, join=join), source)
+        return Listing(remote.status_ltimes, left)
 
-        def take(step: Callable[[T], object], part: T) -> None:
-            try:
-                step(part)
-            except WireError as error:
-                self._drop("part of a state", source, error)
-
+    def _merge_clocks(
+        self, remote: PushPullState, source: Address, *, join: bool, asked: bool
+    ) -> None:
         for clock, time in (
             (self._membership.clock, remote.ltime),
             (self._events.clock, remote.event_ltime),
             (self._queries.clock, remote.query_ltime),
         ):
             if time > 0:
-                take(clock.observe, time - 1)
+                self._take(clock.observe, time - 1, source)
         asked = asked and len(self._members) > 1  # A node may join itself.
         self._keyring_queries.clock_learned(remote.query_ltime, asked=asked, join=join)
         if asked or self._joins.is_before_first:
             self._queries.clock_learned(remote.query_ltime, remote.handled_queries, asked=asked)
+
+    def _merge_leaves(
+        self, remote: PushPullState, source: Address
+    ) -> Generator[None, None, set[str]]:
+        """Take the leaves that the peer lists, and return the names of those who have left.
+
+        A leave that ended an earlier life is left out, and its time is removed from `remote`.
+        """
         left = set(remote.left_members)
         for count, name in enumerate(remote.left_members, 1):
             if not count % STEP_MEMBERS:
@@ -120,24 +131,39 @@ class PushPullMerger:
             if record is None:
                 self._settled(name)
             elif record.status is Status.FAILED:
-                take(self._membership.leave_intent, LeaveIntent(ltime + 1, name, prune=False))
+                self._take(
+                    self._membership.leave_intent, LeaveIntent(ltime + 1, name, prune=False), source
+                )
             elif record.status is Status.ALIVE and record.status_ltime >= ltime:
                 # n1 leaves, n2 is cut off, and n1 returns and crashes. What n2 says when it is back
                 # is about an earlier life, and must not turn the crash into a leave. The times are
                 # equal if n2 has since heard the join intent, but not n1 itself.
                 left.discard(name)
                 remote.status_ltimes.pop(name, None)
+        return left
+
+    def _merge_joins(
+        self, remote: PushPullState, left: set[str], source: Address
+    ) -> Iterator[None]:
         for count, (name, ltime) in enumerate(remote.status_ltimes.items(), 1):
             if not count % STEP_MEMBERS:
                 yield
             record = self._members.get(name)
             if name not in left and (record is None or record.status_ltime < ltime):
-                take(self._membership.join_intent, JoinIntent(ltime, name))
+                self._take(self._membership.join_intent, JoinIntent(ltime, name), source)
+
+    def _merge_missing(self, remote: PushPullState, source: Address) -> Iterator[None]:
         if remote.missing:
             try:
                 yield from self._missing.merge(remote.missing)
             except WireError as error:
                 self._drop("part of a state", source, error)
+
+    def _end_of_past(self, remote: PushPullState, *, join: bool) -> int:
+        """If this node has just joined, note where its events begin.
+
+        Return the Lamport time before which the peer's events are not delivered.
+        """
         past, is_further = 0, self._joins.has_just_joined
         if self._joins.ignores_past_events(join=join):
             # Past events are those that the peer knows, and all before its knowledge begins.
@@ -149,6 +175,9 @@ class PushPullMerger:
             self._events.handled.joined(remote.handled_events, clock=past, guess=first)
             if is_further and is_encoding(remote.handled_events):
                 past = 0  # those without a digest may have been sent since the previous answer
+        return past
+
+    def _merge_events(self, remote: PushPullState, past: int, source: Address) -> Iterator[None]:
         taken = 0
         late = False
 
@@ -164,6 +193,12 @@ class PushPullMerger:
                 taken += 1
                 if not taken % STEP_EVENTS:
                     yield
-                take(step, UserEvent(ltime, name, payload, coalesce=False))
+                self._take(step, UserEvent(ltime, name, payload, coalesce=False), source)
         self._events.exchanged(late=late)
-        return Listing(remote.status_ltimes, left)
+
+    def _take(self, step: Callable[[T], object], part: T, source: Address) -> None:
+        """Merge one part of a state; an invalid part is dropped, and the rest still counts."""
+        try:
+            step(part)
+        except WireError as error:
+            self._drop("part of a state", source, error)
