@@ -36,7 +36,9 @@ class _Agent(Protocol):
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
 
 
-class _Down(NamedTuple):
+class Down(NamedTuple):
+    """A resource that no member has started."""
+
     outage_at: float
     """When the resource has been down for long enough to be an outage, on the reactor's clock."""
     seen_at: float
@@ -46,8 +48,41 @@ class _Down(NamedTuple):
     voters that it could not reach may have had a holder all the time."""
 
 
+class Facts(NamedTuple):
+    """What this node sees of one resource at one moment."""
+
+    report: Report | None = None
+    """The report of its own lease; None while it has none, as during a reload."""
+    reported: str = ""
+    """The kind of the outage that the lease or the holder reports itself; empty if none does."""
+    is_keeper: bool = False
+    """Whether this node is among the first `KEEPERS_MAX` voters."""
+    may_run_elsewhere: bool = False
+    """Whether another member has the lease, or enough voters are alive to have granted it."""
+
+
+def next_down(down: Down | None, facts: Facts, now: float) -> Down | None:
+    """Return what is known of a resource after a look at it; None if it is not down."""
+    if (report := facts.report) is None:
+        return down if down is not None and now < down.seen_at + RELOAD else None
+    if report.state == HELD or report.is_taken_out:
+        return None
+    if facts.reported and facts.is_keeper:
+        return _still_down(down, now, now, is_doubtful=facts.reported == "quorum")
+    if report.outage_at is not None:
+        return _still_down(down, report.outage_at, now)
+    return None if down is None else down._replace(seen_at=now)
+
+
+def needs_problem(down: Down | None, facts: Facts, now: float) -> bool:
+    """Whether the resource has an outage that nothing else on this node reports."""
+    if down is None or now < down.outage_at or facts.reported:
+        return False
+    return not (down.is_doubtful and facts.may_run_elsewhere)
+
+
 class Downtime:
-    """Asks nobody while no resource is down."""
+    """Lists the outages of resources that their leases do not; asks nobody while none is down."""
 
     def __init__(
         self,
@@ -59,7 +94,7 @@ class Downtime:
         self._agent, self._reports, self._survey = agent, reports, survey
         self._problems = ProblemSet(agent.report_problem)
         """By subject, a problem for each outage in `_down` that its lease does not report."""
-        self._down: dict[str, _Down] = {}
+        self._down: dict[str, Down] = {}
         """By subject, the resources that are down."""
         self._asking: set[str] = set()
         """The subjects about which a question is under way."""
@@ -87,10 +122,9 @@ class Downtime:
         if not self._is_stopped:
             self._timer.set_within(delay)
 
-    def _note(self, subject: str, outage_at: float, *, is_doubtful: bool = False) -> None:
-        earlier = self._down[subject].outage_at if subject in self._down else inf
+    def _note(self, subject: str, outage_at: float) -> None:
         now = self._agent.reactor.seconds()
-        self._down[subject] = _Down(min(earlier, outage_at), now, is_doubtful)
+        self._down[subject] = _still_down(self._down.get(subject), outage_at, now)
 
     def _look(self) -> None:
         # While a reload replaces a lease, there are two reports, or none for a moment.
@@ -102,32 +136,28 @@ class Downtime:
             for it in self._agent.problems()
             if it.is_outage and it.subject in own and not _is_alike(it, listed.get(it.subject))
         }
-        self._down = {
-            key: it for key, it in self._down.items() if key in own or now < it.seen_at + RELOAD
-        }
-        for subject, report in own.items():
-            is_keeper = self._agent.name in report.voters[:KEEPERS_MAX]
-            if report.state == HELD or report.is_taken_out:
+        for subject in {**own, **self._down}:
+            facts = self._facts(own.get(subject), reported.get(subject, ""))
+            if (down := next_down(self._down.get(subject), facts, now)) is None:
                 self._down.pop(subject, None)
-            elif subject in reported and is_keeper:
-                self._note(subject, now, is_doubtful=reported[subject] == "quorum")
-            elif report.outage_at is not None:
-                self._note(subject, report.outage_at)
-            elif subject in self._down:
-                self._note(subject, inf, is_doubtful=self._down[subject].is_doubtful)
-            if subject in self._down and report.holder and subject not in self._asking:
-                _ = Deferred.fromCoroutine(self._ask(report, self._down[subject].outage_at - now))
+                continue
+            self._down[subject] = down
+            if facts.report is not None and facts.report.holder and subject not in self._asking:
+                _ = Deferred.fromCoroutine(self._ask(facts.report, down.outage_at - now))
         for subject in sorted({*map(str, listed), *self._down}):
-            is_outage = subject in self._down and now >= self._down[subject].outage_at
-            is_needed = is_outage and subject not in reported
-            if is_needed and self._down[subject].is_doubtful and subject in own:
-                is_needed = not self._may_run_elsewhere(own[subject])
+            facts = self._facts(own.get(subject), reported.get(subject, ""))
+            is_needed = needs_problem(self._down.get(subject), facts, now)
             self._problems.set(subject, _problem(subject) if is_needed else None)
         if self._down or any(it.problem for it in own.values()):
             self._plan(INTERVAL)
 
+    def _facts(self, report: Report | None, reported: str) -> Facts:
+        if report is None:
+            return Facts()
+        is_keeper = self._agent.name in report.voters[:KEEPERS_MAX]
+        return Facts(report, reported, is_keeper, self._may_run_elsewhere(report))
+
     def _may_run_elsewhere(self, report: Report) -> bool:
-        """Whether another member has the lease, or enough voters are alive to have granted it."""
         if report.holder:
             return report.holder != self._agent.name
         voters = filter(None, map(self._agent.member, report.voters))
@@ -158,6 +188,12 @@ class Downtime:
         elif states and subject in self._down and self._down[subject].is_doubtful:
             self._note(subject, inf)
             self._plan(0.0)
+
+
+def _still_down(
+    down: Down | None, outage_at: float, now: float, *, is_doubtful: bool = False
+) -> Down:
+    return Down(outage_at if down is None else min(down.outage_at, outage_at), now, is_doubtful)
 
 
 def _problem(subject: str) -> NodeProblem:
