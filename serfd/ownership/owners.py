@@ -11,9 +11,8 @@ from functools import partial
 
 from twisted.internet.defer import DeferredLock
 
-from serfd.agent.view.may_act import may_take_lease
 from serfd.arguments import checked, checks_arguments
-from serfd.events import STICKY, Member, Status, Trust
+from serfd.events import STICKY, Member, Status
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.retries import Retries
 from serfd.net.timer import Timer
@@ -22,6 +21,7 @@ from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
 from serfd.ownership.inheritances import Inheritance, Inheritances
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_problems import settings_digest
+from serfd.ownership.lease_view import Position, lease_view
 from serfd.ownership.protocol.grants import MARGIN
 from serfd.ownership.protocol.values import Terms
 from serfd.ownership.rendezvous import hash_of
@@ -396,44 +396,47 @@ class Owners:
                 self._inheritances.leave(agent.plugin, key, inheritance, now=now)
 
     def _update_leases(self) -> None:
-        trust, acts_alone = self._agent.trust, self.acts_alone
-        has_joined = acts_alone or trust is not Trust.JOINING
-        may_begin = may_take_lease(trust, quorum=self._terms.quorum, acts_alone=acts_alone)
-        population = self._candidates.count if self._is_majority else 0
+        own = Position(
+            self._agent.name, self._agent.trust, self._terms.quorum,
+            acts_alone=self.acts_alone, is_booting=self._is_booting,
+            population=self._candidates.count if self._is_majority else 0,
+        )  # fmt: skip
         for key, lease in list(self._leases.items()):
             if self._is_stopped:
                 lease.close()
-                continue
-            now = self._agent.reactor.seconds()
-            plugin = self._agent.plugin
-            if not self.is_released and (left := self._inheritances.take(plugin, key, now=now)):
-                lease.inherit(is_chosen=left.is_chosen)
-            is_fit, last_owner = self._is_fit.get(key, True), self._last_owner.get(key, "")
-            view = self._candidates.view(
-                key,
-                is_fit=is_fit and not self._is_booting and key not in self._given_up,
-                last_owner=last_owner,
-                chosen=lease.chosen,
-                is_held=lease.is_held or lease.is_heir,
-            )
-            if self._is_booting:  # it comes last among the unfit too
-                order = sorted(view.order, key=lambda name: name == self._agent.name)
-                view = view._replace(order=tuple(order))
-            if key in self._held_back:
-                others = (name for name in view.order if name != self._agent.name)
-                view = view._replace(settled={name for name in others if name in view.settled})
-            view = view._replace(
-                has_joined=has_joined, may_begin=may_begin, population=population,
-                lacks_unfit_tag=UNFIT + key in self._tags.missing or key in self._given_up,
-            )  # fmt: skip
-            if not self._settings["follows"]:
-                lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
-            owner = self.owner(key)
-            if has_joined:
-                self._record(key, "" if owner is None else owner.name)
-            if owner is not None and owner.name != self._agent.name:
-                self._last_owner[key] = owner.name
+            else:
+                self._take_inheritance(key, lease)
+                self._update_members(key, lease, own)
+                self._note_owner(key, has_joined=own.has_joined)
         self._view_changed()
+
+    def _take_inheritance(self, key: str, lease: Lease) -> None:
+        plugin, now = self._agent.plugin, self._agent.reactor.seconds()
+        if not self.is_released and (left := self._inheritances.take(plugin, key, now=now)):
+            lease.inherit(is_chosen=left.is_chosen)
+
+    def _update_members(self, key: str, lease: Lease, own: Position) -> None:
+        has_given_up = key in self._given_up
+        view = self._candidates.view(
+            key,
+            is_fit=self._is_fit.get(key, True) and not (own.is_booting or has_given_up),
+            last_owner=self._last_owner.get(key, ""),
+            chosen=lease.chosen,
+            is_held=lease.is_held or lease.is_heir,
+        )
+        view = lease_view(
+            view, own, is_held_back=key in self._held_back,
+            lacks_unfit_tag=has_given_up or UNFIT + key in self._tags.missing,
+        )  # fmt: skip
+        if not self._settings["follows"]:
+            lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
+
+    def _note_owner(self, key: str, *, has_joined: bool) -> None:
+        owner = self.owner(key)
+        if has_joined:
+            self._record(key, "" if owner is None else owner.name)
+        if owner is not None and owner.name != self._agent.name:
+            self._last_owner[key] = owner.name
 
     def _record(self, key: str, owner: str) -> None:
         before = self._recorded.get(key, "")
