@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError, ensureDeferred, succeed
 from twisted.python.failure import Failure
 
-from serfd.agent.view.may_act import is_usual_distrust, may_write_list
+from serfd.agent.view.may_act import is_usual_distrust
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.view.watches import Watch
 from serfd.arguments import checked, checks_arguments
@@ -36,6 +36,7 @@ from serfd.storage.writer import eagerly
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
+from serfd.toolkit.file_verdict import FileFacts, FileVerdict, judge
 from serfd.toolkit.kept_list import KeptList
 from serfd.toolkit.run_progress import Phrases
 from serfd.toolkit.runs import WAIT, WAIT_MAX, Runs, watch_served
@@ -329,20 +330,15 @@ class GeneratedFile:
     async def _write(self) -> float | None:
         """Render and write the file if it differs; return the seconds until a retry, or None."""
         settings, agent = self._settings, self._agent
-        members: Sequence[Member] = self._watch.members
+        selected = self._watch.members
         self._runs.begin()
         trust, is_complete = agent.trust, self._watch.is_complete
         path, has_content = await self._on_disk(_found, settings.target)
-        is_refused = self._refuses(members, trust, would_lose=has_content and not is_complete)
-        self._report_outdated(trust, has_content=has_content)
-        self._is_outdated = is_refused and has_content
-        if not is_refused:
-            self._kept.close()
-        elif has_content and (replacement := self._replacement(trust)) is not None:
-            members = replacement
-        elif self._kept.members is not None and await self._is_damaged():
-            members = self._kept.members
-        else:
+        facts = FileFacts(
+            trust, has_members=bool(selected), is_complete=is_complete, has_content=has_content,
+            allow_empty=self._settings.allow_empty,
+        )  # fmt: skip
+        if (members := await self._members_to_write(selected, facts)) is None:
             return None
         self._kept.members = members if is_complete else None
         marker = _beside(path, agent.plugin, "reload-due") if settings.reload else ""
@@ -351,6 +347,38 @@ class GeneratedFile:
         self._expected = hash(new)
         if new == old or self._unedited(hash(old)) == hash(new):
             return None
+        if not await self._install(settings, path, marker, old=old, new=new):
+            agent.logger.info("%s was changed by another program in the meantime", path)
+            return settings.wait_max
+        agent.logger.info("%s written: %d members", path, len(members))
+        agent.metrics.count("written")
+        self._edit = None
+        self._reload_due = bool(settings.reload)
+        if is_new_content:  # not if a reload that failed has only moved the file away
+            self._reload_failures = 0
+        return None
+
+    async def _members_to_write(
+        self, selected: Sequence[Member], facts: FileFacts
+    ) -> Sequence[Member] | None:
+        """Return the selected members or those that stand in for them; None to leave the file."""
+        verdict = judge(facts)
+        self._report(verdict, facts.trust)
+        self._is_outdated = verdict.is_refused and facts.has_content
+        if not verdict.is_refused:
+            self._kept.close()
+            return selected
+        if facts.has_content and (replacement := self._replacement(facts.trust)) is not None:
+            return replacement
+        if self._kept.members is not None and await self._is_damaged():
+            return self._kept.members
+        return None
+
+    async def _install(
+        self, settings: FileSettings, path: str, marker: str, *, old: bytes | None, new: bytes
+    ) -> bool:
+        """Check the new content and put it in place; return False if `old` is no longer there."""
+        agent = self._agent
         beside = _beside(path, agent.plugin, "tmp")
         outcome = None
         try:
@@ -373,45 +401,20 @@ class GeneratedFile:
                 # Eagerly: after a cancellation, a successor may use the same name at once.
                 removed = self._disk.watch(eagerly(agent.in_thread)(_remove, beside))
         await removed
-        if outcome == "refused":
-            agent.logger.info("%s was changed by another program in the meantime", path)
-            return settings.wait_max
-        agent.logger.info("%s written: %d members", path, len(members))
-        agent.metrics.count("written")
-        self._edit = None
-        self._reload_due = bool(settings.reload)
-        if is_new_content:  # not if a reload that failed has only moved the file away
-            self._reload_failures = 0
-        return None
+        return outcome != "refused"
 
-    def _refuses(self, members: Sequence[Member], trust: Trust, *, would_lose: bool) -> bool:
-        """Whether to leave the file unchanged, as no member is selected or the list is unreliable.
-
-        `would_lose` says that the file may name members that this node does not know at present.
-        """
-        before, allow_empty = self._refusal, self._settings.allow_empty
-        is_blind = not may_write_list(trust, allow_empty=allow_empty)
-        is_empty = not (members or allow_empty)
-        if is_blind:
-            self._refusal = trust.reason
-        else:
-            self._refusal = "no member is selected" if is_empty else ""
+    def _report(self, verdict: FileVerdict, trust: Trust) -> None:
+        """Log a new objection to the members, and list it as a problem if it is one."""
+        target, before, self._refusal = self._settings.target, self._refusal, verdict.objection
         if self._refusal not in ("", before):
             is_usual = is_usual_distrust(trust)
             self._agent.logger.log(
                 logging.INFO if is_usual else logging.WARNING, "%s: %s, leaving it unchanged%s",
-                self._settings.target, self._refusal,
-                "" if is_usual else " (allow_empty = true would write it)",
+                target, self._refusal, "" if is_usual else " (allow_empty = true would write it)",
             )  # fmt: skip
-        return is_empty or (is_blind and would_lose)
-
-    def _report_outdated(self, trust: Trust, *, has_content: bool) -> None:
-        problem = None
-        if self._refusal and has_content and not is_usual_distrust(trust):
-            cause = f"{self._settings.target} keeps an outdated list: {self._refusal}"
-            remedy = "bring a member back; allow_empty = true would write the file all the same"
-            problem = NodeProblem("file", cause, remedy)
-        self._outdated.set(problem)
+        cause = f"{target} keeps an outdated list: {self._refusal}"
+        remedy = "bring a member back; allow_empty = true would write the file all the same"
+        self._outdated.set(NodeProblem("file", cause, remedy) if verdict.is_problem else None)
 
     def _replacement(self, trust: Trust) -> Sequence[Member] | None:
         """Return the members to write if none is selected but the file still names dead ones.

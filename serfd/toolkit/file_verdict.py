@@ -1,0 +1,46 @@
+"""Decides whether a generated file may follow the members, or has to keep its old list."""
+
+from typing import NamedTuple
+
+from serfd.agent.view.may_act import is_usual_distrust, may_write_list
+from serfd.events import Trust
+
+
+class FileFacts(NamedTuple):
+    """What is known at the start of an attempt to write a generated file."""
+
+    trust: Trust
+    has_members: bool
+    """Whether any member is selected."""
+    is_complete: bool
+    """Whether the members come from a trusted list: the current one, or the last."""
+    has_content: bool
+    """Whether the file exists and is not empty."""
+    allow_empty: bool
+
+
+class FileVerdict(NamedTuple):
+    """What to do with a generated file."""
+
+    objection: str
+    """Why the selected members may be wrong for the file; empty if they are right."""
+    is_refused: bool
+    """Whether they are not to be written. Despite an objection they are, if no better list would
+    be lost."""
+    is_problem: bool
+    """Whether a person should hear of the objection, because it is no part of a start or leave."""
+
+
+def judge(facts: FileFacts) -> FileVerdict:
+    """Return whether the selected members may be written."""
+    is_blind = not may_write_list(facts.trust, allow_empty=facts.allow_empty)
+    is_empty = not (facts.has_members or facts.allow_empty)
+    would_lose = facts.has_content and not facts.is_complete
+    objection = "no member is selected" if is_empty else ""
+    if is_blind:
+        objection = facts.trust.reason
+    return FileVerdict(
+        objection,
+        is_refused=is_empty or (is_blind and would_lose),
+        is_problem=bool(objection) and facts.has_content and not is_usual_distrust(facts.trust),
+    )
