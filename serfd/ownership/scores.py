@@ -25,11 +25,11 @@ from serfd.wire.ballots import Role
 
 ASK_INTERVAL = 0.2
 """Seconds after which a question is sent again."""
-ANSWER_TIME = 5 * ASK_INTERVAL
+ANSWER_TIME = 1.0
 """Seconds for which one question waits for a candidate's program; then the winner asks anew."""
 OFFER = 2.0
 """Seconds for which the winner of the lease waits for a better candidate to take it."""
-OFFER_MARGIN = OFFER / 4
+OFFER_MARGIN = 0.5
 """That candidate stops asking for the lease so many seconds before the winner stops waiting."""
 SCORE_MAX = 64
 """Characters of the number that a `rank` program prints."""

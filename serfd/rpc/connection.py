@@ -30,7 +30,6 @@ from serfd.net.peer_user import peer_process, peer_user
 from serfd.net.timer import Timer
 from serfd.rpc import messages
 from serfd.rpc.accounts import Account
-from serfd.rpc.auth_throttle import DELAY_MAX
 from serfd.rpc.clients import Clients
 from serfd.rpc.commands import COMMANDS, Body, ErrorWithBody, LoginStage, RpcCommand
 from serfd.rpc.connection_slots import LOCAL, Use
@@ -41,7 +40,7 @@ from serfd.rpc.rights import Caller, Right, needed_for, refusal
 
 log = logging.getLogger("serfd.agent.ipc")
 
-LOGIN_TIME_MAX: Final = 2.5 * DELAY_MAX
+LOGIN_TIME_MAX: Final = 10.0
 """Seconds from connecting until a client must have completed the TLS handshake, if TLS is
 configured, Serf's handshake, and the authentication, if there is a key. Nothing extends it, so
 it must outlast the delay that the right key gets after wrong ones."""

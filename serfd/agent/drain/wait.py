@@ -14,7 +14,6 @@ from serfd.agent.drain.context import DrainContext
 from serfd.agent.drain.rounds import (
     BURST_MAX,
     RENEWAL,
-    ROUND_INTERVAL,
     SILENT,
     PeerRound,
     ReaderRound,
@@ -38,7 +37,7 @@ NAMES_SHOWN_MAX = 20
 """The most members that a drain's progress message lists by name; it only counts the rest."""
 BURST_PAUSE = 0.01
 """Seconds between two batches of questions that ask members whether they have applied a drain."""
-PROGRESS_INTERVAL = ROUND_INTERVAL
+PROGRESS_INTERVAL = 0.25
 """The least seconds between two progress reports within one stage of a drain. It is also the
 longest that a `DrainWait` sleeps, so that it is awake for each round of questions to other members.
 """

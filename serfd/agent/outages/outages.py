@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import deferLater
 
-from serfd.agent.outages.rules import GRACE, OutageRules, Verdict
+from serfd.agent.outages.rules import GRACE, MEETING_TIME, OutageRules, Verdict
 from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.may_act import Situation, doubt_about_outages
@@ -109,10 +109,11 @@ class Outages:
         # A process that has just woken up may get here before its core has noticed the pause.
         due = node.memberlist.next_wakeup()
         has_just_woken = due is not None and now - due >= TIME_LOST
+        has_waited = now >= self._started_at + MEETING_TIME
         return Situation(
             node.trust,
             is_survivor=node.is_survivor,
-            is_restarted_survivor=self._may_be_survivor and now >= self._started_at + GRACE,
+            is_restarted_survivor=has_waited and self._may_be_survivor,
             is_catching_up=has_just_woken or node.layer.trust_rule.is_catching_up,
         )
 
@@ -131,7 +132,7 @@ class Outages:
         elif self._node.trust and not self._node.layer.trust_rule.is_catching_up:
             due = now + 1.0  # the core is about to wake up, and may find nothing to catch up on
         elif self._may_be_survivor:
-            due = max(now + 1.0, self._started_at + GRACE)
+            due = max(now + 1.0, self._started_at + MEETING_TIME)
         self._timer.set_at(due)
         if outages is not self._announced and outages != self._announced:
             self._announced = outages

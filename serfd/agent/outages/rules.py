@@ -14,8 +14,9 @@ from serfd.problems import printable
 from serfd.serf.missing import Missing
 
 GRACE = 30.0
-"""Seconds that a new instance has to pass its checks, which begin as critical. A node that has
-restarted has as long to meet the members that it knew before."""
+"""Seconds that a new instance has to pass its checks, which begin as critical."""
+MEETING_TIME = 30.0
+"""Seconds that a node which has restarted has to meet the members that it knew before."""
 
 _START_IT = "start serfd there; if it is gone for good, serfctl force-leave {}"
 _LOOK_THERE = "serfctl status on {} shows the check that fails"
@@ -94,7 +95,7 @@ class OutageRules:
                 deadlines.append(pending_until)
         for each in missing:
             down_at = each.at + _time_to_return(each.member, return_timeout)
-            pending_until = each.at + GRACE if each.is_presumed else -inf
+            pending_until = each.at + MEETING_TIME if each.is_presumed else -inf
             deadlines += (down_at, pending_until)
             if now >= down_at:
                 found += self._of_missing(each, is_pending=now < pending_until)

@@ -20,7 +20,7 @@ from serfd.problems import NodeProblem, ProblemSet, printable
 
 INTERVAL = 1.0
 """Seconds between two looks at the resources that are down, or have a problem."""
-RELOAD = 5 * INTERVAL
+RELOAD = 5.0
 """Seconds for which a resource stays down without a lease, so that a reload ends no outage."""
 KEEPERS_MAX = 7
 """The first voters of a resource, which keep its outage listed beside its holder."""

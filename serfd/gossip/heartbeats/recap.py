@@ -25,7 +25,7 @@ WAIT_MAX = 1.0
 """Seconds that a recap waits for that. When 1,500 members die, gossip brings each survivor all but
 a few dozen verdicts in this time. The rest come one by one, with hardly a pause, for longer still.
 """
-AGE_MAX = 3 * WAIT_MAX
+AGE_MAX = 3.0
 """Seconds after which a verdict is not repeated any more: the member may be back."""
 RECAPPED_MAX = 4096
 """Verdicts that are repeated; of more, the latest."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.agent.outages.rules import GRACE
+from serfd.agent.outages.rules import MEETING_TIME
 from serfd.hooks import Trust
 from serfd.hooks._bundled import Situation, may_act, situation_of
 from tests.plugins.agents import Idle, agent_in
@@ -93,7 +93,7 @@ def test_a_survivor_that_restarts_is_joining_until_it_has_waited_for_its_peer(se
     cluster._hosts.node("n1").start(cluster.simulation.restart("n1", rejoin=False))
     cluster.run(1)
     assert situation_of(cluster.plugin("idle").agent) == SITUATIONS["joining"]
-    cluster.run(GRACE)
+    cluster.run(MEETING_TIME)
     assert situation_of(cluster.plugin("idle").agent) == SITUATIONS["restarted-survivor"]
 
 
