@@ -10,7 +10,7 @@ NAMES = {
     "keep_in_step": "",
     "InStep": "holder refresh close",
     "Agent": """name me members member services update_tags user_event query in_thread run later
-        every sleep logger wall_clock state_dir""",
+        every sleep logger report_problem wall_clock state_dir""",
     "Member": "name ip address tags status since",
     "Status": "ALIVE LEAVING LEFT FAILED text",
     "Instance": "member service key host address health is_healthy weight",
@@ -23,6 +23,7 @@ NAMES = {
     "Answers": "close",
     "QueryAnswer": "sender payload",
     "ProcessResult": "status stdout stderr timed_out status_text",
+    "NodeProblem": "kind cause remedy severity subject is_outage",
     "hookimpl": "",
     "Struct": "",
     "Meta": "",
@@ -30,8 +31,8 @@ NAMES = {
     "RetryLater": "",
     "CommandError": "",
     "ConfigError": "",
-    "SerfCluster": """log names load reload plugin errors_allowed hold join leave fail restart
-        update_tags set_service partition user_event query run""",
+    "SerfCluster": """log names load reload plugin problems errors_allowed hold join leave fail
+        restart update_tags set_service drain partition user_event query run""",
     "HookFailed": "",
 }
 """The names in the order of the page, each with those of its attributes that the page shows."""

@@ -9,10 +9,13 @@ from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import Any
 
-from serfd.agent.agent import PluginStats
+from serfd.agent.agent import Agent, PluginStats
+from serfd.agent.cluster_view import ClusterAgent
+from serfd.agent.drain.values import DrainState
 from serfd.config.load import load
 from serfd.events import HEALTHS, Event, HealthText, Member, Query, Status, UserEvent
 from serfd.metrics import Metrics
+from serfd.problems import NodeProblem
 from serfd.serf.query_values import QueryParams
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
@@ -163,6 +166,10 @@ class SerfCluster:
     def stats(self, name: str = "", /, *, on: str = HOST) -> PluginStats:
         """Return the plugin's counters: calls, errors, lost, waiting …"""
         return self._hosts[on].stats(name)
+
+    def problems(self, *, on: str = HOST) -> list[NodeProblem]:
+        """Return what `serfctl status` lists on a node now, errors first."""
+        return list(self._agent_of(on).problems())
 
     @property
     def metrics(self) -> Metrics:
@@ -317,7 +324,7 @@ class SerfCluster:
         if health not in (*HEALTHS, None):
             raise ValueError(f"health is {health!r}, expected {', '.join(HEALTHS)} or None")
         process = self._nodes.running(name)
-        registry = (self._hosts.node(name) or self._hosts[name]).daemon.agent.registry
+        registry = self._agent_of(name).registry
         if health is None:
             self._wait.deferred(registry.deregister(instance))
         else:
@@ -334,6 +341,29 @@ class SerfCluster:
             lambda: self._nodes.all_see_services(process), f"every node sees the services of {name}"
         )
         self.settle()
+
+    def drain(
+        self, name: str, instance: str = "", /,
+        *, keep: int = 1, force: bool = False, timeout: float = 60.0,
+    ) -> DrainState:  # fmt: skip
+        """Withdraw an instance, or a whole node, as `serfctl maint -enable -wait` does there.
+
+        It returns when all readers, such as `keep_in_step`, have applied that; the result names
+        them in `confirmed`. Raises DrainIncomplete if they have not after `timeout` seconds, and
+        LastInstance if fewer than `keep` healthy instances would be left, unless `force` is set.
+        `set_service` returns a drained instance to service.
+        """
+        process, agent = self._nodes.running(name), ClusterAgent(self._agent_of(name))
+        try:
+            drained = agent.drain(instance, keep=keep, force=force, timeout=timeout, delay=0.0)
+        except LookupError as error:
+            raise ValueError(f"{name}: {error}") from None
+        state = self._wait.deferred(drained, takes=timeout)
+        self._wait.until(
+            lambda: self._nodes.all_see_services(process), f"every node sees the drain of {name}"
+        )
+        self.settle()
+        return state
 
     @contextmanager
     def partition(self, *names: str) -> Iterator[None]:
@@ -435,6 +465,10 @@ class SerfCluster:
         self._wait.settle()
 
     # Other nodes.
+
+    def _agent_of(self, name: str) -> Agent:
+        """Return a node's agent; a bare node gets a daemon. Raises ValueError if it is down."""
+        return (self._hosts.node(name) or self._hosts[name]).daemon.agent
 
     def _is_setting(self, file: str, on: object) -> bool:
         """Whether the argument `on` is meant for a plugin's own setting of that name."""

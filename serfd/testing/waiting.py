@@ -63,11 +63,11 @@ class Waiter:
         if isinstance(issued.result, CommandError):
             raise issued.result
 
-    def deferred(self, deferred: "Deferred[T]") -> T:
-        """Wait for the Deferred and return its result, or raise its failure."""
+    def deferred(self, deferred: "Deferred[T]", *, takes: float = 0.0) -> T:
+        """Wait for a Deferred that `takes` so many seconds; return its result, or raise it."""
         results: list[T | Failure] = []
         _ = deferred.addBoth(results.append)
-        limit = 2 * self._longest_hook_timeout() + GRACE
+        limit = takes + 2 * self._longest_hook_timeout() + GRACE
         self.until(lambda: results, "the plugins are ready", limit=limit)
         (result,) = results
         if isinstance(result, Failure):

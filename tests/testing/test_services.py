@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.hooks import hookimpl
+from serfd.hooks import DrainIncomplete, LastInstance, NodeProblem, hookimpl
 
 WEB = {"web": {"port": 80}}
 
@@ -47,3 +47,39 @@ def test_each_change_of_a_service_waits_during_a_hold(serf_cluster, own_process)
             cluster.set_service("n2", "web", health, port=80)
         assert recorder.seen == ()
     assert recorder.seen == ("passing", "critical", "passing")
+
+
+class Reader:
+    def __init__(self, agent):
+        self.agent, self.seconds, self.listed = agent, 1, None
+        agent.add_reader(self.apply, service="web")
+
+    async def apply(self, change):
+        await self.agent.sleep(self.seconds)
+        self.listed = [it.member.name for it in self.agent.services("web") if it.is_healthy]
+
+
+@pytest.mark.parametrize("instance", ["web", ""])
+def test_a_drain_returns_when_the_readers_have_applied_it(serf_cluster, instance):
+    cluster = serf_cluster(2, services=WEB)
+    reader = cluster.load(Reader)
+    assert cluster.drain("n2", instance).confirmed == ("n1",)
+    assert reader.listed == ["n1"]
+
+
+def test_a_drain_raises_what_serfctl_would_report(serf_cluster):
+    cluster = serf_cluster(2, services=WEB)
+    cluster.load(Reader).seconds = 1000
+    with pytest.raises(ValueError, match=r"n2: .*'db'"):
+        cluster.drain("n2", "db")
+    with pytest.raises(LastInstance):
+        cluster.drain("n2", "web", keep=2)
+    with pytest.raises(DrainIncomplete, match="after 200 s, still waiting for n1"):
+        cluster.drain("n2", "web", timeout=200)
+
+
+def test_the_problems_of_any_node_can_be_read(serf_cluster):
+    cluster = serf_cluster(3)
+    cluster.load(Reader, on="n2").agent.report_problem(NodeProblem("lamp", "it is out", "light it"))
+    found = [[each.cause for each in cluster.problems(on=name)] for name in cluster.names]
+    assert found == [[], ["it is out"], []]
