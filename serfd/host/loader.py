@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -81,7 +82,7 @@ async def load_again(
     watchdog: Watchdog | None = None,
     refused: Callable[[Refusal], None] | None = None,
 ) -> list[LoadedPlugin]:
-    """Load the plugins for a reload, as `load` does, but without blocking on their processes."""
+    """Load the plugins for a reload, as `load` does, but without blocking on files or processes."""
     importlib.invalidate_caches()  # a library may have been installed since the start
     return await _Loader(config, agent, None, None, watchdog, refused, blocking=False).load(held)
 
@@ -225,7 +226,9 @@ class _Loader:
             raise ConfigError(
                 f"key 'durable' in [plugins.{name}] needs a place for its file: set state_dir"
             )
-        found = self._enabled.find(name, keys.plugin)
+        find = partial(self._enabled.find, name, keys.plugin)
+        # A plugin's folder may have a virtual environment, with tens of thousands of files.
+        found = find() if self._blocking else await self._agent.in_thread(find)
         keys = keys._replace(own_process=self._config.own_process and not found.is_bundled)
         if held is not None and (kept := await self._kept(held, found, table, keys)) is not None:
             return kept

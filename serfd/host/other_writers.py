@@ -21,22 +21,77 @@ def other_writers(path: Path) -> str:
     The result is empty if only root and this process's user can. All files in a folder count, and
     so do the directories above the path, where it could be replaced. Raises OSError.
     """
-    # In a container, the owner of `/` may have another number than 0.
-    trusted = {0, os.geteuid(), os.stat("/").st_uid}
-    folder = Path(os.path.realpath(path.parent))
-    waiting, seen = [path.absolute()], set[Path]()
-    while waiting:
-        *above, real = _passed(waiting.pop())
+    search = _Search(Path(os.path.realpath(path.parent)))
+    return next(filter(None, search.verdicts(path.absolute())), "")
+
+
+class _Search:
+    """Examines each file and directory once, however many paths lead through it."""
+
+    def __init__(self, folder: Path) -> None:
+        """`folder` contains the plugin. It must not be open to others, even if it is sticky."""
+        # In a container, the owner of `/` may have another number than 0.
+        self._trusted = {0, os.geteuid(), os.stat("/").st_uid}
+        self._folder = folder
+        self._passed: set[Path] = set()
+        self._shared_groups: dict[int, bool] = {}
+
+    def verdicts(self, path: Path) -> Iterator[str]:
+        """Yield who else can change each thing on the way to `path` and in it; "" for nobody."""
+        links, targets, seen = [path], list[str](), set[str]()
+        while links or targets:
+            if not targets:
+                *above, real = _passed(links.pop())
+                yield from map(self._on_the_way, above)
+                targets.append(str(real))
+            if (target := targets.pop()) in seen:
+                continue
+            seen.add(target)
+            try:
+                status = os.lstat(target)
+            except (FileNotFoundError, PermissionError):  # just removed, or we cannot run it
+                continue
+            yield self._writers(target, status, may_be_sticky=False)
+            if stat.S_ISDIR(status.st_mode):
+                # Root's __pycache__ may be closed to us. Editors' locks are links to nowhere.
+                with suppress(PermissionError), os.scandir(target) as entries:
+                    for entry in entries:
+                        if not entry.is_symlink():
+                            targets.append(entry.path)
+                        elif (link := Path(entry.path)).exists():
+                            links.append(link)
+
+    def _on_the_way(self, path: Path) -> str:
+        if path in self._passed:
+            return ""
+        self._passed.add(path)
         # Others cannot replace an entry of a sticky directory, such as /tmp, but they can add one.
-        for each in (*above, real):
-            if why := _writers(each, trusted, may_be_sticky=each not in (real, folder)):
-                return why
-        if real not in seen and real.is_dir():
-            seen.add(real)
-            # Editors' locks are links that lead nowhere. Root's __pycache__ may be closed to us.
-            with suppress(PermissionError):
-                waiting += [each for each in real.iterdir() if each.exists()]
-    return ""
+        return self._writers(str(path), path.lstat(), may_be_sticky=path != self._folder)
+
+    def _writers(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
+        mode = status.st_mode
+        if status.st_uid not in self._trusted:
+            owner = _user_name(status.st_uid)
+            return f"{path} belongs to {owner}: type chown -h root {shlex.quote(path)}"
+        if stat.S_ISLNK(mode) or (may_be_sticky and mode & stat.S_ISVTX):
+            return ""
+        if mode & stat.S_IWOTH or (mode & stat.S_IWGRP and self._is_shared(path, status.st_gid)):
+            return f"other users can write to {path}: type chmod go-w {shlex.quote(path)}"
+        return ""
+
+    def _is_shared(self, path: str, group: int) -> bool:
+        """Whether the permissions of a file's group reach a user who is not trusted.
+
+        Many systems give each user a group of their own, and make new files writable for it.
+        """
+        with suppress(OSError):
+            if _ACCESS_LIST in os.listxattr(path):  # the group's bits stand for all its entries
+                return True
+        if group not in self._shared_groups:
+            members = _members_of(group)
+            # A group without known members may get them from a directory service.
+            self._shared_groups[group] = not members or not members <= self._trusted
+        return self._shared_groups[group]
 
 
 def _passed(path: Path) -> Iterator[Path]:
@@ -55,33 +110,13 @@ def _passed(path: Path) -> Iterator[Path]:
     yield place
 
 
-def _writers(path: Path, trusted: set[int], *, may_be_sticky: bool) -> str:
-    status, quoted = path.lstat(), shlex.quote(str(path))
-    mode = status.st_mode
-    if status.st_uid not in trusted:
-        return f"{path} belongs to {_user_name(status.st_uid)}: type chown -h root {quoted}"
-    if stat.S_ISLNK(mode) or (may_be_sticky and mode & stat.S_ISVTX):
-        return ""
-    if mode & stat.S_IWOTH or (mode & stat.S_IWGRP and _is_shared(path, status.st_gid, trusted)):
-        return f"other users can write to {path}: type chmod go-w {quoted}"
-    return ""
-
-
-def _is_shared(path: Path, group: int, trusted: set[int]) -> bool:
-    """Whether the permissions of a file's group reach a user who is not trusted.
-
-    Many systems give each user a group of their own, and make new files writable for it.
-    """
-    with suppress(OSError):
-        if _ACCESS_LIST in os.listxattr(path):  # the group's bits then stand for all its entries
-            return True
+def _members_of(group: int) -> set[int]:
+    """Return the users in a group; none if the group or one of its members is unknown."""
     try:
         members = {pwd.getpwnam(name).pw_uid for name in grp.getgrgid(group).gr_mem}
     except KeyError:
-        return True
-    members |= {user.pw_uid for user in pwd.getpwall() if user.pw_gid == group}
-    # A group without known members may get them from a directory service.
-    return not members or not members <= trusted
+        return set()
+    return members | {user.pw_uid for user in pwd.getpwall() if user.pw_gid == group}
 
 
 def _user_name(user: int) -> str:

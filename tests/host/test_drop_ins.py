@@ -2,7 +2,9 @@
 
 import os
 import sys
+import threading
 import time
+from collections import Counter
 
 import pytest
 
@@ -11,7 +13,7 @@ from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.host import drop_ins
 from serfd.host.attribution import Authors
-from serfd.host.loader import load, prepare_all
+from serfd.host.loader import load, load_again, prepare_all, without_waiting
 from serfd.host.watchdog import Watchdog
 
 NOBODY = 65534
@@ -206,6 +208,25 @@ def test_a_sticky_directory_may_be_above_the_folder_but_not_be_it(folder):
     assert folder.names() == ["a"]
     folder.path.chmod(0o1777)
     assert folder.names() == []
+
+
+def test_a_reload_examines_each_file_once_and_in_a_thread(folder, agent, monkeypatch):
+    folder.drop("a/__init__.py")
+    files = [str(folder.drop(f"a/.venv/lib/p{n}/{name}")) for n in range(5) for name in "xyz"]
+    (folder.path / "a/.venv/lib64").symlink_to("lib")
+    examined, threads, lstat = Counter(), set(), os.lstat
+
+    def counted(path, **options):
+        if "/.venv/lib/" in str(path):
+            examined[str(path)] += 1
+            threads.add(threading.current_thread())
+        return lstat(path, **options)
+
+    monkeypatch.setattr(os, "lstat", counted)
+    config = Config(drop_in_dir=str(folder.path))
+    assert len(without_waiting(load_again(config, agent, held=()))) == 1
+    assert (examined.keys() >= set(files), set(examined.values())) == (True, {1})
+    assert threading.current_thread() not in threads
 
 
 def test_without_the_setting_nothing_new_runs_and_the_files_are_named(folder, agent):
