@@ -109,7 +109,7 @@ class Daemon:
         config, agent = self.config, self.agent
         spawn, watchdog, refusals = self._surroundings.spawn, self.host.watchdog, list[Refusal]()
         self.plugins = load(config, agent, spawn=spawn, watchdog=watchdog, refused=refusals.append)
-        self.refused_drop_ins.loaded(self.plugins, refusals)
+        self._note_refusals(refusals, is_start=True)
         self._joining.listen()
         self._voter_file.resume()
         agent.history.start(config.state_dir if self._surroundings.stores_history else "")
@@ -151,7 +151,7 @@ class Daemon:
 
         async def change() -> None:
             self.config, self.plugins = config, plugins
-            self.refused_drop_ins.loaded(plugins, refusals)
+            self._note_refusals(refusals, is_start=False)
             declare_services()
             agent.watches.serves_when_all_fail = config.serve_when_all_fail
             agent.registry.return_timeout = config.return_timeout
@@ -185,6 +185,12 @@ class Daemon:
         await self.agent.stop()
         await self.agent.history.stop()
         await self._voter_file.store()
+
+    def _note_refusals(self, refusals: list[Refusal], *, is_start: bool) -> None:
+        """List the dropped files that were refused as problems, and let drains name them."""
+        self.refused_drop_ins.loaded(self.plugins, refusals)
+        if (unloaded := self.refused_drop_ins.unloaded) or "readers" in vars(self.agent):
+            self.agent.readers.declare_unloaded(sorted(unloaded), is_start=is_start)
 
     def _open_journal(self, plugin: LoadedPlugin) -> Journal:
         """Open the journal of a durable plugin's mailbox. Raises ConfigError."""

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Sequence
 
-from serfd.host.drop_ins import Refusal
+from serfd.host.drop_ins import FOLDER, PLUGIN_NAME, Refusal
 from serfd.host.loader import LoadedPlugin
 from serfd.problems import NodeProblem, ProblemSet, Report
 
@@ -17,6 +17,9 @@ class RefusedDropIns:
         self._problems = ProblemSet(report)
         self._of_loading: Sequence[Refusal] = ()
         self._of_tags: list[tuple[LoadedPlugin, Refusal]] = []
+        self._dropped: set[str] = set()
+        self.unloaded: set[str] = set()
+        """The names of the dropped plugins that should run, but could not be loaded."""
 
     @property
     def current(self) -> list[Refusal]:
@@ -28,6 +31,11 @@ class RefusedDropIns:
         instances = {id(each.plugin) for each in plugins}
         self._of_tags = [each for each in self._of_tags if id(each[0].plugin) in instances]
         self._of_loading = refusals
+        names = {each.name for each in refusals if PLUGIN_NAME.fullmatch(each.name)}
+        if FOLDER in names:  # it may still have the files that it had
+            names |= self._dropped | self.unloaded
+        self._dropped = {each.name for each in plugins if each.is_dropped}
+        self.unloaded = names - {each.name for each in plugins}
         for refusal in refusals:
             _log.error("%s", _cause(refusal))
         self._problems.replace(map(_problem, self.current))

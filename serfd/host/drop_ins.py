@@ -14,6 +14,8 @@ DROP_INS_MAX = 100
 
 PLUGIN_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]*")
 INIT = "__init__.py"
+FOLDER = "drop_in_dir"
+"""The name of a refusal that concerns the whole directory."""
 
 _IGNORED_FILE = re.compile(r"([._#]|~\$|test_|flycheck_).*|(conftest|.*_test|.*_flymake)\.py", re.S)
 """Hidden and private modules, tests, and the locks and copies that editors make while they run."""
@@ -50,7 +52,7 @@ class DropIns:
         except (OSError, ValueError) as error:
             self.is_unreadable = True
             why = f"cannot read drop_in_dir {config.drop_in_dir!r}: {why_unreadable(error)}"
-            self.refusals.append(Refusal("drop_in_dir", why))
+            self.refusals.append(Refusal(FOLDER, why))
         used = _files_in_use(config.plugins)
         for file in self.files:
             if file in used:
@@ -62,7 +64,7 @@ class DropIns:
                 self.tables[file] = {}
             else:
                 why = f"{folder} has more than {DROP_INS_MAX} plugins without a table"
-                self.refusals.append(Refusal("drop_in_dir", f"{why}; the first too many is {file}"))
+                self.refusals.append(Refusal(FOLDER, f"{why}; the first too many is {file}"))
                 break
 
 

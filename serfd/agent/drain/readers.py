@@ -100,6 +100,8 @@ class Readers:
         """The names of the services that each plugin reads. A stopped plugin keeps its entry,
         because the program that it has configured, such as a proxy, goes on using those services.
         """
+        self._unloaded: dict[str, set[str]] = {}
+        """The same for the plugins that cannot be loaded. Drains name them, but do not wait."""
         self._for_clients: set[str] = set()
         self._attached: dict[_Reader, None] = {}
         self._requests: dict[tuple[str, Apply], _Request] = {}
@@ -119,6 +121,15 @@ class Readers:
         for reader in self._attached:
             if reader.plugin in self._declared:
                 self._declared[reader.plugin].add(reader.service)
+        self._announce()
+
+    def declare_unloaded(self, plugins: Collection[str], *, is_start: bool) -> None:
+        """Record the plugins that cannot be loaded. Call it before `declare` leaves them out.
+
+        Each keeps the services that it has read. At the daemon's start, those may have been any.
+        """
+        known = self._declared | self._unloaded
+        self._unloaded = {name: {""} if is_start else known.get(name, set()) for name in plugins}
         self._announce()
 
     def attach(self, plugin: str, service: str, listener: Listener) -> Callable[[], None]:
@@ -183,7 +194,7 @@ class Readers:
         return READS_ALL if reads_all else encode_trailer(services)
 
     def _announce(self) -> None:
-        services = self._for_clients.union(*self._declared.values())
+        services = self._for_clients.union(*self._declared.values(), *self._unloaded.values())
         self._node.announce_readers((self._announced(services), READS_ALL))
 
     def _review_all(self) -> None:
@@ -244,7 +255,12 @@ class Readers:
             for reader, job in request.jobs.items():
                 if job.outcome is outcome:
                     return progress(outcome, f"{reader.plugin}: {job.why}")
-        return progress(Outcome.STUCK, trust.reason) if is_isolated else progress(Outcome.APPLIED)
+        if is_isolated:
+            return progress(Outcome.STUCK, trust.reason)
+        for plugin, reads in self._unloaded.items():
+            if not services.isdisjoint(map(str.lower, reads)):
+                return progress(Outcome.APPLIED, one_line(f"drop-in {plugin} is not loaded"))
+        return progress(Outcome.APPLIED)
 
     def _has_arrived(self, member: Member, apply: Apply) -> bool:
         # The health alone would not do. n1 is drained, returned and drained again; lb has heard

@@ -110,6 +110,7 @@ class ReaderRound:
         self.confirmed: set[str] = set()
         self.unconfirmed: dict[str, str] = {}
         self._stuck: dict[str, str] = {}
+        """The readers that have said why they cannot confirm, and are not waited for."""
         self._awaited: set[str] = set()
         """The readers that have been in `waiting` at any time."""
         self._shared: dict[str, tuple[str, ...]] = {}
@@ -167,7 +168,10 @@ class ReaderRound:
         if progress.outcome is Outcome.APPLIED:
             self._shared_done.update(progress.shared)
             del self.waiting[member]
-            self.confirmed.add(member)
+            if progress.why:  # one of its plugins cannot be loaded
+                self.unconfirmed[member] = self._stuck[member] = progress.why
+            else:
+                self.confirmed.add(member)
             self._excuse_replaced()
         elif progress.outcome is Outcome.STUCK and self._is_forced:
             del self.waiting[member]
