@@ -73,6 +73,8 @@ class Connection:
         """The command that the agent has to answer."""
         self._notice: Callable[[], None] | None = None
         """Called when the reply takes longer than `patience`, then cleared."""
+        self._keeps_waiting: Callable[[], bool] | None = None
+        """Decides whether the limit begins anew when the awaited reply has not come within it."""
         self._early: deque[Message] = deque()
         """Records that came while the client waited for a reply."""
         if opened is None:
@@ -108,6 +110,14 @@ class Connection:
                 server of Serf.
         """
         return self._ask(command, body).body
+
+    def call_patiently(self, command: str, keeps_waiting: Callable[[], bool]) -> dict[str, Any]:
+        """Like `call`, but wait for another `silence_max` whenever `keeps_waiting()` is true."""
+        self._keeps_waiting = keeps_waiting
+        try:
+            return self.call(command)
+        finally:
+            self._keeps_waiting = None
 
     def ask(self, request: Request[Raw, Any]) -> Raw:
         """Send a request; return its result as the agent sent it. Raises as `call`."""
@@ -278,13 +288,15 @@ class Connection:
                 notice, self._notice = self._notice, None
                 notice()
                 limit = None if limit is None else limit - self._patience
-        self._socket.settimeout(limit)
-        try:
-            return self._receive_now()
-        except TimeoutError:
-            assert self._limit is not None
-            silent = no_answer(self._address, self._awaited, self._limit)
-            raise self._protocol.failure(silent) from None
+        while True:
+            self._socket.settimeout(limit)
+            try:
+                return self._receive_now()
+            except TimeoutError:
+                limit = self._limit
+            assert limit is not None
+            if self._keeps_waiting is None or not self._keeps_waiting():
+                raise self._protocol.failure(no_answer(self._address, self._awaited, limit))
 
     def _receive_now(self) -> bytes:
         try:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 
+from msgspec import structs
 from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
@@ -82,6 +83,8 @@ class PluginHost:
         self._opener = PortOpener(clock) if opener is None else opener
         self.runtime = Runtime(clock, loop, self._opener, self.watchdog)
         self._runners: dict[str, PluginRunner] = {}
+        self._replaced: dict[str, PluginRunner] = {}
+        """The plugins that a reload has replaced or removed, until they have stopped."""
         self._answerers: Sequence[PluginRunner] = ()
         """The plugins that answer queries, in the order in which they are asked."""
         self._hearers: Sequence[PluginRunner] = ()
@@ -161,8 +164,15 @@ class PluginHost:
         return [runner.plugin for runner in self._runners.values() if not runner.has_failed]
 
     def stats(self) -> list[PluginStats]:
-        """Return each plugin's state and counters, in the order of the configuration."""
-        return [runner.stats() for runner in self._runners.values()]
+        """Return each plugin's state and counters, in the order of the configuration.
+
+        While a reload waits for a plugin to stop, that one stands in the place of its successor.
+        """
+        found = {name: runner.stats() for name, runner in self._runners.items()}
+        for name, old in self._replaced.items():
+            if old.is_busy:
+                found[name] = structs.replace(old.stats(), state="stopping")
+        return list(found.values())
 
     def busy(self) -> list[str]:
         """Return the names of the plugins with a hook running or due; empty if all are idle."""
@@ -343,7 +353,9 @@ class PluginHost:
         self._follow_services(is_wanted=any(SERVICE_CHANGED in each.hooks for each in loaded))
         self._has_started = True
         leaving = [old for name, old in before.items() if after.get(name) is not old]
+        self._replaced = {old.plugin.name: old for old in leaving}
         await self._close(leaving, self._hook_timeout)
+        self._replaced = {}
         in_use = {id(runner.plugin.module) for runner in after.values()}
         for old in leaving:
             if old.plugin.name not in after:

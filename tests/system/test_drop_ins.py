@@ -5,6 +5,8 @@ import subprocess
 
 import pytest
 
+from serfd.ctl import invocation
+from serfd.ctl.main import main
 from tests.system.processes import SERFCTL, command_of
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
@@ -62,3 +64,22 @@ def test_the_check_fails_for_a_dropped_file_but_lets_systemd_reload(tmp_path, en
     assert done.returncode == status
     assert "a.py:1: SyntaxError" in done.stderr
     assert done.stderr.endswith("these drop-ins cannot be loaded: a\n")
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_serfctl_waits_for_a_slow_stop_or_names_it(
+    agents, tmp_path, monkeypatch, capsys, own_process
+):
+    (folder := tmp_path / "plugins.d").mkdir()
+    hangs = f"{ANSWERS}import asyncio\n@hookimpl\nasync def stop(): await asyncio.Event().wait()\n"
+    (folder / "slow.py").write_text(hangs)
+    config = {"own_process": own_process, "hook_timeout": "4s"}
+    agent = agents.start("serfd", "n1", f"--drop-in-dir={folder}", config=config)
+    monkeypatch.setattr(invocation, "RPC_TIMEOUT", 1.5)
+    (folder / "slow.py").write_text(f"{hangs}# the second version")
+    assert main(["reload", "-rpc-addr", agent.rpc_addr]) == 0
+    said = capsys.readouterr()
+    assert (said.out, "waiting for plugin slow to stop" in said.err) == ("Reload complete\n", True)
+    (folder / "slow.py").unlink()
+    assert main(["reload", "-rpc-addr", agent.rpc_addr, "-rpc-timeout", "1s"]) == 1
+    assert "the reload goes on, and waits for plugin slow to stop" in capsys.readouterr().err

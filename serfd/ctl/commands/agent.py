@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+from serfd.client.errors import SerfError
 from serfd.ctl.agent_output import (
     info_json,
     info_text,
@@ -15,14 +16,16 @@ from serfd.ctl.agent_output import (
 from serfd.ctl.invocation import Failure, Misuse, connect, parse_tags, render, say, wants_json
 from serfd.ctl.output import json_text
 from serfd.ctl.service_output import instances_of
+from serfd.options import Parsed
 from serfd.text import escape_line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from typing import Any
 
-    from serfd.options import Parsed
+LOOK_TIMEOUT = 5.0
+"""Seconds that an agent whose reload is late gets to say which plugins it waits for."""
 
 
 def info(given: Parsed) -> str:
@@ -55,11 +58,50 @@ def reload(given: Parsed) -> str:
     """Make the agent read its configuration again, and show the outcome."""
     as_json = wants_json(given)
     with connect(given, "the agent to reload") as client:
-        outcome = render(_reload_outcome, client.call("reload"))
+        outcome = render(_reload_outcome, client.call_patiently("reload", _LateReload(given).look))
     say(render(json_text if as_json else _reload_text, outcome))
     if failing := outcome["failing"]:
         raise Failure(f"serfctl reload: {len(failing)} plugin(s) failing")
     return ""
+
+
+class _LateReload:
+    """Asks on a second connection why the agent has not answered a reload in time."""
+
+    def __init__(self, given: Parsed) -> None:
+        self._given = given
+        self._was_idle = False
+        """Whether the last look found no plugin to wait for."""
+
+    def look(self) -> bool:
+        """Name the plugins that the reload waits for, and return whether to go on waiting.
+
+        Raises Failure in that case if the user has set the limit.
+        """
+        given = self._given
+        limit = min(LOOK_TIMEOUT, given.seconds("rpc-timeout", LOOK_TIMEOUT))
+        try:
+            with connect(Parsed({**given.values, "rpc-timeout": f"{limit:f}s"}, []), "") as client:
+                awaited = render(_awaited_plugins, client.plugins())
+        except SerfError:
+            return False
+        if "rpc-timeout" in given.values:
+            if awaited:
+                raise Failure(f"serfctl reload: the reload goes on, and waits for {awaited}")
+            return False
+        if awaited:
+            print(f"Still waiting for {awaited} ...", file=sys.stderr)
+        # One idle look proves nothing: a plugin's time may just have run out, together with ours.
+        was_idle, self._was_idle = self._was_idle, not awaited
+        return bool(awaited) or not was_idle
+
+
+def _awaited_plugins(found: Sequence[Mapping[str, Any]]) -> str:
+    verbs = {"stopping": "stop", "starting": "start"}
+    awaited = (
+        f"plugin {it['Name']} to {verbs[it['State']]}" for it in found if it["State"] in verbs
+    )
+    return escape_line(" and ".join(awaited))
 
 
 def _reload_outcome(reply: Mapping[str, Any]) -> dict[str, Any]:
