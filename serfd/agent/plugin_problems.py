@@ -11,11 +11,11 @@ def problems_of(plugins: Iterable[PluginStats]) -> Iterator[NodeProblem]:
     for plugin in plugins:
         name, is_failing = plugin.name, plugin.state == "failing"
         if is_failing or plugin.outage:
-            why = f"{plugin.outage}; " if plugin.outage else ""
+            why = ": ".join(filter(None, (plugin.outage, plugin.last_error)))
             yield NodeProblem(
                 "plugin",
-                f"plugin {name} is failing: {why}see serfctl plugins",
-                "correct it and reload serfd",
+                f"plugin {name} is failing: {why}",
+                "remove the cause, or correct the plugin and reload serfd; the log has details",
                 "error" if is_failing else "warning",
                 subject=name,
                 is_outage=bool(plugin.outage),

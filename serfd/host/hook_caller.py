@@ -127,17 +127,26 @@ class HookCaller:
     # For the plugin's agent.
 
     def call(self, function: Callable[[], object]) -> "Deferred[object]":
-        """Call a function of the plugin like a hook."""
+        """Call a function of the plugin like a hook; fires with its `Outcome`."""
         call = HookCall(getattr(function, "__name__", repr(function)), about="()")
         result = self._begin(call, self._agent.hook_timeout, function)
         self._changed()
-        if isinstance(result, Deferred):
-            return result.addCallback(lambda _: self._changed())
-        return succeed(None)
+        if not isinstance(result, Deferred):
+            return succeed(result.outcome)
+
+        def ended(result: HookResult) -> object:
+            self._changed()
+            return result.outcome
+
+        return result.addCallback(ended)
 
     def failed(self, why: str) -> None:
         """Count an error that no hook has raised, and keep it as the last one."""
         self._tally.failed(why)
+
+    def judge_timer(self, number: int, *, is_failing: bool) -> None:
+        """Note that a repeated timer keeps failing, or no longer does."""
+        self._tally.judge_timer(number, is_failing=is_failing)
 
     def _as_task(self, awaitable: Awaitable[T]) -> "Deferred[T]":
         name = getattr(awaitable, "__qualname__", "a task")

@@ -10,6 +10,9 @@ from serfd.metrics import Metrics
 
 SLICE = 0.005
 """Seconds for which a plugin may handle waiting events before the reactor does other work."""
+FAILURES_MAX = 3
+"""After this many failed calls in a row, a plugin is shown as failing. If they were calls of hooks,
+serfd also pauses before the next."""
 ERROR_MAX = 300
 """The most characters of an error that `serfctl plugins` shows."""
 
@@ -115,6 +118,8 @@ class Tally:
         self.calls = self.errors = self.timeouts = self.stalls = self.restarts = 0
         self.seconds = self.stalled_at = 0.0
         self.last_error = self.stalled_hook = ""
+        self.failing_timers: dict[int, str] = {}
+        """The last error of each repeated timer that keeps failing, by the timer's number."""
 
     def called(self, times: int = 1) -> None:
         """Count calls."""
@@ -127,6 +132,13 @@ class Tally:
         self.errors += not timed_out
         self.last_error = _shortened(" ".join(why.split()))
         self._metrics.count(self._errors_metric)
+
+    def judge_timer(self, number: int, *, is_failing: bool) -> None:
+        """Note that a repeated timer keeps failing, with the last error, or no longer does."""
+        if is_failing:
+            self.failing_timers[number] = self.last_error
+        else:
+            self.failing_timers.pop(number, None)
 
 
 def _shortened(text: str) -> str:

@@ -414,8 +414,9 @@ class PluginAgent(ClusterAgent):
     ) -> Callable[[], None]:
         """Call a function repeatedly, each time as `later` does.
 
-        Each call comes `interval` seconds after the end of the one before. Raises ValueError if
-        `interval` is not longer than 0.
+        Each call comes `interval` seconds after the end of the one before. After three failures in
+        a row, or a failure after an hour without success, `serfctl status` lists a problem until a
+        call succeeds. Raises ValueError if `interval` is not longer than 0.
         """
         if interval <= 0:
             raise ValueError(f"an interval of {interval:g} s, expected more than 0")

@@ -22,6 +22,7 @@ from serfd.host.building import LoadedPlugin
 from serfd.host.hold_up import HoldUp
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
+    FAILURES_MAX,
     LEAVING,
     SLICE,
     START,
@@ -46,8 +47,6 @@ AHEAD_MAX = 63
 """The most events that are sent to a plugin's own process while it still handles an earlier one.
 That saves a round trip for each."""
 
-FAILURES_MAX = 3
-"""After this many failed hook calls in a row, serfd pauses before it calls the plugin again."""
 START_FAILURES_MAX = 1
 """After this many failed calls of a plugin's `start` in a row, serfd pauses before the next."""
 CRASHES_MAX = 3
@@ -243,11 +242,12 @@ class PluginRunner:
     def stats(self) -> PluginStats:
         """Return the plugin's state and counters, as `serfctl plugins` shows them."""
         is_failing = max(self._events.length, self._queries.length) >= FAILURES_MAX
+        timer_error = next(iter(self._tally.failing_timers.values()), "")
         child = self.plugin.child
         since_stall = self.clock.seconds() - self._tally.stalled_at
         return PluginStats(
             name=self.plugin.name,
-            state="failing" if is_failing else SHOWN[self._state],
+            state="failing" if is_failing or timer_error else SHOWN[self._state],
             source=self.plugin.source,
             durable=self.plugin.durable,
             calls=self._tally.calls,
@@ -257,7 +257,7 @@ class PluginRunner:
             lost=self._mailbox.lost + self._dropped + self._set_aside,
             waiting=len(self._mailbox) + len(self._ahead),
             seconds=self._tally.seconds,
-            last_error=self._tally.last_error,
+            last_error=timer_error or self._tally.last_error,
             stalls=self._tally.stalls,
             stalled_hook=self._tally.stalled_hook,
             is_stalling=self._tally.stalls > 0 and since_stall < STALL_SHOWN,

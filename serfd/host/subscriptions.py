@@ -8,10 +8,14 @@ from typing import Protocol, TypeAlias
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from serfd.host.hook_calls import FAILURES_MAX, Outcome
 from serfd.logs.ring import LINES_KEPT, LogRing
 
 LOG_INTERVAL = 0.1
 """Seconds between two calls with new lines of the log."""
+FAILING_TIME_MAX = 3600.0
+"""Seconds that a repeated timer may go without a success before its next failure is a problem, even
+if it has failed less than `FAILURES_MAX` times. So a daily task is not lost three times unseen."""
 
 End: TypeAlias = Callable[[], None]
 Listener: TypeAlias = Callable[[Sequence[str]], Awaitable[None] | None]
@@ -23,10 +27,13 @@ class Caller(Protocol):
     clock: IReactorTime
 
     def call(self, function: Callable[[], object]) -> "Deferred[object]":
-        """Call a function now, even during a hook. Fires when it has ended, and never fails."""
+        """Call a function now, even during a hook. Fires with its `Outcome`, and never fails."""
 
     def failed(self, why: str) -> None:
         """Count an error that no hook has raised, and show it as the last one."""
+
+    def judge_timer(self, number: int, *, is_failing: bool) -> None:
+        """Show the plugin as failing while the repeated timer with this number is."""
 
 
 Step: TypeAlias = Callable[[Caller], Deferred[object]]
@@ -99,14 +106,17 @@ class _Timer:
         self._owner, self._delay, self._step, self._is_repeated = owner, delay, step, is_repeated
         self._call: IDelayedCall | None = None
         """The next call, or the one under way; None after the end."""
+        self._failures = 0
+        """How many of the last calls have failed in a row."""
 
     def begin(self) -> End:
         caller = self._owner.caller
         assert caller is not None
         self._call = caller.clock.callLater(self._delay, self._due, caller)
-        return self._cancel
+        return partial(self._cancel, caller)
 
-    def _cancel(self) -> None:
+    def _cancel(self, caller: Caller) -> None:
+        self._count(caller, has_failed=False)
         call, self._call = self._call, None
         if call is not None and call.active():
             call.cancel()
@@ -114,4 +124,15 @@ class _Timer:
     def _due(self, caller: Caller) -> None:
         if not self._is_repeated:
             self._owner.end(self.begin)
-        _ = self._step(caller).addCallback(lambda _: self._call and self.begin())
+        _ = self._step(caller).addCallback(self._ended, caller)
+
+    def _ended(self, outcome: object, caller: Caller) -> None:
+        if self._call is not None:
+            self._count(caller, has_failed=outcome in (Outcome.FAILED, Outcome.TIMED_OUT))
+            self.begin()
+
+    def _count(self, caller: Caller, *, has_failed: bool) -> None:
+        if has_failed or self._failures:
+            self._failures = count = self._failures + 1 if has_failed else 0
+            is_failing = count >= FAILURES_MAX or count * self._delay >= FAILING_TIME_MAX
+            caller.judge_timer(id(self), is_failing=is_failing)

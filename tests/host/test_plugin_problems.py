@@ -27,6 +27,8 @@ def test_a_failed_start_is_an_outage_also_while_it_is_repeated(agent, clock, hos
     start(host, plugins, "a")
     turns(clock)
     assert outages(host) == ["a"]
+    [problem] = problems_of(host.stats())
+    assert problem.cause.endswith("it cannot be started: start: OSError: no database")
     clock.advance(REST.first)
     turns(clock)
     assert (agent.seen, outages(host)) == (["start", "start"], ["a"])
@@ -71,3 +73,20 @@ def test_own_process_is_advised_only_for_a_users_plugin(
     turns(clock)
     [problem] = problems_of(host.stats())
     assert ("own_process" in problem.remedy) == ("own_process" in caplog.text) == (not is_bundled)
+
+
+@pytest.mark.usefixtures("both_modes")
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_plugin_is_shown_as_stopping_while_a_reload_waits_for_it(
+    agent, clock, host, plugins, is_replaced
+):
+    plugins.write("slow", "@hookimpl\nasync def stop(self): await self.agent.gate('closed')")
+    plugins.write("quick", "pass")
+    start(host, plugins, "slow", "quick")
+    turns(clock)
+    _ = host.reload(plugins.load("slow") if is_replaced else [])
+    turns(clock)
+    assert [(each.name, each.state) for each in host.stats()] == [("slow", "stopping")]
+    agent.gate("closed").callback(None)
+    turns(clock)
+    assert [each.state for each in host.stats()] == (["running"] if is_replaced else [])
