@@ -30,6 +30,7 @@ from serfd.hooks import (
 
 from .events import alerts
 from .events.once import Once
+from .formats import alertmanager
 from .formats.own import Format
 from .formats.slack import Slack
 from .formats.template import TEXT_MAX, ContentType, Template
@@ -129,7 +130,7 @@ class Plugin:
         self._agent = agent
         self._settings = settings
         self._format = format_of(agent, settings)
-        self._alerts = self._format if isinstance(self._format, alerts.Alerts) else None
+        self._alerts = self._format if isinstance(self._format, alerts.FailureAlerts) else None
         self._poster = Poster(
             agent,
             target(settings),
@@ -287,7 +288,7 @@ def format_of(agent: Agent, settings: Plugin.Settings) -> Format:
         case "slack":
             return Slack(agent.name)
         case "alertmanager":
-            return alerts.Alerts(
+            return alerts.FailureAlerts(
                 agent, settings.labels, settings.alert_timeout,
                 spares_drained=SERVICE_CHANGED in settings.events,
             )  # fmt: skip
@@ -306,7 +307,7 @@ def check_format(settings: Plugin.Settings) -> None:
     elif settings.content_type != "application/json":
         raise ValueError("content_type needs a body")
     if settings.format == "alertmanager":
-        alerts.check(settings.events, settings.labels, settings.alert_timeout)
+        alertmanager.check(settings.events, settings.labels, settings.alert_timeout)
     elif settings.labels:
         raise ValueError('labels needs format = "alertmanager"')
 

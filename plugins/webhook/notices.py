@@ -4,12 +4,14 @@ from hashlib import sha256
 
 from msgspec import field
 
-from serfd.hooks import Struct
+from serfd.hooks import Member, Struct
 
 MEMBER, SERVICE, INSTANCE = "SerfMemberFailed", "SerfServiceDown", "SerfInstanceCritical"
 RESOURCE, PROBLEM = "SerfResourceUnheld", "SerfProblem"
 ORDER = (MEMBER, SERVICE, RESOURCE, PROBLEM, INSTANCE)
 """The names of the alerts, in the order in which a message lists them."""
+ALERTS_MAX = 4096
+"""The most notices that are open at a time, and the most alerts of events that a node repeats."""
 
 
 class Notice(Struct, kw_only=True, omit_defaults=True):
@@ -60,3 +62,8 @@ class Notice(Struct, kw_only=True, omit_defaults=True):
 def severity_of(*, is_outage: bool) -> str:
     """Return the severity, in the words that the rules of Prometheus commonly use."""
     return "critical" if is_outage else "warning"
+
+
+def is_withdrawn(member: Member) -> bool:
+    """Whether a whole member is in maintenance, even if it has failed since, as in a reboot."""
+    return member.tags.get("health") == "maint"

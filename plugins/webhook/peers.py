@@ -7,32 +7,24 @@ able to post is called the reporter.
 from collections.abc import Iterable, Mapping
 from itertools import islice
 
-from serfd.hooks import Agent, Rendezvous, Status, Trust
+from serfd.hooks import Agent, Rendezvous, Status
+from serfd.hooks._bundled import may_act
 
 from .posting import Poster
 from .questions import Questions
 from .yielding import Yielding
 
-INTERVAL = 2.0
-"""Seconds that a member waits after an event before it asks the member ranked first whether that
-one has posted it, and between repetitions of the question."""
-ANSWER_TIME = 5 * INTERVAL
-"""Seconds for which a node waits for a member to answer whether it has posted an event."""
 QUESTIONS_RATE = 100
-"""The most members per second that begin to ask one member whether it has posted an event. The
-further back a member is ranked, the longer it waits."""
-CLAIM_TIME = INTERVAL / 4
-"""Seconds for which a member that is about to post an event waits to hear whether another member is
-posting it already."""
+"""The most members per second that begin to ask one member whether it posts. The further back a
+member is ranked, the longer it waits."""
 CLAIM_QUESTIONS = 3
 """How many times within `CLAIM_TIME` a member that is about to post asks one that does not answer.
 A question may be lost, or ignored by a member that does not yet list the asker as alive again."""
 NEXT_MAX = 3
-"""Before a node posts an event, it asks this many members ranked after it whether they already
-do."""
+"""Before a node posts, it asks this many members ranked after it whether they already do."""
 UNAWARE_MAX = 8
-"""When this many members have turned out not to know an event, a node stops asking those ranked
-before it, and prepares to post the event itself."""
+"""When this many members have turned out not to post, a node stops asking those ranked before it,
+and prepares to post itself."""
 
 
 class Peers:
@@ -58,7 +50,7 @@ class Peers:
         does not yet bring n1 back to life, so n4 is the only reporter that it knows.
         """
         rivals = list(filter(self.may_answer, likely))
-        if self._agent.trust in (Trust.ISOLATED, Trust.RECOVERING):
+        if may_act.may_be_cut_off(self._agent.trust):
             failed = (member.name for member in self._agent.members(status=Status.FAILED))
             rivals += islice((name for name in failed if name != besides), NEXT_MAX)
         return rivals

@@ -11,7 +11,6 @@ from twisted.internet.defer import Deferred, TimeoutError
 
 from serfd.hooks import (
     Agent,
-    Backoff,
     Bucket,
     HttpPost,
     HttpReply,
@@ -24,16 +23,13 @@ from serfd.hooks import (
 from .formats.own import Format
 from .formats.sentences import NAMED_MAX
 from .reports import Report, new_id
+from .timing import CONNECT_TIME, RETRY
 
-RETRY = Backoff(first=1.0, longest=60.0)
-"""The pauses, in seconds, between failed attempts to post; they grow with each failure."""
 HOOK_SHARE = 0.95
 """The fraction of `hook_timeout` after which a post is given up, so that the hook can still log
 it."""
 FAILURES_MAX = 3
 """When this many attempts to post have failed in a row, `serfctl status` lists a problem."""
-CONNECT_TIME = 2.0
-"""Seconds after which a member that only tests its connection to the receiver gives up."""
 
 T = TypeVar("T")
 Check: TypeAlias = Callable[[Report], Awaitable[Report | None]]

@@ -11,14 +11,15 @@ from types import NoneType
 
 from serfd.hooks import Agent, Topic
 
-from .posting import CONNECT_TIME, Poster
+from .posting import Poster
+from .timing import REACH_ANSWER_TIME
 
 _REACHES = Topic("reaches", NoneType, bool)
 """Asks a member whether it can connect to the receiver now, and was not refused lately."""
 
 
 class Yielding:
-    """Create it in the plugin's `start`."""
+    """Asks and answers whether a member can reach the receiver. Create it in `start`."""
 
     def __init__(self, agent: Agent, poster: Poster) -> None:
         self._agent = agent
@@ -31,7 +32,7 @@ class Yielding:
         """Return the first of these members that reaches the receiver; empty if this node does."""
         if not members or await self._gets_through():
             return ""
-        ask, timeout = self._agent.ask, 1.5 * CONNECT_TIME
+        ask, timeout = self._agent.ask, REACH_ANSWER_TIME
         questions = [(name, ask(name, _REACHES, None, timeout=timeout)) for name in members]
         for name, question in questions:
             if await question is True:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from plugins.webhook.events.alerts import LIFETIME
+from plugins.webhook.timing import LIFETIME
 from serfd.agent.outages.rules import GRACE
 from serfd.hooks import ConfigError, Status
 from tests.plugins.agents import agent_in

@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pytest
 
-from plugins.webhook.events import alerts
+from plugins.webhook import timing
 from tests.plugins.values import member
 
 pytestmark = pytest.mark.slow
@@ -60,7 +60,7 @@ def test_a_failure_raises_an_alert_that_a_return_with_other_tags_resolves(start)
     cluster.update_tags("n3", role="db")
     assert firing() == []
     (alert,) = firing.last.values()
-    assert firing.time_left(alert) <= -alerts.BACKDATING
+    assert firing.time_left(alert) <= -timing.BACKDATING
 
 
 @pytest.mark.parametrize("ending", ["force-leave", "reap"])
@@ -75,11 +75,11 @@ def test_the_alert_of_a_member_that_is_removed_ends_and_is_not_repeated_for_ever
         cluster.forget("n3")
     else:
         cluster.plugin("webhook")._agent.force_leave("n3")
-    cluster.run(alerts.RESOLVED_TIME + 2 * alerts.REPEAT_INTERVAL)
+    cluster.run(timing.RESOLVED_TIME + 2 * timing.REPEAT_INTERVAL)
     receiver.refuses = lambda post: False
-    cluster.run(alerts.REPEAT_INTERVAL)
+    cluster.run(timing.REPEAT_INTERVAL)
     assert firing() == []
-    cluster.run(alerts.REPEAT_INTERVAL)
+    cluster.run(timing.REPEAT_INTERVAL)
     assert receiver.posts() == []
 
 
@@ -116,7 +116,7 @@ def test_an_alert_arrives_after_its_post_was_given_up_and_after_a_restart_of_ale
     assert "Giving up" in cluster.log
     receiver.refuses = lambda post: False
     for _ in range(2):
-        cluster.run(alerts.REPEAT_INTERVAL)
+        cluster.run(timing.REPEAT_INTERVAL)
         assert firing() == [N3]
         firing.restart()
 
@@ -124,7 +124,7 @@ def test_an_alert_arrives_after_its_post_was_given_up_and_after_a_restart_of_ale
 def test_with_once_one_member_repeats_and_another_resolves_when_that_one_is_gone(start, receiver):
     cluster, firing, _ = start(on=["n1", "n2", "n3", "n4"], once=True)
     cluster.fail("n3")
-    cluster.run(2 * alerts.REPEAT_INTERVAL)
+    cluster.run(2 * timing.REPEAT_INTERVAL)
     (reporter,) = {each.json[0]["annotations"]["reporter"] for each in receiver.requests}
     assert (len(receiver.requests), firing()) == (3, [N3])
     cluster.leave(reporter)
@@ -141,7 +141,7 @@ def test_a_node_resolves_its_alert_soon_even_if_nobody_reports_the_event(start, 
     cluster.run(pause)
     assert firing() == [N3]
     getattr(cluster, ending)("n3")
-    cluster.run(alerts.CHANGE_DELAY)
+    cluster.run(timing.CHANGE_DELAY)
     assert firing() == []
 
 
@@ -149,7 +149,7 @@ def test_an_alert_keeps_its_labels_across_a_reload(start):
     cluster, firing, table = start(labels={"team": "a"})
     cluster.fail("n3")
     cluster.reload(**table | {"labels": {"team": "b"}})
-    cluster.run(alerts.REPEAT_INTERVAL)
+    cluster.run(timing.REPEAT_INTERVAL)
     assert firing() == [N3 | {"team": "a"}]
     cluster.restart("n3")
     assert firing() == []
@@ -163,7 +163,7 @@ def test_a_node_that_was_cut_off_and_restarted_resolves_its_alerts(start):
         assert len(firing()) == 3
         cluster.fail("n1")
     cluster.restart("n1")
-    cluster.run(alerts.REPEAT_INTERVAL)
+    cluster.run(timing.REPEAT_INTERVAL)
     assert firing() == [N3]
 
 

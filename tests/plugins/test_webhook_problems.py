@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from plugins.webhook.events.alerts import END_DELAY, LIFETIME, REPEAT_INTERVAL
 from plugins.webhook.formats.template import Template
 from plugins.webhook.problems.changes import changes_of
 from plugins.webhook.problems.findings import Findings
 from plugins.webhook.reports import Report
+from plugins.webhook.timing import END_DELAY, LIFETIME, REPEAT_INTERVAL
 from serfd.hooks import PASSING_TIME, ConfigError, MemberProblem, NodeProblem
 from tests.plugins.agents import Idle, agent_in
 from tests.plugins.receivers import Receiver

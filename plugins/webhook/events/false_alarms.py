@@ -10,16 +10,11 @@ from collections.abc import Sequence
 
 from serfd.hooks import Agent, Backlog, Status, Wakeup
 
-from ..peers import CLAIM_TIME
+from ..timing import RETURN_TIME, UPTIME_ANSWER_TIME
 from .ledger import Entry
 
-RETURN_TIME = 5.0
-"""Seconds in which a node whose network has returned meets the other members again."""
 ASKED_MAX = 5
 """How often a member that has returned is asked for how long it has been running."""
-ANSWER_TIME = CLAIM_TIME / ASKED_MAX
-"""Seconds after which that question is repeated. A silent member so holds up a post no longer than
-one that does not answer whether it is posting."""
 
 
 class FalseAlarms:
@@ -53,7 +48,7 @@ class FalseAlarms:
         for _ in range(ASKED_MAX):
             if silent := [name for name, time in since.items() if time is None]:
                 self._backlog.ask(silent)
-                await self._answers.until(lambda: None not in since.values(), ANSWER_TIME)
+                await self._answers.until(lambda: None not in since.values(), UPTIME_ANSWER_TIME)
         self._running_since = {}
         return [
             each

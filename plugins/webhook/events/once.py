@@ -27,20 +27,18 @@ from serfd.hooks import (
     ServiceEvent,
     Status,
     Timer,
-    Trust,
     UserEvent,
 )
+from serfd.hooks._bundled import may_act, situation_of
 
-from ..peers import CLAIM_TIME, UNAWARE_MAX, Peers
+from ..peers import UNAWARE_MAX, Peers
 from ..posting import Poster, Yielded
 from ..reports import SERVICE_CHANGED, Report, Subject, new_id
-from .alerts import is_stale
-from .false_alarms import RETURN_TIME, FalseAlarms
+from ..timing import CLAIM_TIME, LAG, RETURN_TIME
+from .false_alarms import FalseAlarms
 from .ledger import BEFORE_START, ENTRIES_MAX, Entry, Ledger, Stage, digest_of, time_of
 from .reporters import Reporters
 
-LAG = 30.0
-"""Another member may learn of a member's change up to this many seconds before this node."""
 MEMBERS_MAX = 64
 """One post reports the changes of at most this many members."""
 CHANGES_MAX = 1024
@@ -172,7 +170,7 @@ class Once:
         for subject in subjects:
             if self._is_wanted(name, subject):
                 entry = self._new_entry(name, subject, place=(next(self._numbers), 0))
-                is_cut_off = self._agent.trust in (Trust.ISOLATED, Trust.RECOVERING)
+                is_cut_off = may_act.may_be_cut_off(self._agent.trust)
                 entry.is_doubtful = is_cut_off and name == "member-failed"
                 self._enter(entry)
 
@@ -288,7 +286,7 @@ class Once:
 
     async def _successor(self, entries: Sequence[Entry], *, has_connected: bool) -> None:
         """After a failed attempt, raise Yielded if another member is to post these entries."""
-        if is_stale(self._agent):
+        if may_act.is_stale(situation_of(self._agent)):
             raise Yielded
         if not (has_connected or any(each.has_yielded for each in entries)):
             order = self.reporters.order(entries[0])

@@ -19,31 +19,18 @@ from msgspec import field
 
 from serfd.hooks import Agent, Backlog, Member, Struct, Timer, Wakeup
 
-from ..peers import (
-    ANSWER_TIME,
-    CLAIM_QUESTIONS,
-    CLAIM_TIME,
-    INTERVAL,
-    NEXT_MAX,
-    QUESTIONS_RATE,
-    UNAWARE_MAX,
-    Peers,
-)
+from ..peers import CLAIM_QUESTIONS, NEXT_MAX, QUESTIONS_RATE, UNAWARE_MAX, Peers
 from ..questions import Answer, State
 from ..reports import SERVICE_CHANGED
+from ..timing import AGE_MAX, ANSWER_TIME, CLAIM_TIME, INTERVAL, STEP_PAUSE
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
 from .older_releases import OlderReleases
 
-AGE_MAX = 1e6
-"""The greatest age, in seconds, that an answer gives for an event."""
 SILENCES_MAX = 60
 """A node stops expecting a living member to post an event after this many unanswered questions."""
 STEPS_MAX = 20
 """The most events whose search for a reporter advances in one call of the timer. Each may need all
 members sorted, which holds up the reactor."""
-STEP_PAUSE = CLAIM_TIME / 25
-"""Seconds between two batches of `STEPS_MAX` events, in which the reactor can do other work. A step
-may be taken this much too early, so it must be a small part of the shortest wait, `CLAIM_TIME`."""
 
 
 class _Inquiry(Struct, eq=False):

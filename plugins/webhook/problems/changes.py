@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ..events.alerts import ALERTS_MAX, END_DELAY
-from ..notices import Notice
+from ..notices import ALERTS_MAX, Notice
+from ..timing import END_DELAY
 from .findings import Finding
 
 

@@ -12,17 +12,10 @@ from types import NoneType
 
 from serfd.hooks import Agent, Topic, Wakeup
 
-from ..peers import (
-    ANSWER_TIME,
-    CLAIM_QUESTIONS,
-    CLAIM_TIME,
-    NEXT_MAX,
-    QUESTIONS_RATE,
-    UNAWARE_MAX,
-    Peers,
-)
+from ..peers import CLAIM_QUESTIONS, NEXT_MAX, QUESTIONS_RATE, UNAWARE_MAX, Peers
 from ..posting import Poster
 from ..questions import Answer, State, hashed
+from ..timing import ANSWER_TIME, CLAIM_TIME
 
 _KEY = b"alerts"
 """The key that orders the members. All releases since 0.5.0 use the same."""

@@ -25,9 +25,18 @@ from serfd.hooks import (
     readable,
 )
 
-from ..events.alerts import annotations_of, is_withdrawn
+from ..formats.alertmanager import annotations_of
 from ..formats.sentences import NAMED_MAX, PLACES_MAX, plain
-from ..notices import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE, Notice, severity_of
+from ..notices import (
+    INSTANCE,
+    MEMBER,
+    PROBLEM,
+    RESOURCE,
+    SERVICE,
+    Notice,
+    is_withdrawn,
+    severity_of,
+)
 from ..reports import PROBLEMS, SERVICE_CHANGED
 
 _NAMES = {"member": MEMBER, "service": SERVICE, "instance": INSTANCE}

@@ -11,30 +11,28 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from serfd.hooks import PASSING_TIME, Agent, Timer, Trust
+from serfd.hooks import Agent, Timer
+from serfd.hooks._bundled import may_act, situation_of
 
-from ..events.alerts import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, Alerts, is_stale
-from ..events.false_alarms import RETURN_TIME
+from ..formats.alertmanager import Alerts
 from ..notices import Notice
-from ..peers import INTERVAL
 from ..posting import Poster
 from ..reports import PROBLEMS, Report, new_id
+from ..timing import (
+    GATHER_TIME,
+    INTERVAL,
+    PROBLEM_REPEAT_INTERVAL,
+    REACTION_TIME,
+    REPEAT_INTERVAL,
+    RETRY_INTERVAL,
+    RETURN_TIME,
+    ROUND_INTERVAL,
+)
 from .changes import Changes, changes_of
 from .duty import Duty
 from .findings import Finding, Findings
 from .told import Told
 from .unheld import UnheldResources
-
-ROUND_INTERVAL = PROBLEM_REPEAT_INTERVAL / 2
-"""Seconds between two rounds while something is wrong, and between two surveys of the resources."""
-RETRY_INTERVAL = ROUND_INTERVAL / 2
-"""Seconds until the next round after a post has failed."""
-GATHER_TIME = INTERVAL
-"""Seconds without a further new problem before new problems are posted. Those that keep coming are
-posted after `ROUND_INTERVAL`."""
-REACTION_TIME = GATHER_TIME / 8
-"""Seconds from a change to the round that looks at it. Several rounds must fit into `GATHER_TIME`,
-to notice that problems keep coming."""
 
 
 class _Look(NamedTuple):
@@ -135,11 +133,7 @@ class Rounds:
         return min(to_survey, await self._report())
 
     def _may_look(self) -> bool:
-        """Whether this node's view is either current, or as good as it will get for now."""
-        agent = self._agent
-        if agent.trust is Trust.JOINING:
-            return agent.uptime >= PASSING_TIME  # such as the only host to return from a power cut
-        return agent.trust is Trust.ISOLATED or agent.outages() is not None
+        return may_act.may_report(situation_of(self._agent), uptime=self._agent.uptime)
 
     # As the reporter.
 
@@ -240,7 +234,7 @@ class Rounds:
             self.told.record(changes.quiet)
         news = self._without_own_failure(changes.news)
         await self._findings.explain([each for each in news if each.ended is None])
-        if is_stale(self._agent):
+        if may_act.is_stale(situation_of(self._agent)):
             return True
         if self._alerts is not None:
             return await self._post_alerts(self._alerts, look, news)

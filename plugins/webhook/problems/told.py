@@ -19,11 +19,9 @@ from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, ConfigError, LongTopic, Meta, StateFile, Struct
 
-from ..events.alerts import ALERTS_MAX
-from ..notices import Notice
+from ..notices import ALERTS_MAX, Notice
+from ..timing import ENDED_TIME
 
-ENDED_TIME = 86_400.0
-"""Seconds for which the end of a notice is remembered."""
 UNPACKED_MAX = 32 << 20
 """Bytes of the entries of another member, after decompression."""
 

@@ -8,14 +8,10 @@ from collections.abc import Collection, Mapping
 
 from serfd.hooks import Agent, Member, NodeProblem, Status, readable
 
-from ..events.alerts import LIFETIME, is_withdrawn
 from ..formats.sentences import plain
-from ..notices import RESOURCE, Notice
+from ..notices import RESOURCE, Notice, is_withdrawn
+from ..timing import GRACE
 from .findings import Finding, Findings
-
-GRACE = LIFETIME / 10
-"""Seconds after this node's start in which a resource that no member knows keeps its alert. After a
-power cut, the plugins of the other members may not have started yet."""
 
 
 class UnheldResources:

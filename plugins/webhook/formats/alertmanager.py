@@ -1,0 +1,125 @@
+"""`Alerts`: events and notices as alerts in Prometheus's Alertmanager.
+
+Alertmanager knows an alert by its labels. The member that reports a return may be another than the
+one that reported the failure, and the tags may have changed in between. So the labels are only the
+member's name and those of the settings, and the rest is in annotations.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from serfd.hooks import Agent, Member, Status, UserEvent, readable
+
+from ..notices import MEMBER, Notice
+from ..reports import PROBLEMS, SERVICE_CHANGED, Report
+from ..timing import BACKDATING, LIFETIME, PROBLEM_LIFETIME, TIMEOUT_MAX
+from .own import Format, encode, text_of, timestamp
+from .sentences import lines_of, names_of, plain, tags_of
+
+_LABEL_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_OWN_LABELS = ("alertname", "member", "event", "ltime")
+_SERVICE_LABELS = ("service", "instance", "plugin", "resource")
+_PROBLEM_LABELS = (*_SERVICE_LABELS, "kind", "subject")
+
+
+class Alerts(Format):
+    """Builds the bodies of posts to Alertmanager's `/api/v2/alerts`."""
+
+    def __init__(self, agent: Agent, labels: Mapping[str, str], timeout: float) -> None:
+        """An alert about a member ends after `timeout` seconds unless it is posted again."""
+        super().__init__(agent.name)
+        self._agent = agent
+        self._labels = labels
+        self._timeout = timeout
+
+    def body(self, report: Report) -> bytes:
+        """Return the alerts of an event. Any change of a member but its failure resolves one."""
+        if isinstance(report.what, UserEvent):
+            return encode([self._of_user_event(report, report.what)])
+        if report.event == "member-failed":
+            expires = self._agent.wall_clock() + self._timeout
+            return encode([self.firing(member, report.time, expires) for member in report.what])
+        return encode([self.resolved(member.name, member, report.time) for member in report.what])
+
+    def of_notices(self, notices: Sequence[Notice], *, with_remedies: bool) -> bytes:
+        """Return the body of a post with one alert for each notice of a problem, open or ended."""
+        now, alerts = self._agent.wall_clock(), []
+        for notice in notices:
+            annotations = {"summary": notice.cause, **notice.details, "reporter": self.node}
+            if with_remedies:
+                annotations |= {"cause": notice.cause, "remedy": notice.remedy}
+                annotations |= {"members": names_of(notice.members)} if notice.members else {}
+            ends = (
+                now + self._lifetime(notice) if notice.ended is None else notice.ended - BACKDATING
+            )
+            alerts.append(
+                {
+                    "labels": notice.labels,
+                    "annotations": annotations,
+                    "startsAt": timestamp(min(notice.began - BACKDATING, ends)),
+                    "endsAt": timestamp(ends),
+                }
+            )
+        return encode(alerts)
+
+    def firing(self, member: Member, since: float, expires: float) -> dict[str, Any]:
+        """Return the alert about a failed member. Times are seconds since 1970."""
+        return {
+            "labels": self._labels_of(member.name),
+            "annotations": self._annotations(member.name, member, "has failed"),
+            "startsAt": timestamp(since - BACKDATING),
+            "endsAt": timestamp(expires),
+        }
+
+    def resolved(self, name: str, member: Member | None, time: float) -> dict[str, Any]:
+        """Return the end of the alert about a member, which this node may no longer know."""
+        verb = "is back" if member is not None and member.status is Status.ALIVE else "is gone"
+        return {
+            "labels": self._labels_of(name),
+            "annotations": self._annotations(name, member, verb),
+            "endsAt": timestamp(time - BACKDATING),
+        }
+
+    def _lifetime(self, notice: Notice) -> float:
+        if not notice.is_direct:
+            return PROBLEM_LIFETIME
+        return self._timeout if notice.name == MEMBER else LIFETIME
+
+    def _of_user_event(self, report: Report, event: UserEvent) -> dict[str, Any]:
+        """Return an alert without an end, which lasts for Alertmanager's `resolve_timeout`."""
+        own = {"alertname": "SerfUserEvent", "event": event.name, "ltime": str(event.ltime)}
+        (summary,) = lines_of(report, plain)
+        annotations = {"summary": summary, "text": text_of(event) or "", "reporter": self.node}
+        return {"labels": {**self._labels, **own}, "annotations": annotations}
+
+    def _labels_of(self, name: str) -> dict[str, str]:
+        return {**self._labels, "alertname": MEMBER, "member": readable(name)}
+
+    def _annotations(self, name: str, member: Member | None, verb: str) -> dict[str, str]:
+        return {**annotations_of(name, member, verb), "reporter": self.node}
+
+
+def annotations_of(name: str, member: Member | None, verb: str) -> dict[str, str]:
+    """Return the annotations of an alert about a member, which this node may no longer know."""
+    annotations = {"summary": f"{plain(name)} {verb}"}
+    if member is not None:
+        annotations |= {"address": member.address, "tags": tags_of(member)}
+        named = {f"tag_{tag}": value for tag, value in member.tags.items()}
+        annotations |= {key: it for key, it in named.items() if _LABEL_NAME.fullmatch(key)}
+    return {key: readable(value) for key, value in annotations.items()}
+
+
+def check(events: Sequence[str], labels: Mapping[str, str], timeout: float) -> None:
+    """Raise ValueError for settings with which Alertmanager would get no valid alerts."""
+    raising = ("*", "member-failed", "user", SERVICE_CHANGED, PROBLEMS)
+    if events and not any(each.partition(":")[0] in raising for each in events):
+        raise ValueError("events has nothing that raises an alert: add member-failed")
+    for name in labels:
+        is_own = name in _OWN_LABELS or (name in _PROBLEM_LABELS and PROBLEMS in events)
+        if is_own or (name in _SERVICE_LABELS and SERVICE_CHANGED in events):
+            raise ValueError(f"labels: serfd itself sets {name!r}")
+        if not _LABEL_NAME.fullmatch(name):
+            raise ValueError(f"labels: {name!r} is not a name of letters, digits and underscores")
+    if not LIFETIME <= timeout <= TIMEOUT_MAX:
+        raise ValueError(f"alert_timeout is {timeout:g} s, expected 5 minutes to a year")

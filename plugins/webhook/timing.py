@@ -1,0 +1,79 @@
+"""The plugin's times, in seconds. tests/plugins/test_webhook_timing.py states how they relate."""
+
+from serfd.hooks import PASSING_TIME, Backoff
+
+# Posts.
+
+RETRY = Backoff(first=1.0, longest=60.0)
+"""The pauses between failed attempts to post; they grow with each failure."""
+CONNECT_TIME = 2.0
+"""A member that only tests its connection to the receiver gives up after this long."""
+REACH_ANSWER_TIME = 1.5 * CONNECT_TIME
+"""A reporter waits this long for another member to make that test, and to answer."""
+RETURN_TIME = 5.0
+"""A node whose network has returned meets the other members again within this time."""
+
+# Who posts, with `once`.
+
+INTERVAL = 2.0
+"""A member waits this long after an event before it asks the member ranked first whether that one
+has posted it, and between repetitions of the question."""
+ANSWER_TIME = 10.0
+"""A node waits this long for the answer to such a question."""
+CLAIM_TIME = 0.5
+"""A member that is about to post waits this long to hear whether another is posting already."""
+STEP_PAUSE = 0.02
+"""The pause between two batches of searches, in which the reactor can do other work. A search may
+take a step this much too early."""
+UPTIME_ANSWER_TIME = 0.1
+"""A member that has returned is asked again after this time for how long it has been running."""
+LAG = 30.0
+"""Another member may learn of a member's change up to this long before this node."""
+AGE_MAX = 1e6
+"""The greatest age that an answer gives for an event."""
+
+# Problems.
+
+REACTION_TIME = 0.25
+"""The time from a change to the round that looks at it."""
+GATHER_TIME = 2.0
+"""New problems are posted after this long without a further one. Those that keep coming are posted
+after `ROUND_INTERVAL`."""
+ROUND_INTERVAL = 10.0
+"""The time between two rounds while something is wrong, and between two surveys of resources."""
+RETRY_INTERVAL = 5.0
+"""The time until the next round after a post has failed."""
+END_DELAY = PASSING_TIME
+"""A problem must be gone for this long before its end is told, so that flapping is one message."""
+ENDED_TIME = 86_400.0
+"""The end of a notice is remembered for this long."""
+GRACE = 30.0
+"""For this long after this node's start, a resource that no member knows keeps its alert. After a
+power cut, the plugins of the other members may not have started yet."""
+
+# Alertmanager.
+
+PROBLEM_REPEAT_INTERVAL = 20.0
+"""The reporter posts an alert of `problems` again after this long."""
+PROBLEM_LIFETIME = 90.0
+"""Alertmanager ends an alert of `problems` after this long, unless it is posted again.
+
+All members that know of an alert may be gone when its problem ends. The alert must then expire
+within two minutes, of which this leaves 30 s for a check to pass. But it must also outlast its last
+repetition by more than `END_DELAY`, which is ample time for another reporter to take over."""
+REPEAT_INTERVAL = 60.0
+"""A node posts the alerts of `member-failed` and `service-changed` again after this long, since
+Alertmanager may have lost them."""
+LIFETIME = 300.0
+"""Alertmanager ends an alert of `service-changed` after this long, unless it is posted again.
+`alert_timeout` must be at least as long, so that an alert outlasts some lost posts."""
+TIMEOUT_MAX = 365 * 86_400.0
+"""The longest `alert_timeout`."""
+CHANGE_DELAY = RETURN_TIME
+"""A node posts its alerts again this long after the plugin's start, or after a change of a member
+that has an alert. By then, a node whose network has returned has met the other members."""
+RESOLVED_TIME = 300.0
+"""A node keeps posting for this long that an alert is resolved, as Prometheus does."""
+BACKDATING = 5.0
+"""This is subtracted from an alert's start and end. Alertmanager's clock may be behind, and it does
+not resolve an alert whose end lies in its future."""
