@@ -8,6 +8,10 @@
 The plugin retries a post for as long as the hook may take, and the hook does not finish before:
 events that a durable plugin has not posted wait on disk. With `once`, one member reports each
 event, instead of all.
+
+`events/` posts events, beginning in `everywhere.py` or `once.py`. `problems/` posts problems,
+beginning in `rounds.py`. Both give their posts to the `Poster` in `posting.py`, which takes the
+body from one of the `formats/`. With `once`, both ask their `Peers`.
 """
 
 import re
@@ -19,7 +23,6 @@ from serfd.hooks import (
     HttpTarget,
     Member,
     Meta,
-    RetryLater,
     Seconds,
     Selection,
     ServiceChange,
@@ -29,6 +32,7 @@ from serfd.hooks import (
 )
 
 from .events import alerts
+from .events.everywhere import Everywhere
 from .events.once import Once
 from .formats import alertmanager
 from .formats.own import Format
@@ -39,7 +43,7 @@ from .posting import Poster
 from .problems.duty import Duty, SharedDuty
 from .problems.findings import Findings
 from .problems.rounds import Rounds
-from .reports import PROBLEMS, SERVICE_CHANGED, Report, Subject, name_of, new_id
+from .reports import PROBLEMS, SERVICE_CHANGED, Subject
 
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
 
@@ -141,12 +145,7 @@ class Plugin:
         )
         self._peers: Peers | None = None
         self._once: Once | None = None
-        self._postponed: Report | None = None
-        """The report whose post was put off, to be reused when the mailbox delivers its event
-        again."""
-        self._posted: dict[tuple[str, str], Subject] = {}
-        """When an event takes one post for each member or instance in it: those that have been
-        posted so far, by the event's name and their own."""
+        self._everywhere = Everywhere(agent, self._poster)
         self._rounds: Rounds | None = None
         if SERVICE_CHANGED not in settings.events or self._alerts is not None:
             vars(self)["service_changed"] = None  # so that serfd need not look for changes
@@ -235,37 +234,7 @@ class Plugin:
     async def _happened(self, event: str, subjects: Sequence[Subject]) -> None:
         if not (subjects := [each for each in subjects if self._is_wanted(event, each)]):
             return
-        if self._once is not None:
-            await self._once.delivered(event, subjects)
-        elif self._format.is_per_member:
-            await self._post_each(event, subjects)
-        else:
-            await self._post(event, subjects)
-
-    async def _post_each(self, event: str, subjects: Sequence[Subject]) -> None:
-        """Post about the next member or instance of an event that takes one post for each.
-
-        Raises RetryLater while more remain, so that each post gets a whole `hook_timeout`.
-        """
-        left = [each for each in subjects if self._posted.get((event, name_of(each))) != each]
-        if left:
-            await self._post(event, left[:1])
-        if len(left) > 1:
-            self._posted[event, name_of(left[0])] = left[0]
-            raise RetryLater(0)
-        self._posted.clear()
-
-    async def _post(self, event: str, subjects: Sequence[Subject]) -> None:
-        report, self._postponed = self._postponed, None
-        if report is None or report.event != event or report.about(subjects) != report:
-            report = Report(new_id(self._agent), self._agent.wall_clock(), event, ()).about(
-                subjects
-            )
-        try:
-            await self._poster.post(report, self._poster.deadline())
-        except RetryLater:
-            self._postponed = report
-            raise
+        await (self._once or self._everywhere).delivered(event, subjects)
 
     def _is_wanted(self, event: str, subject: Subject) -> bool:
         if isinstance(subject, ServiceChange):

@@ -32,7 +32,7 @@ class Duty:
         self._agent = agent
         self.delay = 0.0
         """Seconds by which this node looks at a change later than the first in the order."""
-        self.is_standby = False
+        self.is_near_front = False
         """Whether this node is near enough to the front to keep a copy of what was told."""
 
     @property
@@ -96,7 +96,7 @@ class SharedDuty(Duty):
         among = {me, *self._agent.problem_followers()} if self._follows_problems else None
         self._order = self._ranked(among)
         place = self._order.index(me) if me in self._order else len(self._order)
-        self.delay, self.is_standby = place / QUESTIONS_RATE, place <= UNAWARE_MAX
+        self.delay, self.is_near_front = place / QUESTIONS_RATE, place <= UNAWARE_MAX
         if me not in self._order:
             return ""
         if self._has_yielded:

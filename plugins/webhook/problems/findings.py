@@ -1,14 +1,11 @@
 """`Findings`: turns the list of what is wrong into notices, for the subscriptions of one table.
 
 The list has two parts: the outages that every member derives from its view, and the problems that
-members report about themselves. `problems` selects all of it. For Alertmanager, `service-changed`
-and `member-failed` select their parts of the same list, with the labels and the timing that they
-have without `problems`. For other receivers those two post events, and `problems` leaves out what
-these events have told.
+members report about themselves.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -37,11 +34,9 @@ from ..notices import (
     is_withdrawn,
     severity_of,
 )
-from ..reports import PROBLEMS, SERVICE_CHANGED
+from .subscriptions import DRAINED_MEMBER, subscriptions_of
 
 _NAMES = {"member": MEMBER, "service": SERVICE, "instance": INSTANCE}
-_OF_RESOURCES = ("owner", "quorum")
-"""The kinds of the outages in which a resource runs nowhere; their subject is `PLUGIN NAME`."""
 
 
 class Finding(NamedTuple):
@@ -50,6 +45,17 @@ class Finding(NamedTuple):
     notice: Notice
     is_due: bool = True
     """False if the receiver is not to hear of it yet. If it has heard, the notice goes on."""
+
+
+class Look(NamedTuple):
+    """All that is wrong now."""
+
+    found: dict[str, Finding]
+    """By the keys of their notices."""
+    is_unknown: Callable[[Notice], bool]
+    """Says whether this node cannot tell if a notice has ended."""
+    next_due: float
+    """Seconds until a lesser problem has lasted long enough; infinite if none waits."""
 
 
 class Findings:
@@ -62,10 +68,8 @@ class Findings:
         self._agent = agent
         self._labels = labels
         self._as_alerts = as_alerts
-        self.wants_problems = PROBLEMS in events
-        self._wants_services = SERVICE_CHANGED in events
-        self._wants_failures = not {"*", "member-failed"}.isdisjoint(events)
-        self._wants_joins = not {"*", "member-join"}.isdisjoint(events)
+        self._subscriptions = subscriptions_of(events, as_alerts=as_alerts)
+        self.wants_problems = self._subscriptions[PROBLEM].is_wanted
         self._at_start: set[tuple[str, str, str, str]] | None = None
         """The keys of the outages that have lasted since the start: no event has told of them."""
 
@@ -77,11 +81,11 @@ class Findings:
     def of_outages(self, outages: Sequence[Outage], told: Mapping[str, Notice]) -> list[Finding]:
         """Return the findings about members, services and instances."""
         missing = {each.name: each for each in self._agent.missing_members()}
-        wanted = [each for each in outages if self.wants_problems or each.kind != "member"]
+        wanted = [each for each in outages if self._subscriptions[_NAMES[each.kind]].is_wanted]
         found = [self._of_outage(each, missing.get(each.member)) for each in wanted]
+        if self._subscriptions[DRAINED_MEMBER].is_wanted:
+            found += map(self._of_member, filter(is_withdrawn, missing.values()))
         if self._as_alerts:
-            if self.wants_problems and self._wants_failures and not self._wants_services:
-                found += map(self._of_member, filter(is_withdrawn, missing.values()))
             return found
         # An instance that fails just after many others of its service is no second message.
         recent = self._agent.wall_clock() - PASSING_TIME
@@ -96,7 +100,7 @@ class Findings:
 
     def of_missing_members(self) -> list[Finding]:
         """Return what an isolated node can still tell: which members it misses."""
-        missing = self._agent.missing_members() if self.wants_problems else ()
+        missing = self._agent.missing_members() if self._subscriptions[MEMBER].is_wanted else ()
         return [self._of_member(each) for each in missing if not is_withdrawn(each)]
 
     def of_problems(
@@ -104,20 +108,19 @@ class Findings:
     ) -> list[Finding]:
         """Return the findings about members' own problems; members that share one share those."""
         alike: dict[tuple[str, str, bool], dict[str, MemberProblem]] = defaultdict(dict)
-        found = []
+        unheld: dict[tuple[str, str], dict[str, NodeProblem]] = defaultdict(dict)
         for each in problems:
             problem = each.problem
-            if problem.is_outage and problem.kind in _OF_RESOURCES and " " in problem.subject:
-                alike[RESOURCE, problem.subject, True][each.member] = each
+            if resource := _unheld_resource(problem):
+                unheld[resource][each.member] = problem
             elif not self._is_covered(each):
                 alike[problem.kind, problem.subject, problem.is_outage][each.member] = each
-        for (kind, subject, _), members in alike.items():
-            if kind == RESOURCE:
-                plugin, _, name = subject.partition(" ")
-                first = next(iter(members.values())).problem
-                found.append(self.of_resource(plugin, name, first, members))
-            else:
-                found += self._of_shared_problem(members, told)
+        found = [
+            self.of_resource(plugin, name, next(iter(members.values())), members)
+            for (plugin, name), members in unheld.items()
+        ]
+        for members in alike.values():
+            found += self._of_shared_problem(members, told)
         return found
 
     def of_resource(
@@ -125,8 +128,7 @@ class Findings:
     ) -> Finding:
         """Return the finding about a resource that runs nowhere."""
         labels = {"plugin": plugin, "resource": name}
-        is_direct = self._as_alerts and self._wants_services
-        return Finding(self._notice(RESOURCE, problem, members, labels, is_direct=is_direct))
+        return Finding(self._notice(RESOURCE, problem, members, labels))
 
     async def explain(self, notices: Sequence[Notice]) -> None:
         """Add the output of their checks to the first few notices about instances."""
@@ -141,19 +143,15 @@ class Findings:
 
     def _of_outage(self, outage: Outage, missing: Member | None) -> Finding:
         labels = {"member": outage.member, "service": outage.service, "instance": outage.instance}
-        is_member = outage.kind == "member"
-        is_subscribed = self._wants_failures if is_member else self._wants_services
         notice = self._notice(
             _NAMES[outage.kind], outage.problem, [outage.member] if outage.member else [],
             {label: value for label, value in labels.items() if value},
-            is_direct=self._as_alerts and is_subscribed,
         )  # fmt: skip
         if self._as_alerts:
             notice.details = _annotations(outage, missing)
             return Finding(notice, not outage.is_pending)
-        if is_subscribed and not outage.is_overdue and outage.key not in (self._at_start or ()):
-            notice.is_announced = True
-            notice.is_muted = self._wants_joins or not is_member
+        if not outage.is_overdue and outage.key not in (self._at_start or ()):
+            self._note_event(notice)
         # The message about a missing member stands for its instances too.
         is_implied = outage.kind == "instance" and missing is not None
         return Finding(notice, not (outage.is_pending or is_implied))
@@ -163,13 +161,17 @@ class Findings:
         notice = self._notice(
             MEMBER, NodeProblem("member", cause, remedy, subject=member.name, is_outage=True),
             [member.name], {"member": member.name},
-            is_direct=self._as_alerts and self._wants_failures,
         )  # fmt: skip
         if self._as_alerts:
             notice.details = annotations_of(member.name, member, "has failed")
-        elif self._wants_failures and self._agent.member(member.name) is not None:
-            notice.is_announced, notice.is_muted = True, self._wants_joins
+        elif self._agent.member(member.name) is not None:
+            self._note_event(notice)
         return Finding(notice)
+
+    def _note_event(self, notice: Notice) -> None:
+        """Leave to the posts of events what they tell of an outage that has begun with an event."""
+        subscription = self._subscriptions[notice.name]
+        notice.is_announced, notice.is_muted = subscription.is_announced, subscription.is_muted
 
     def _instance_of(self, notice: Notice) -> Instance | None:
         member = self._agent.member(notice.labels["member"])
@@ -232,9 +234,9 @@ class Findings:
                 notice.is_muted = not failing.isdisjoint(places)
 
     def _notice(
-        self, name: str, problem: NodeProblem, members: Collection[str], labels: Mapping[str, str],
-        *, is_direct: bool = False,
-    ) -> Notice:  # fmt: skip
+        self, name: str, problem: NodeProblem, members: Collection[str], labels: Mapping[str, str]
+    ) -> Notice:
+        is_direct = self._subscriptions[name].is_direct
         own = {"alertname": name, **{label: readable(it) for label, it in labels.items()}}
         if not is_direct and not (problem.is_outage and "severity" in self._labels):
             own["severity"] = severity_of(is_outage=problem.is_outage)
@@ -244,6 +246,13 @@ class Findings:
             cause=problem.cause, remedy=readable(problem.remedy), is_outage=problem.is_outage,
             members=sorted(map(readable, members)), details={}, is_direct=is_direct,
         )  # fmt: skip
+
+
+def _unheld_resource(problem: NodeProblem) -> tuple[str, str] | None:
+    """Return the plugin and the name of the resource that a problem says runs nowhere."""
+    plugin, space, name = problem.subject.partition(" ")
+    is_unheld = problem.is_outage and problem.kind in ("owner", "quorum") and space
+    return (plugin, name) if is_unheld else None
 
 
 def _checked(member: Member, problem: NodeProblem) -> list[str]:

@@ -32,8 +32,8 @@ class UnheldResources:
         before, self._candidates = self._candidates, {}
         for notice in told.values():  # another reporter, or this one before a restart, knew them
             if notice.name == RESOURCE:
-                plugin, _, name = notice.subject.partition(" ")
-                before.setdefault((plugin, name), set(notice.members))
+                key = notice.labels.get("plugin", ""), notice.labels.get("resource", "")
+                before.setdefault(key, set(notice.members))
         causes: dict[tuple[str, str], str] = {}
         for each in survey.resources:
             key = each.plugin, each.name

@@ -1,0 +1,54 @@
+"""`Everywhere`: without the setting `once`, every member posts every event."""
+
+from collections.abc import Sequence
+
+from serfd.hooks import Agent, RetryLater
+
+from ..posting import Poster
+from ..reports import Report, Subject, name_of, new_id
+
+
+class Everywhere:
+    """Posts each event as the plugin's mailbox delivers it."""
+
+    def __init__(self, agent: Agent, poster: Poster) -> None:
+        self._agent = agent
+        self._poster = poster
+        self._postponed: Report | None = None
+        """The report whose post was put off, to be reused when the mailbox delivers its event
+        again."""
+        self._posted: dict[tuple[str, str], Subject] = {}
+        """When an event takes one post for each member or instance in it: those that have been
+        posted so far, by the event's name and their own."""
+
+    async def delivered(self, event: str, subjects: Sequence[Subject]) -> None:
+        """Post an event. Raises RetryLater for as long as the mailbox must keep it."""
+        if self._poster.format.is_per_member:
+            await self._post_each(event, subjects)
+        else:
+            await self._post(event, subjects)
+
+    async def _post_each(self, event: str, subjects: Sequence[Subject]) -> None:
+        """Post about the next member or instance of an event that takes one post for each.
+
+        Raises RetryLater while more remain, so that each post gets a whole `hook_timeout`.
+        """
+        left = [each for each in subjects if self._posted.get((event, name_of(each))) != each]
+        if left:
+            await self._post(event, left[:1])
+        if len(left) > 1:
+            self._posted[event, name_of(left[0])] = left[0]
+            raise RetryLater(0)
+        self._posted.clear()
+
+    async def _post(self, event: str, subjects: Sequence[Subject]) -> None:
+        report, self._postponed = self._postponed, None
+        if report is None or report.event != event or report.about(subjects) != report:
+            report = Report(new_id(self._agent), self._agent.wall_clock(), event, ()).about(
+                subjects
+            )
+        try:
+            await self._poster.post(report, self._poster.deadline())
+        except RetryLater:
+            self._postponed = report
+            raise

@@ -1,0 +1,50 @@
+"""`Role`: what this node does in a round."""
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+
+class Role(Enum):
+    """This node's part in telling the receiver of problems."""
+
+    BYSTANDER = auto()
+    """It does nothing."""
+    STANDBY = auto()
+    """Another member reports, and this node keeps a copy of what that one has told."""
+    SURVEYOR = auto()
+    """It is the reporter, but knows of nothing to report. It looks for unheld resources."""
+    SUCCESSOR = auto()
+    """It has just become the reporter, and must first learn what the others have told."""
+    REPORTER = auto()
+    """It was the reporter in its last round too, and so knows all that was told."""
+
+    @property
+    def reports(self) -> bool:
+        """Whether this node is the one that posts."""
+        return self not in (Role.BYSTANDER, Role.STANDBY)
+
+
+class Position(NamedTuple):
+    """What this node knows when it has searched for the reporter."""
+
+    me: str
+    reporter: str
+    """Empty if this node cannot tell."""
+    before: Role
+    """This node's role in its last round."""
+    is_troubled: bool
+    """Whether something is wrong, or the end of something is still to be told."""
+    has_open_notices: bool
+    """Whether this node's copy of what was told has notices that have not ended."""
+    is_near_front: bool
+    """Whether this node is among the first few that would take over."""
+
+
+def role_in(position: Position) -> Role:
+    """Return this node's role in a round."""
+    if position.reporter != position.me:
+        needs_copy = position.has_open_notices or (position.is_troubled and position.is_near_front)
+        return Role.STANDBY if position.reporter and needs_copy else Role.BYSTANDER
+    if not position.is_troubled:
+        return Role.SURVEYOR
+    return Role.REPORTER if position.before in (Role.SUCCESSOR, Role.REPORTER) else Role.SUCCESSOR

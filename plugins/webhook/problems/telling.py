@@ -1,0 +1,131 @@
+"""Tells the receiver the news of a round: as messages, or as alerts that must be repeated."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Protocol
+
+from serfd.hooks import Agent
+
+from ..formats.alertmanager import Alerts
+from ..notices import Notice
+from ..posting import Poster
+from ..reports import PROBLEMS, Report, new_id
+from ..timing import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, ROUND_INTERVAL
+from .findings import Look
+from .told import Told
+
+
+class Teller(Protocol):
+    """Posts notices in the way that one kind of receiver needs, and records them as told."""
+
+    def must_repeat(self, look: Look) -> bool:
+        """Whether a post is due even if there is no news."""
+
+    async def tell(self, news: list[Notice], look: Look) -> bool:
+        """Post what is new or due again, if anything; return False if the post has failed."""
+
+
+class MessageTeller:
+    """Tells a chat or a program once of each beginning and each end."""
+
+    def __init__(
+        self, agent: Agent, poster: Poster, told: Told, go_on: Callable[[], object]
+    ) -> None:
+        """`go_on` is called if news is left for another round."""
+        self._agent = agent
+        self._poster = poster
+        self._told = told
+        self._go_on = go_on
+        self._failed: Report | None = None
+        """The last report if it was not accepted, so that the next attempt has the same id."""
+
+    def must_repeat(self, look: Look) -> bool:
+        """Return False: a message lasts."""
+        return False
+
+    async def tell(self, news: list[Notice], look: Look) -> bool:
+        """Post the news, or its first notice if each needs a post of its own."""
+        if replaced := _replaced(news, self._told.open):
+            self._told.record(replaced)
+            news = [each for each in news if each not in replaced]
+        if self._poster.format.is_per_problem and len(news) > 1:
+            news = news[:1]
+            self._go_on()
+        return not news or await self._post(news)
+
+    async def _post(self, news: list[Notice]) -> bool:
+        agent, failed = self._agent, self._failed
+        report = Report(new_id(agent), agent.wall_clock(), PROBLEMS, (), notices=news)
+        if failed is not None and _states(failed.notices) == _states(news):
+            report = report._replace(id=failed.id, time=failed.time)
+        self._failed = report
+        if is_accepted := await self._poster.post_once(report):
+            self._failed = None
+            self._told.record(news)
+        return is_accepted
+
+
+class AlertTeller:
+    """Tells Alertmanager of all that goes on, again and again, and once of each end."""
+
+    def __init__(
+        self, agent: Agent, poster: Poster, told: Told, alerts: Alerts, *, with_remedies: bool
+    ) -> None:
+        self._agent = agent
+        self._poster = poster
+        self._told = told
+        self._alerts = alerts
+        self._with_remedies = with_remedies
+        self._repeat_at: dict[str, float] = {}
+        """By key, when each alert that this node has posted is due again."""
+
+    def must_repeat(self, look: Look) -> bool:
+        """Whether an alert that goes on is due again."""
+        now = self._agent.reactor.seconds()
+        return any(self._repeat_at.get(each.key, now) <= now for each in self._going_on(look))
+
+    async def tell(self, news: list[Notice], look: Look) -> bool:
+        """Post the news together with all alerts that go on."""
+        if not (news or self.must_repeat(look)):
+            return True
+        notices = [*news, *self._going_on(look)]
+        body = self._alerts.of_notices(notices, with_remedies=self._with_remedies)
+        if not await self._poster.repeat(body):
+            return False
+        now = self._agent.reactor.seconds()
+        self._repeat_at = {each.key: now + _repeat_after(each) for each in notices}
+        # What an isolated node repeats may have ended, and must then be ended once more.
+        if changed := (news if self._agent.trust else notices):
+            self._told.record(changed)
+        return True
+
+    def _going_on(self, look: Look) -> list[Notice]:
+        return [
+            notice
+            for key, notice in self._told.open.items()
+            if not notice.is_muted and (key in look.found or look.is_unknown(notice))
+        ]
+
+
+def _repeat_after(notice: Notice) -> float:
+    """Return the seconds after which a round repeats an alert, since the next might be too late."""
+    return (REPEAT_INTERVAL if notice.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
+
+
+def _states(notices: Sequence[Notice]) -> list[tuple[str, bool]]:
+    return [(each.key, each.ended is None) for each in notices]
+
+
+def _replaced(news: Collection[Notice], told: Mapping[str, Notice]) -> list[Notice]:
+    """Return the ends of those problems that go on with another severity, and so are no news."""
+    ended = {each.key: each for each in news if each.ended is not None}
+    going_on = {
+        (each.kind, each.subject, member)
+        for key, each in told.items()
+        if key not in ended and not each.is_muted
+        for member in each.members
+    }
+    return [
+        each
+        for each in ended.values()
+        if each.members and all((each.kind, each.subject, it) in going_on for it in each.members)
+    ]
