@@ -9,13 +9,9 @@ from serfd.bounded import Sizes
 from serfd.errors import WireError
 from serfd.events import HEALTHS, Service
 from serfd.formats import NAMED_MAX
-from serfd.wire.service_messages import (
-    INSTANCES_MAX,
-    Announcement,
-    digest_of,
-    pieces_of,
-    without_later_fields,
-)
+from serfd.wire.older_releases import without_later_fields
+from serfd.wire.service_messages import Announcement, digest_of
+from serfd.wire.service_rows import INSTANCES_MAX, pieces_of
 
 MEMORY_MAX = 256 << 20
 """The most bytes of memory for all members' service definitions, by a generous estimate."""

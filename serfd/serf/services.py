@@ -24,9 +24,11 @@ from serfd.text import shown
 from serfd.timers import Timers
 from serfd.wire import service_messages as wire
 from serfd.wire.drain_messages import READS_ALL
+from serfd.wire.older_releases import left_out_of_excerpt
 from serfd.wire.own_definitions import OwnDefinitions
 from serfd.wire.serf_messages import after_tags
 from serfd.wire.service_messages import Announcement
+from serfd.wire.service_rows import DIGEST_SIZE
 from serfd.wire.service_transfers import decode_request, encode_answer
 
 SLICE = 32
@@ -99,7 +101,7 @@ class Services:
         """
         own = self._checked = self._own.changed_to(services, self._checked)
         if services:
-            self._tags.check_announcement(wire.encode_tag(bytes(wire.DIGEST_SIZE), services))
+            self._tags.check_announcement(wire.encode_tag(bytes(DIGEST_SIZE), services))
         return own
 
     def publish(self, services: Sequence[Service]) -> None:
@@ -129,7 +131,7 @@ class Services:
 
         The second list has the names of those members.
         """
-        if not (count := wire.left_out_of_excerpt(self._own.for_older)):
+        if not (count := left_out_of_excerpt(self._own.for_older)):
             return [], []
         others = (peer for peer in self._memberlist.table if peer is not self._memberlist.local)
         older = [peer.name for peer in others if peer.is_present and _reads_excerpts(peer.meta)]

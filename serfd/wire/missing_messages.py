@@ -10,7 +10,7 @@ from typing import Annotated, TypeAlias, TypeVar
 from msgspec import DecodeError, Meta, Raw, Struct, msgpack
 
 from serfd.errors import WireError
-from serfd.wire.service_messages import INSTANCES_MAX
+from serfd.wire.service_rows import INSTANCES_MAX
 
 SIZE_MAX = 256 * 1024
 """Bytes of the missing members in one state exchange, and as many of the members that have left."""

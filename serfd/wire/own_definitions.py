@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from serfd.errors import CommandError, WireError
 from serfd.events import Service
 from serfd.wire import service_messages as wire
-from serfd.wire.service_messages import DEFINITIONS_MAX, EXCERPT_ROWS_MAX, INSTANCES_MAX, WHOLE_MAX
+from serfd.wire.older_releases import DEFINITIONS_MAX, EXCERPT_ROWS_MAX, without_later_fields
+from serfd.wire.service_messages import WHOLE_MAX
+from serfd.wire.service_rows import INSTANCES_MAX, joined
 
 
 class _Row(NamedTuple):
@@ -28,7 +30,7 @@ class OwnDefinitions:
         self._rows = {row.given.id: row for row in rows}
         self.services = [row.decoded for row in rows]
         """The instances as other members will decode them, each with the health `passing`."""
-        self.encoded = wire.joined([row.encoded for row in rows])
+        self.encoded = joined([row.encoded for row in rows])
 
     @cached_property
     def digest(self) -> bytes:
@@ -38,7 +40,7 @@ class OwnDefinitions:
     @cached_property
     def for_older(self) -> bytes:
         """The definitions for releases up to 0.5.0: without the fields that are newer."""
-        return wire.without_later_fields(self.encoded)
+        return without_later_fields(self.encoded)
 
     @cached_property
     def older_digest(self) -> bytes:

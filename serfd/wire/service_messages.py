@@ -4,13 +4,11 @@ docs/spec/services.md describes the formats.
 """
 
 from binascii import a2b_base64, b2a_base64
-from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from functools import lru_cache
-from itertools import accumulate
-from typing import Annotated, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-from msgspec import DecodeError, Meta, Raw, Struct, ValidationError, convert, msgpack
+from msgspec import Raw, ValidationError, convert, msgpack
 from msgspec.structs import asdict, astuple
 
 from serfd.config.instance_fields import later_defaults, later_fields, later_values, texts_in
@@ -18,24 +16,28 @@ from serfd.config.services import is_service_address
 from serfd.errors import WireError
 from serfd.events import HEALTHS, SERVICES_TAG, Service
 from serfd.text import is_printable
+from serfd.wire.older_releases import (
+    WHOLE_KEY,
+    excerpt_of,
+    pack_warning_weight,
+    unpack_warning_weight,
+)
 from serfd.wire.portable_text import MARK, escaped, unescaped
+from serfd.wire.service_rows import (
+    DIGEST_SIZE,
+    ROW,
+    Row,
+    decode_checked,
+    joined,
+    rows_of,
+    short_hash,
+)
 
-INSTANCES_MAX = 256
-"""The most instances of services that one node may have."""
 WHOLE_MAX = 512 * 1024
 """The most bytes that one node's encoded definitions may take."""
-DEFINITIONS_MAX = 64 * 1024
-"""The most bytes of a node's service definitions that releases before 0.5.0 can read. If the
-definitions are longer, those releases get an excerpt with only the first instances."""
-EXCERPT_ROWS_MAX = DEFINITIONS_MAX - 64
-"""The most bytes of instances in an excerpt, the shortened service definitions for releases before
-0.5.0. The rest of `DEFINITIONS_MAX` is left for a header and the entry `_WHOLE_KEY`."""
-DIGEST_SIZE = 15
 READS_WHOLE = b"\x01"
 """The byte by which a member says that it reads service definitions of any length, and not only
 excerpts. It ends the trailer after the member's tags; trailers without it have an even length."""
-WARNING_WEIGHT_KEY = "serfd~warning_weight"
-_WHOLE_KEY = "serfd~whole"
 _VERSION = "1"
 _DIGEST_TEXT_SIZE = DIGEST_SIZE // 3 * 4
 _FULL_ENTRY = msgpack.encode(SERVICES_TAG) + bytes([0xA1 + _DIGEST_TEXT_SIZE]) + b"+"
@@ -44,30 +46,6 @@ name, MessagePack's header of a string, and a plus sign."""
 _SHARED_MAX = 256
 """The most characters that a decoded instance may have for its id, name, tags and checks to be
 shared with equal ones of other instances, which saves memory."""
-
-_Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
-_U16: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
-
-
-class _Row(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    id: _Name
-    name: _Name
-    port: _U16
-    address: str
-    tags: tuple[str, ...]
-    meta: dict[str, str]
-    weight: _U16
-    checks: tuple[str, ...]
-    later: dict[str, Any] | None = None
-    """The instance's fields that are newer than 0.5.0, by name. Without any, this column is
-    omitted."""
-
-
-_EIGHT_COLUMNS, _NINE_COLUMNS = b"\x98", b"\x99"
-"""The first byte of an encoded instance: MessagePack's header for an array of 8 or 9 items."""
-_COLUMNS = msgpack.Decoder(list[Raw])
-_ROW = msgpack.Decoder(_Row)
-_ROWS = msgpack.Decoder(Annotated[list[Raw], Meta(max_length=INSTANCES_MAX)])
 
 
 class Announcement(NamedTuple):
@@ -89,7 +67,7 @@ class Instances(NamedTuple):
 
 def digest_of(definitions: bytes) -> bytes:
     """Return the digest by which members ask for these definitions. Raises WireError."""
-    return _hash(excerpt_of(definitions))
+    return short_hash(excerpt_of(definitions))
 
 
 def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
@@ -173,77 +151,11 @@ def decode_row(row: bytes, position: int, ignored: list[str] | None = None) -> S
 
     A phrase for each field that this release does not know is appended to `ignored`.
     """
-    columns: _Row = decode_checked(_ROW, Raw(row), f"instance {position + 1}")
+    columns: Row = decode_checked(ROW, Raw(row), f"instance {position + 1}")
     if columns.later and ignored is not None:
         unknown = sorted(columns.later.keys() - later_defaults(Service).keys())
         ignored += [f"the field {name[:40]!r} is ignored" for name in unknown]
     return _service(columns)
-
-
-def without_later_fields(definitions: bytes) -> bytes:
-    """Return definitions as releases up to 0.5.0 read them: no row has a ninth column."""
-    header, *rows = pieces_of(definitions)
-    if not any(row.startswith(_NINE_COLUMNS) for row in rows):
-        return definitions
-    return header + b"".join(
-        b"".join((_EIGHT_COLUMNS, *_COLUMNS.decode(row)[:8])) if row[:1] == _NINE_COLUMNS else row
-        for row in rows
-    )
-
-
-def joined(rows: Sequence[bytes]) -> bytes:
-    """Return encoded service definitions: a MessagePack array of these encoded instances."""
-    count = len(rows)
-    header = bytes([0x90 + count]) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
-    return b"".join((header, *rows))
-
-
-def pieces_of(definitions: bytes) -> list[bytes]:
-    """Split encoded service definitions into the array's header and one row per instance.
-
-    Invalid definitions stay in one piece.
-    """
-    try:
-        rows = _rows_of(definitions)
-    except WireError:
-        rows = ()
-    return [definitions[: len(definitions) - sum(map(len, rows))], *rows]
-
-
-def excerpt_of(definitions: bytes) -> bytes:
-    """Return service definitions cut to the length that releases before 0.5.0 can read.
-
-    Short ones are unchanged. Of longer ones, the first instances remain, with a hash of the whole.
-
-    Raises WireError for large definitions that no node would announce.
-    """
-    if len(definitions) <= DEFINITIONS_MAX:
-        return definitions
-    rows = _rows_of(definitions)
-    if not (count := _count_in_excerpt(rows)):
-        raise WireError(f"an instance has more than {EXCERPT_ROWS_MAX} bytes")
-    row = decode_checked(_ROW, rows[count - 1], f"instance {count}")
-    *fields, meta, weight, checks, _ = astuple(row)
-    last = (*fields, {**meta, _WHOLE_KEY: _hash(definitions).hex()}, weight, checks)
-    return joined([*rows[: count - 1], msgpack.encode(last)])
-
-
-def is_excerpt(definitions: bytes) -> bool:
-    """Whether these service definitions were shortened for older releases by `excerpt_of`."""
-    if _WHOLE_KEY.encode() not in definitions:
-        return False
-    try:
-        return _WHOLE_KEY in decode_checked(_ROW, pieces_of(definitions)[-1], "instance").meta
-    except WireError:
-        return False
-
-
-def left_out_of_excerpt(definitions: bytes) -> int:
-    """Return how many instances `excerpt_of` cuts off for releases before 0.5.0."""
-    if len(definitions) <= DEFINITIONS_MAX:
-        return 0
-    rows = _rows_of(definitions)
-    return len(rows) - _count_in_excerpt(rows)
 
 
 def decode_definitions(data: bytes, known: Mapping[bytes, Service] = {}) -> Instances:
@@ -255,7 +167,7 @@ def decode_definitions(data: bytes, known: Mapping[bytes, Service] = {}) -> Inst
     """
     found = Instances({}, [])
     try:
-        rows = _rows_of(data)
+        rows = rows_of(data)
     except WireError as error:
         return Instances({}, [str(error)])
     ids: set[str] = set()
@@ -272,54 +184,12 @@ def decode_definitions(data: bytes, known: Mapping[bytes, Service] = {}) -> Inst
     return found
 
 
-def pack_warning_weight(meta: Mapping[str, str], weight: int | None) -> Mapping[str, str]:
-    """Return `meta` with an entry for an instance's `warning_weight`, if it has one.
-
-    serfd 0.3.0 refuses any further field, on the wire and in `services.json`. But it keeps an entry
-    of `meta` and passes it on, so the weight even outlasts a rollback.
-    """
-    return meta if weight is None else {**meta, WARNING_WEIGHT_KEY: str(weight)}
-
-
-def unpack_warning_weight(meta: Mapping[str, str]) -> tuple[Mapping[str, str], int | None]:
-    """Undo `pack_warning_weight`. An entry that is not a weight stays in `meta`."""
-    text = meta.get(WARNING_WEIGHT_KEY, "")
-    if not (text.isascii() and text.isdecimal() and len(text) <= 5 and int(text) <= 65_535):
-        return meta, None
-    return {key: value for key, value in meta.items() if key != WARNING_WEIGHT_KEY}, int(text)
-
-
-def decode_checked(decoder: "msgpack.Decoder[Any]", data: bytes | Raw, what: str) -> Any:
-    """Decode what a peer has sent. Raises WireError, whose text begins with `what`."""
-    try:
-        # Skipping it first proves that the lengths in it are true before memory is reserved.
-        # A `Raw` has been skipped already.
-        return decoder.decode(data if type(data) is Raw else msgpack.decode(data, type=Raw))
-    except (DecodeError, RecursionError, UnicodeError) as error:
-        raise WireError(f"{what}: {error}") from None
-
-
 def _header_size(meta: bytes) -> int:
     """Return how many bytes of metadata precede the first tag: magic byte and map header."""
     return 4 if meta[1:2] == b"\xde" else 2
 
 
-def _hash(data: bytes) -> bytes:
-    from hashlib import sha256  # loads OpenSSL, 3 MB that a cluster without services does not need
-
-    return sha256(data).digest()[:DIGEST_SIZE]
-
-
-@lru_cache(maxsize=4)  # A change needs them several times, and they are the base of the next.
-def _rows_of(definitions: bytes) -> tuple[bytes, ...]:
-    return tuple(map(bytes, decode_checked(_ROWS, definitions, "definitions of services")))
-
-
-def _count_in_excerpt(rows: Iterable[bytes]) -> int:
-    return bisect_right(list(accumulate(map(len, rows))), EXCERPT_ROWS_MAX)
-
-
-def _service(row: _Row) -> Service:
+def _service(row: Row) -> Service:
     instance, name, port, address, tags, meta, weight, checks, plain = astuple(row)
     later = _later_values(instance, plain) if plain else {}
     text = "".join((instance, name, *tags, *meta, *meta.values(), *checks))
@@ -331,8 +201,8 @@ def _service(row: _Row) -> Service:
         raise WireError(f"the instance {instance[:40]!r} has text that is not printable")
     if address and not is_service_address(address):
         raise WireError(f"the instance {instance[:40]!r} has the address {address[:80]!r}")
-    if _WHOLE_KEY in meta:
-        raise WireError(f"the instance {instance[:40]!r} has the reserved key {_WHOLE_KEY!r}")
+    if WHOLE_KEY in meta:
+        raise WireError(f"the instance {instance[:40]!r} has the reserved key {WHOLE_KEY!r}")
     if len(text) + len(tags) + len(checks) <= _SHARED_MAX:
         instance, name, tags, checks = map(_one_copy, (instance, name, tags, checks))
     own_meta, with_warning = unpack_warning_weight(meta)

@@ -11,17 +11,9 @@ from typing import Annotated, NamedTuple, TypeAlias
 from msgspec import Meta, msgpack
 
 from serfd.errors import WireError
-from serfd.wire.service_messages import (
-    DEFINITIONS_MAX,
-    DIGEST_SIZE,
-    INSTANCES_MAX,
-    WHOLE_MAX,
-    decode_checked,
-    digest_of,
-    excerpt_of,
-    is_excerpt,
-    pieces_of,
-)
+from serfd.wire.older_releases import DEFINITIONS_MAX, excerpt_of, is_excerpt
+from serfd.wire.service_messages import WHOLE_MAX, digest_of
+from serfd.wire.service_rows import DIGEST_SIZE, INSTANCES_MAX, decode_checked, pieces_of
 
 BATCH_MAX = 128
 """Digests in one request, with their bases."""

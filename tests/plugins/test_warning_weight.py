@@ -3,7 +3,8 @@
 import pytest
 
 from serfd.events import Service
-from serfd.wire.service_messages import WARNING_WEIGHT_KEY, decode_definitions, encode_definitions
+from serfd.wire.older_releases import WARNING_WEIGHT_KEY
+from serfd.wire.service_messages import decode_definitions, encode_definitions
 from tests.plugins import dns_queries
 from tests.plugins.http_clients import ask, get
 

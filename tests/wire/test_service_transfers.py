@@ -9,7 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from serfd.errors import WireError
-from serfd.wire.service_messages import DEFINITIONS_MAX, WHOLE_MAX, digest_of
+from serfd.wire.older_releases import DEFINITIONS_MAX
+from serfd.wire.service_messages import WHOLE_MAX, digest_of
 from serfd.wire.service_transfers import (
     NO_BASE,
     Request,

@@ -24,8 +24,8 @@ from serfd.agent.services.withdrawals import Withdrawal, WithdrawalSet
 from serfd.config.instance_fields import later_defaults, later_fields, later_values
 from serfd.config.services import ServiceSettings
 from serfd.formats import Unknowns
+from serfd.wire.older_releases import pack_warning_weight, unpack_warning_weight
 from serfd.wire.portable_text import escaped, unescaped
-from serfd.wire.service_messages import pack_warning_weight, unpack_warning_weight
 
 T = TypeVar("T")
 

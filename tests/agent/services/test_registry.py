@@ -11,7 +11,7 @@ from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import ConfigError
 from serfd.events import MemberEvent
 from serfd.hooks import Health
-from serfd.wire.service_messages import INSTANCES_MAX
+from serfd.wire.service_rows import INSTANCES_MAX
 from tests.plugins.agents import agent_in
 
 TTL = {"ttl": "1h"}
