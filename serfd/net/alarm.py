@@ -40,9 +40,10 @@ def repeat(clock: Any, interval: float, function: Callable[[], object]) -> "Defe
 
 
 class Deadline:
-    """A call that a reactor makes `at` a time, which may simply be assigned; inf: never.
+    """The reactor calls `function` at the time `at`.
 
-    Moving one of Twisted's calls reorders a heap, and every heartbeat moves the driver's alarm.
+    Assign to `at` to move the call; infinity cancels it. Moving one of Twisted's own calls would
+    reorder a heap, and every heartbeat moves the driver's alarm.
     """
 
     __slots__ = ("at", "function")
