@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.built_in_queries import BuiltInQueries
 from serfd.agent.kept_pid_files import KeptPidFiles
+from serfd.agent.listeners import Listeners
 from serfd.agent.problem_list import ProblemList
 from serfd.agent.stored_tags import StoredTags
 from serfd.config.durations import Seconds
@@ -94,7 +95,7 @@ class RunningNode(NodeView):
             lambda work: self.threads.run(PROGRAMS, work), reactor, self.report_problem
         )
         self._event_lines = event_lines(_log)
-        self._listeners: list[Callable[[Event], None]] = []
+        self._listeners: Listeners[[Event]] = Listeners()
         self.built_in_queries = BuiltInQueries(self.respond)
         self.problem_list = ProblemList(node, port, lambda: driver.internal_errors)
         self.unstored_tags: set[str] = set()
@@ -179,13 +180,7 @@ class RunningNode(NodeView):
 
     def subscribe(self, listener: Callable[[Event], None]) -> Callable[[], None]:
         """Call `listener` with every event from now on. Returns a function that ends this."""
-        self._listeners.append(listener)
-
-        def end() -> None:
-            if listener in self._listeners:
-                self._listeners.remove(listener)
-
-        return end
+        return self._listeners.add(listener)
 
     def in_thread(
         self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
@@ -238,7 +233,7 @@ class RunningNode(NodeView):
         if isinstance(event, Query):
             self.built_in_queries.received(event)
         failed: Exception | None = None
-        for listener in tuple(self._listeners):
+        for listener in self._listeners:
             try:
                 listener(event)
             except Exception as error:  # noqa: BLE001 - raised below, after the other listeners

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import deferLater
 
+from serfd.agent.listeners import Listeners
 from serfd.agent.outages.rules import GRACE, MEETING_TIME, OutageRules, Verdict
 from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
@@ -40,7 +41,7 @@ class Outages:
         self._reactor = reactor
         self._started_at = started_at
         self._return_timeout = return_timeout
-        self._listeners: list[Callable[[], object]] = []
+        self._listeners: Listeners[[]] = Listeners()
         self._timer = Timer(reactor, self._announce)
         self._followed: _Followed | None = None
         self._announced: tuple[Outage, ...] | None = None
@@ -80,13 +81,7 @@ class Outages:
 
     def follow(self, listener: Callable[[], object]) -> Callable[[], None]:
         """Call `listener` after each change of `current`, until the result is called."""
-
-        def end() -> None:
-            self._listeners.remove(listener)
-            if not self._listeners:
-                self.stop()
-
-        self._listeners.append(listener)
+        end = self._listeners.add(listener, self._stop_if_unheard)
         if self._followed is None:
             self._followed = _Followed(self._node, self._watches, self._reactor, self._announce)
             self._announced = self.current()
@@ -103,6 +98,10 @@ class Outages:
         if self._followed is not None:
             self._followed.watch.stop()
         self._followed = self._announced = None
+
+    def _stop_if_unheard(self) -> None:
+        if not self._listeners:
+            self.stop()
 
     def _situation(self) -> Situation:
         node, now = self._node, self._reactor.seconds()
@@ -136,8 +135,7 @@ class Outages:
         self._timer.set_at(due)
         if outages is not self._announced and outages != self._announced:
             self._announced = outages
-            for listener in tuple(self._listeners):
-                listener()
+            self._listeners.call()
 
 
 class _Followed:

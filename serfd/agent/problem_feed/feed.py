@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.asking import NoAnswer
+from serfd.agent.listeners import Listeners
 from serfd.agent.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon, digest_of
 from serfd.agent.problem_feed.values import MemberProblem, MemberProblems, delay_of
 from serfd.agent.services.node_health import TAG
@@ -76,7 +77,7 @@ class ProblemFeed:
         )
         self._survey = SharedSurvey(self._collect)
         self._heard: dict[str, _Heard] = {}
-        self._listeners: list[Callable[[], object]] = []
+        self._listeners: Listeners[[]] = Listeners()
         self._notice = Timer(agent.reactor, self._notify)
         self._critical = Watch(agent.watches, _is_critical, trusted=False)
         """Members before 0.6.0 announce no problems, but their health shows a failing check."""
@@ -89,14 +90,13 @@ class ProblemFeed:
         The result ends both.
         """
 
-        def end() -> None:
-            self._listeners.remove(listener)
+        def removed() -> None:
             self._beacon.remove_listener(_hashed(plugin))
             if not self._listeners:
                 self._critical.stop()
                 self._heard = {}
 
-        self._listeners.append(listener)
+        end = self._listeners.add(listener, removed)
         if len(self._listeners) == 1:
             self._critical.start(self._health_changed)
         self._beacon.add_listener(_hashed(plugin))
@@ -132,8 +132,7 @@ class ProblemFeed:
         return succeed(None)
 
     def _notify(self) -> None:
-        for listener in tuple(self._listeners):
-            listener()
+        self._listeners.call()
 
     async def _collect(self) -> MemberProblems:
         agent = self._agent

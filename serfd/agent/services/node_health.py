@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from twisted.python.failure import Failure
 
+from serfd.agent.listeners import Listeners
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.checks.verdict import Health
@@ -52,7 +53,7 @@ class NodeHealth:
         self._registered: Health | None = None
         """The worst status of the checks that programs have registered; None without any."""
         self._plugins: dict[str, PluginResults] = {}
-        self._listeners: list[Callable[[str], object]] = []
+        self._listeners: Listeners[[str]] = Listeners()
         self._was_in_maintenance = False
         self._announced: Mapping[str, str] = {}
         self._announced_at: float | None = None
@@ -79,8 +80,7 @@ class NodeHealth:
         """Record the worst status of the node's registered checks, and update the tag `health`."""
         before, self._registered = self._registered, status
         if status is not before:
-            for listener in self._listeners:
-                listener(self._registered_text)
+            self._listeners.call(self._registered_text)
         if status is not None or before is not None:
             self._review()
 
@@ -132,9 +132,9 @@ class NodeHealth:
 
     def leave_tag_to(self, listener: Callable[[str], object]) -> Callable[[], None]:
         """Let a plugin write the tag `health` itself; see `Registry.follow_node_checks`."""
-        self._listeners.append(listener)
+        remove = self._listeners.add(listener)
         listener(self._registered_text)
-        return lambda: self._listeners.remove(listener)
+        return remove
 
     # Steps.
 

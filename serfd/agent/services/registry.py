@@ -15,6 +15,7 @@ from typing import Any
 from msgspec import to_builtins
 from twisted.internet.defer import Deferred, gatherResults
 
+from serfd.agent.listeners import Listeners
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services import services_file
 from serfd.agent.services.batched_call import BatchedCall
@@ -71,8 +72,8 @@ class Registry:
         self._file = StateFile(None, dict, node.in_thread, node.reactor)
         self._published: Sequence[Service] = []
         self._published_withdrawals: Sequence[Withdrawal] = []
-        self._listeners: list[Callable[[], object]] = []
-        self._check_listeners: list[Callable[[], object]] = []
+        self._listeners: Listeners[[]] = Listeners()
+        self._check_listeners: Listeners[[]] = Listeners()
 
     # For programs.
 
@@ -167,8 +168,7 @@ class Registry:
 
     def follow_withdrawals(self, listener: Callable[[], object]) -> Callable[[], None]:
         """Call `listener` after each change of `withdrawals()`, until the result is called."""
-        self._listeners.append(listener)
-        return lambda: self._listeners.remove(listener)
+        return self._listeners.add(listener)
 
     def checks(self) -> list[CheckStatus]:
         """Return all checks with their latest output, sorted by id."""
@@ -287,8 +287,7 @@ class Registry:
 
     def follow_checks(self, listener: Callable[[], object]) -> Callable[[], None]:
         """Call `listener` whenever `passes` may have changed, until the result is called."""
-        self._check_listeners.append(listener)
-        return lambda: self._check_listeners.remove(listener)
+        return self._check_listeners.add(listener)
 
     def need_health_tag(self) -> Callable[[], None]:
         """Record that health=maint keeps this node from holding a resource.
@@ -404,8 +403,7 @@ class Registry:
         self._tell_of_checks()
 
     def _tell_of_checks(self) -> None:
-        for listener in tuple(self._check_listeners):
-            listener()
+        self._check_listeners.call()
 
     def _review_ending(self) -> None:
         if self._maintenance.ending():
@@ -445,8 +443,7 @@ class Registry:
             self._node.publish_services(services)
         if (withdrawals := self.withdrawals()) != self._published_withdrawals:
             self._published_withdrawals = withdrawals
-            for listener in tuple(self._listeners):
-                listener()
+            self._listeners.call()
         self._tell_of_checks()
 
     def _happened(self, event: Event) -> None:

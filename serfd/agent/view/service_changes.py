@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
+from serfd.agent.listeners import Listeners
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.watches import Watch, Watches
 from serfd.config.instance_fields import declared_fields
@@ -40,8 +41,8 @@ class ServiceChanges:
         self.clock = reactor
         self._wall_clock = wall_clock
         self._has_suspects = has_suspects
-        self._listeners: list[Callable[[ServiceEvent], object]] = []
-        self._update_listeners: list[Callable[[ServiceEvent], object]] = []
+        self._listeners: Listeners[[ServiceEvent]] = Listeners()
+        self._update_listeners: Listeners[[ServiceEvent]] = Listeners()
         self._watch: Watch | None = None
         self._rules = watches.rules
         self._catalog = Catalog(self._rules)
@@ -70,12 +71,11 @@ class ServiceChanges:
         """
         listeners = self._update_listeners if updates else self._listeners
 
-        def end() -> None:
-            listeners.remove(listener)
+        def removed() -> None:
             if not self._listeners and not self._update_listeners:
                 self._stop()
 
-        listeners.append(listener)
+        end = listeners.add(listener, removed)
         if self._watch is None:
             self._start(reports_existing=reports_existing)
         return end
@@ -131,8 +131,7 @@ class ServiceChanges:
         ):
             if listeners and (chosen := [pair for pair in pairs if counts(*pair)]):
                 event = ServiceEvent(tuple(self._change(*pair, met) for pair in chosen))
-                for listener in tuple(listeners):
-                    listener(event)
+                listeners.call(event)
 
     def _due(self, names: Iterable[str], members: Mapping[str, Member]) -> set[str]:
         """Return the changed members to report now; failed ones wait to be reported together."""
