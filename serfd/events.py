@@ -130,6 +130,12 @@ def derived(tags: Mapping[str, str], derive: Callable[[Mapping[str, str]], T]) -
     return result
 
 
+def health_in(tags: Mapping[str, str]) -> HealthText:
+    """Return a member's own health: passing without the tag `health`, a warning if it is odd."""
+    health = tags.get("health", "passing")
+    return health if health in HEALTHS else "warning"
+
+
 class Member(Struct, frozen=True):
     """A member of the cluster at one moment."""
 
@@ -193,9 +199,8 @@ class Instance(Struct, frozen=True):
         An unknown value of the member's tag `health` counts as a warning.
         """
         is_alive = self.member.status is Status.ALIVE
-        node = self.member.tags.get("health", "passing") if is_alive else "critical"
-        rank = HEALTHS.index(node) if node in HEALTHS else 1
-        return HEALTHS[max(rank, HEALTHS.index(self.service.health))]
+        node = health_in(self.member.tags) if is_alive else "critical"
+        return HEALTHS[max(HEALTHS.index(node), HEALTHS.index(self.service.health))]
 
     @property
     def is_healthy(self) -> bool:

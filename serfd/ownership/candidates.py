@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from heapq import nlargest
 
 from serfd.agent.view.selection import Selection
-from serfd.events import STICKY, Event, Member, MemberEvent, MemberEventKind, Status
+from serfd.events import STICKY, Event, Member, MemberEvent, MemberEventKind, Status, health_in
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.protocol.values import View
 from serfd.ownership.rendezvous import Rank, hash_of, rank
@@ -310,9 +310,9 @@ class Candidates:
         self._hashes[name] = hash_of(name)
         if not matches:
             self._unwell.add(name)
-        if member.tags.get(HEALTH) in AILING:
+        if health_in(member.tags) in AILING:
             self._ailing.add(name)
-        if member.tags.get(HEALTH) == "maint":
+        if health_in(member.tags) == "maint":
             self._in_maintenance.add(name)
         if member.status is Status.FAILED:
             self._failed.add(name)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from serfd.bounded import BoundedMap
-from serfd.events import Member, MemberEventKind, Service, Status, Tags, Unattended
+from serfd.events import Member, MemberEventKind, Service, Status, Tags, Unattended, health_in
 from serfd.gossip.member_table import MEMBERS_MAX
 from serfd.gossip.peer import Peer, State
 from serfd.wire.gomsgpack import as_bytes
@@ -45,7 +45,7 @@ def tags_of(meta: bytes) -> Mapping[str, str]:
 
 def unattended_of(tags: Mapping[str, str], meta: bytes) -> Unattended:
     """Return `Member.unattended` for a member with this metadata, which encodes these tags."""
-    return mark_in(meta) if tags.get("health") == "maint" else ""
+    return mark_in(meta) if health_in(tags) == "maint" else ""
 
 
 class Record:

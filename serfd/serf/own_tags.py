@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from serfd.config.settings import SECRET_SETTINGS
 from serfd.errors import CommandError
-from serfd.events import SERVICES_TAG, STICKY, Unattended
+from serfd.events import SERVICES_TAG, STICKY, Unattended, health_in
 from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.serf.members import SIGNS_TAG, tags_of
 from serfd.wire.drain_messages import READS_ALL
@@ -126,7 +126,7 @@ class OwnTags:
 
     def _spare_beside(self, tags: Mapping[str, str]) -> int:
         """Return the bytes left for `_DISPLACEABLE` tags, which also yield to the mark."""
-        is_marked = self._mark and tags.get("health") == "maint"
+        is_marked = self._mark and health_in(tags) == "maint"
         return self._room_beside(tags) - (MARK_SIZE if is_marked else 0)
 
     def _with_room(self, tags: Mapping[str, str], announcement: dict[str, str]) -> dict[str, str]:

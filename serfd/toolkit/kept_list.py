@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.agent.view.watches import Watch
-from serfd.events import Instance, Member, Status
+from serfd.events import Instance, Member, Status, health_in
 from serfd.host.plugin_agent import PluginAgent
 from serfd.toolkit.run_progress import service_names
 
@@ -75,7 +75,7 @@ class KeptList:
 
     def _may_serve(self, member: Member) -> bool:
         if not self._services:
-            return member.tags.get("health") != "maint"
+            return health_in(member.tags) != "maint"
         return any(each.health != "maint" for each in self._instances(member))
 
     def _instances(self, member: Member) -> list[Instance]:

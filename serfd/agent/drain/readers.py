@@ -16,11 +16,11 @@ from msgspec import Struct
 from serfd.agent import asking
 from serfd.agent.drain.rounds import RENEWAL
 from serfd.agent.running_node import RunningNode
-from serfd.agent.services.node_health import MAINTENANCE, TAG
+from serfd.agent.services.node_health import MAINTENANCE
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.watches import Watches
 from serfd.checks.verdict import one_line
-from serfd.events import Member, Service, Status, Trust
+from serfd.events import Member, Service, Status, Trust, health_in
 from serfd.net.timer import Timer
 from serfd.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
 
@@ -270,7 +270,7 @@ class Readers:
         if not apply.is_withdrawn:
             return member.status is Status.ALIVE and not self._node.lacks_services(member.name)
         if not apply.instance:
-            return member.tags.get(TAG) == MAINTENANCE
+            return health_in(member.tags) == MAINTENANCE
         index = self._index_of(member)
         instance = index.by_id.get(apply.instance)
         is_withdrawn = instance is None or instance.health == MAINTENANCE

@@ -4,10 +4,9 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.drain.context import DrainContext
 from serfd.agent.services.definitions import NODE
-from serfd.agent.services.node_health import TAG
 from serfd.agent.services.withdrawals import WHOLE_NODE, Withdrawal, requested
 from serfd.errors import CommandError
-from serfd.events import Instance
+from serfd.events import Instance, health_in
 
 
 class DrainTarget:
@@ -119,7 +118,7 @@ class DrainTarget:
         withdrawn = registry.maintenance()
         if self.scope != WHOLE_NODE and NODE in withdrawn:
             return "the whole node is in maintenance"
-        if self._context.node.tags.get(TAG) == "critical":
+        if health_in(self._context.node.tags) == "critical":
             return "the checks of the whole node do not pass"
         is_late = any(
             not it.is_healthy and it.service.id not in withdrawn for it in self.instances()

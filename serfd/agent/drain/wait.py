@@ -20,12 +20,12 @@ from serfd.agent.drain.rounds import (
 )
 from serfd.agent.drain.target import DrainTarget
 from serfd.agent.drain.values import DrainState, ShowProgress, Stage
-from serfd.agent.services.node_health import MAINTENANCE, TAG
+from serfd.agent.services.node_health import MAINTENANCE
 from serfd.agent.services.withdrawals import WHOLE_NODE, Withdrawal
 from serfd.agent.view.may_act import is_completing, is_on_its_own
 from serfd.checks.verdict import one_line
 from serfd.errors import DrainIncomplete, LastInstance
-from serfd.events import Event, MemberEvent, Status
+from serfd.events import Event, MemberEvent, Status, health_in
 from serfd.net.wakeup import Wakeup
 from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Apply, Count, Progress
@@ -110,7 +110,7 @@ class DrainWait:
         if self._kept and not force:
             raise DrainIncomplete("; ".join(self._kept) + target.consequence())
         if is_node:
-            out = {it.name for it in self._node.members() if it.tags.get(TAG) == MAINTENANCE}
+            out = {it.name for it in self._node.members() if health_in(it.tags) == MAINTENANCE}
             self._warnings = await self._context.parts.resources.needed_votes(in_maintenance=out)
             for warning in self._warnings:
                 _log.warning("%s", one_line(warning))

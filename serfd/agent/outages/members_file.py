@@ -9,7 +9,7 @@ from serfd.agent.outages.rules import held_by
 from serfd.agent.running_node import RunningNode
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.watches import Watches
-from serfd.events import Event, Member, MemberEvent, MemberEventKind, Trust
+from serfd.events import Event, Member, MemberEvent, MemberEventKind, Trust, health_in
 from serfd.net.timer import Timer
 from serfd.serf.missing import Memory
 from serfd.storage.state_file import StateFile
@@ -106,5 +106,5 @@ def _gist(catalog: Catalog, member: Member) -> object:
         (each.id, each.name, each.port, each.address, each.health == "maint")
         for each in catalog.services_of(member)
     ]
-    maintenance = member.tags.get("health") == "maint", member.unattended
+    maintenance = health_in(member.tags) == "maint", member.unattended
     return member.addr, maintenance, instances, held_by(member)

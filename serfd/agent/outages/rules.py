@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
-from serfd.events import STICKY, Instance, Member
+from serfd.events import STICKY, Instance, Member, health_in
 from serfd.problems import printable
 from serfd.serf.missing import Missing
 
@@ -154,7 +154,7 @@ def held_by(member: Member) -> list[str]:
 
 def _time_to_return(member: Member, return_timeout: float) -> float:
     """Return the seconds for which a member may be missing before it counts as down."""
-    if member.tags.get("health") != "maint" or member.unattended == "overdue":
+    if health_in(member.tags) != "maint" or member.unattended == "overdue":
         return -inf
     return return_timeout if member.unattended else inf
 

@@ -13,10 +13,9 @@ from serfd.agent.overview.values import (
     ClusterStatus,
 )
 from serfd.agent.services.definitions import NODE
-from serfd.agent.services.node_health import TAG
 from serfd.agent.services.registry import Registry
 from serfd.agent.services.withdrawals import WHOLE_NODE
-from serfd.events import Member
+from serfd.events import Member, health_in
 from serfd.problems import NodeProblem, printable, urgency, with_printable_text
 
 LISTED_MAX = 64
@@ -92,7 +91,7 @@ def conclude(
 
 def _gossiped(member: Member) -> Iterator[Withdrawn]:
     """Gossip tells what a member has withdrawn, but neither who has done so nor why."""
-    if member.tags.get(TAG) == "maint":
+    if health_in(member.tags) == "maint":
         yield Withdrawn()
     else:
         yield from (Withdrawn(each.id) for each in member.services if each.health == "maint")

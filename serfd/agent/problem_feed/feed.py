@@ -16,10 +16,9 @@ from serfd.agent.asking import NoAnswer
 from serfd.agent.listeners import Listeners
 from serfd.agent.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon, digest_of
 from serfd.agent.problem_feed.values import MemberProblem, MemberProblems, delay_of
-from serfd.agent.services.node_health import TAG
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
 from serfd.agent.view.watches import Watch, Watches
-from serfd.events import Member, Status
+from serfd.events import Member, Status, health_in
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, printable
 
@@ -175,7 +174,7 @@ def _checked(aged: AgedProblem) -> AgedProblem:
 
 
 def _is_critical(member: Member) -> bool:
-    return member.status is Status.ALIVE and member.tags.get(TAG) == "critical"
+    return member.status is Status.ALIVE and health_in(member.tags) == "critical"
 
 
 def _hashed(plugin: str) -> str:

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 from serfd.agent.asking import Topic
 from serfd.agent.services.definitions import NODE
-from serfd.agent.services.node_health import TAG
 from serfd.agent.services.registry import Registry
+from serfd.events import health_in
 
 CHECK_OUTPUT = Topic("/check", str, str)
 """The question is the id of an instance, and the answer what `output_of` returns."""
@@ -17,7 +17,7 @@ def output_of(registry: Registry, instance: str, tags: Mapping[str, str]) -> str
     """Return the output of the worst check of an instance, or of the node; empty if all pass."""
     checks = [each for each in registry.checks() if each.instance in (instance, NODE)]
     outputs = [it.output for it in checks if it.status == "critical"]
-    if tags.get(TAG) == "critical":  # perhaps by a check of a plugin
+    if health_in(tags) == "critical":  # perhaps by a check of a plugin
         outputs.append(registry.check_fault(NODE))
     outputs += [it.output for it in checks if it.status == "warning"]
     return next(iter(outputs), "")[:OUTPUT_MAX]

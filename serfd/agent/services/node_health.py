@@ -11,7 +11,7 @@ from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.checks.verdict import Health
 from serfd.errors import CommandError, NotStored
-from serfd.events import Unattended
+from serfd.events import Unattended, health_in
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 
@@ -67,7 +67,7 @@ class NodeHealth:
     @property
     def is_in_maintenance(self) -> bool:
         """Whether anybody has set health=maint."""
-        return self._node.tags.get(TAG) == MAINTENANCE
+        return health_in(self._node.tags) == MAINTENANCE
 
     @property
     def status(self) -> Health | None:

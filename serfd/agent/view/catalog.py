@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from serfd.address import is_port, ports_in
 from serfd.agent.view.selection import Selection
 from serfd.arguments import checks_arguments
-from serfd.events import SERVICES_TAG, Instance, Member, Service, Status, derived
+from serfd.events import SERVICES_TAG, Instance, Member, Service, Status, derived, health_in
 
 RULE_SETS_MAX = 16
 """The most sets of rules that are kept for reuse while no catalog has them."""
@@ -76,7 +76,7 @@ class Catalog:
         If it is critical but a last resort for this service, its tag `health` is a warning. Without
         `name`, any service counts, unless its tags imply one that has healthy instances elsewhere.
         """
-        if not self._failing or member.tags.get("health") != "critical":
+        if not self._failing or health_in(member.tags) != "critical":
             return member
         implied = () if name else self._rules.implied(member)
         is_needed = any(each.is_last_resort for each in self.services_of(member, name))
