@@ -55,6 +55,13 @@ export PATH := $(PATH):/lib/systemd:$(CURDIR)/build/programs/bin:$(CURDIR)/build
 # Some containers set this. Then every run of pytest would compile all tests again.
 unexport PYTHONDONTWRITEBYTECODE
 
+# Simulated daemons store their files with fsync, and on a disk a test spends up to half its time waiting
+# for that. Tests also run programs from their folders, which a container's /dev/shm does not allow.
+IN_MEMORY := $(shell findmnt --noheadings --output OPTIONS /dev/shm 2>/dev/null | grep -q noexec || \
+	{ test -w /dev/shm && echo /dev/shm; })
+check test-fast test-slow test-regressions test-series test-release-compute sweep sweep-outages \
+	lowest lowest-rest newest newest-rest: export TMPDIR := $(or $(TMPDIR),$(IN_MEMORY),/tmp)
+
 # The order of sets is the same in every run of the tests.
 test-%: export PYTHONHASHSEED = 1
 check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
