@@ -20,10 +20,14 @@ if TYPE_CHECKING:
 def serf_cluster(request: pytest.FixtureRequest) -> Iterator[Callable[..., SerfCluster]]:
     """Make simulated clusters: `serf_cluster(5)` returns one with the nodes n1 to n5, all joined.
 
-    The arguments are those of `serfd.testing.SerfCluster`. The plugins stop when the test ends.
+    The arguments are those of `serfd.testing.SerfCluster`. The plugins stop when the test ends,
+    before `monkeypatch` undoes its changes.
     """
     from serfd.testing import SerfCluster
 
+    # Fixtures end in reverse order. Plugins still act while the members stop, for example when a
+    # lease moves, and must not reach the real provider then.
+    request.getfixturevalue("monkeypatch")
     with ExitStack() as clusters:
 
         def start(size: int = 3, **options: Any) -> SerfCluster:
