@@ -157,6 +157,8 @@ def _members(
     """Yield the name, signature and description of all that is public; `scope` is its module's."""
     for node, following in zip_longest(body, body[1:]):
         match node:
+            case ast.FunctionDef(decorator_list=[ast.Name("overload")]):
+                continue
             case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) if not in_init:
                 arguments = f"({_signature(node.args, scope)}) ->"
                 is_property = any("property" in ast.unparse(it) for it in node.decorator_list)

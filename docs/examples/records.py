@@ -29,7 +29,9 @@ class Plugin:
 
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self.settings = settings
-        keep_in_step(agent, self.update, service=settings.service, quorum=settings.quorum)
+        keep_in_step(
+            agent, self.update, service=settings.service, quorum=settings.quorum, give_up_after=60
+        )
 
     def update(self, instances: list[Instance]) -> None:
         hosts = {each.host for each in instances}

@@ -12,7 +12,47 @@ from serfd.ownership.protocol.values import View
 from serfd.problems import NodeProblem, ProblemSlot
 
 REST = 60.0
-"""Seconds for which a node stays unfit after it has given up starting a resource."""
+"""Seconds for which a node stays unfit after it has given up, as `give_up_after` demands."""
+
+
+class GivingUp:
+    """Carries out `give_up_after`: a holder that has failed for that long is unfit for `rest`."""
+
+    def __init__(self, agent: PluginAgent, after: float, due: Callable[[], None]) -> None:
+        """`after` is in seconds; 0: never. `due` is called when `note` should be called again."""
+        self._agent = agent
+        self.after = after
+        self.rest = REST
+        """Seconds for which this node stays unfit after its last failure as the holder."""
+        self._trying_since = math.inf
+        self._rests_until = -math.inf
+        self._timer = Timer.in_plugin(agent, due)
+        self.has_given_up = False
+        """Whether this node has given up, and has not succeeded since."""
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether this node is unfit because it has given up."""
+        return bool(self._agent.reactor.seconds() < self._rests_until)
+
+    def note(self, *, is_trying: bool, has_succeeded: bool, has_failed: bool) -> bool:
+        """Record how the holder's work on this node is going; return whether a rest begins now."""
+        if not self.after:
+            return False
+        now, was_resting = self._agent.reactor.seconds(), self.is_resting
+        self._trying_since = min(self._trying_since, now) if is_trying else math.inf
+        give_up_at = self._trying_since + self.after if has_failed else math.inf
+        if has_succeeded:
+            self.has_given_up, self._rests_until = False, -math.inf
+        elif now >= give_up_at:
+            self.has_given_up, self._rests_until = True, now + self.rest
+        coming = (at for at in (give_up_at, self._rests_until) if at > now)
+        self._timer.set_at(min(coming, default=math.inf))
+        return self.is_resting and not was_resting
+
+    def close(self) -> None:
+        """Call `due` no more."""
+        self._timer.cancel()
 
 
 class Fitness:
@@ -29,18 +69,13 @@ class Fitness:
     ) -> None:
         """`changed` is called when `is_fit` may have changed, except by `note_start`."""
         self._agent, self._name, self._changed = agent, name, changed
-        self._give_up_after = give_up_after
+        self._giving_up = GivingUp(agent, give_up_after, changed)
         self._passes: dict[str, bool | None] = dict.fromkeys(requires)
         """For each requirement, whether it passes; None before its first result."""
         self._unknown: list[str] = []
         """The requirements that name nothing on this node."""
-        self._starting_since = math.inf
-        self._rests_until = -math.inf
-        self._timer = Timer.in_plugin(agent, changed)
         self._unfollow: Callable[[], None] = lambda: None
         self._problem = ProblemSlot(agent.report_problem)
-        self.has_given_up = False
-        """Whether this node has given up a start, and none has succeeded here since."""
         if requires:
             self._read_checks()
             self._unfollow = agent.later(0, self._follow_checks)
@@ -48,9 +83,14 @@ class Fitness:
     @property
     def is_fit(self) -> bool | None:
         """Whether this node would serve the resource; None if it has neither setting."""
-        if not (self._passes or self._give_up_after):
+        if not (self._passes or self._giving_up.after):
             return None
-        return all(self._passes.values()) and self._agent.reactor.seconds() >= self._rests_until
+        return all(self._passes.values()) and not self._giving_up.is_resting
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether this node has given up a start, and none has succeeded here since."""
+        return self._giving_up.has_given_up
 
     @property
     def has_failing_check(self) -> bool:
@@ -61,28 +101,18 @@ class Fitness:
         """Stop following the checks."""
         self._unfollow()
         self._unfollow = lambda: None
-        self._timer.cancel()
+        self._giving_up.close()
         self._problem.set(None)
 
     def note_start(self, *, is_held: bool, has_started: bool, has_failed: bool) -> None:
         """Record whether this node holds the lease, and how the start of the group is going."""
-        if not self._give_up_after:
-            return
-        now = self._agent.reactor.seconds()
-        is_starting = is_held and not has_started
-        self._starting_since = min(self._starting_since, now) if is_starting else math.inf
-        give_up_at = self._starting_since + self._give_up_after if has_failed else math.inf
-        if has_started:
-            self.has_given_up, self._rests_until = False, -math.inf
-        elif now >= give_up_at:
-            if now >= self._rests_until:
-                self._agent.logger.warning(
-                    "%s: not started after %g s; leaving it to another candidate, if there is one",
-                    self._name, self._give_up_after,
-                )  # fmt: skip
-            self.has_given_up, self._rests_until = True, now + REST
-        coming = (at for at in (give_up_at, self._rests_until) if at > now)
-        self._timer.set_at(min(coming, default=math.inf))
+        if self._giving_up.note(
+            is_trying=is_held and not has_started, has_succeeded=has_started, has_failed=has_failed
+        ):
+            self._agent.logger.warning(
+                "%s: not started after %g s; leaving it to another candidate, if there is one",
+                self._name, self._giving_up.after,
+            )  # fmt: skip
 
     def report(self, view: View, *, is_held: bool, strangers: Collection[str]) -> None:
         """Update what `serfctl status` says. `strangers` lack the resource's table."""

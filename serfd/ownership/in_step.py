@@ -4,11 +4,13 @@ import logging
 from collections.abc import Callable, Mapping
 from inspect import isasyncgenfunction, isgeneratorfunction, signature
 from math import inf
-from typing import Any
+from typing import Any, Literal, TypedDict, Unpack, overload
 from weakref import WeakKeyDictionary
 
 from twisted.internet import defer
 
+from serfd.agent.drain.readers import WHOLE_MEMBERS
+from serfd.agent.view.may_act import is_usual_distrust
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.events import Instance, Member, Status
 from serfd.host.hook_calls import RetryLater
@@ -18,7 +20,7 @@ from serfd.ownership.one_caller import OneCaller
 from serfd.problems import NodeProblem, ProblemSet
 from serfd.text import is_printable
 from serfd.toolkit.run_progress import Phrases
-from serfd.toolkit.runs import USUAL_DISTRUST, Runs, watch_served
+from serfd.toolkit.runs import Runs, watch_served
 from serfd.toolkit.serial_calls import Ended, SerialCalls
 
 NAME_MAX = 128
@@ -30,16 +32,41 @@ _OPEN: "WeakKeyDictionary[PluginAgent, set[str]]" = WeakKeyDictionary()
 """The names that each instance of a plugin has in use."""
 
 
+class _Options(TypedDict, total=False):
+    """The arguments of `keep_in_step` that do not decide what its list consists of."""
+
+    tags: Mapping[str, str]
+    allow_empty: bool
+    interval: float
+    timeout: float
+    quorum: int | str | None
+    give_up_after: float
+    holder_tags: Mapping[str, str]
+    name: str
+
+
+@overload
+def keep_in_step(
+    agent: PluginAgent, function: Callable[[list[Member]], object],
+    *, service: Literal[""] = "", all_members: bool = False, **options: Unpack[_Options],
+) -> "InStep": ...  # fmt: skip
+@overload
+def keep_in_step(
+    agent: PluginAgent, function: Callable[[list[Instance]], object],
+    *, service: str, **options: Unpack[_Options],
+) -> "InStep": ...  # fmt: skip
 def keep_in_step(
     agent: PluginAgent,
     function: Callable[[list[Any]], object],
     *,
     service: str = "",
     tags: Mapping[str, str] = {},
+    all_members: bool = False,
     allow_empty: bool = False,
     interval: float = 60.0,
     timeout: float = 60.0,
     quorum: int | str | None = None,
+    give_up_after: float = 0.0,
     holder_tags: Mapping[str, str] = {},
     name: str = "",
 ) -> "InStep":
@@ -51,7 +78,10 @@ def keep_in_step(
 
     If a call raises an exception, it is repeated after 1 s, then after pauses that double up to
     30 s, or after the seconds of a `RetryLater`. `serfctl status` lists the failure until a call
-    succeeds. Drains and deploys wait until a call has succeeded with their change.
+    succeeds. The log has it once, and at the level DEBUG each attempt with its traceback.
+
+    A drain or a deploy that changes who is in the list waits until a call has succeeded with that
+    change. So a list of members holds up no drain of an instance, and `all_members` none at all.
 
     Args:
         agent: the plugin's agent.
@@ -61,6 +91,9 @@ def keep_in_step(
         service: the list has the healthy `Instance`s of this service. Without a service, it has
             the living `Member`s that are neither critical nor in maintenance.
         tags: only members with these tags count; each value is a regular expression.
+        all_members: instead of `service`: the list has all `Member`s with the `tags`, whatever
+            their health or status, as a firewall or an inventory needs. A member that has failed or
+            left stays in it until serfd forgets it; its `status` tells.
         allow_empty: call the function with an empty list too. Otherwise the outside keeps the last
             list, which `serfctl status` reports.
         interval: seconds after which the function is called though nothing has changed, so that it
@@ -70,6 +103,11 @@ def keep_in_step(
             takes over when it fails, leaves or is drained. Write `"majority of 3"` if three members
             can hold the lease; with 0, each side of a partition has a holder. Losing the lease
             cancels the call. `serfctl owner` shows and moves the holder.
+        give_up_after: with `quorum`, seconds for which the holder's calls must have failed before
+            it hands the lease to another member; 0: never. `RetryLater` is no such failure. While
+            the calls fail everywhere, the members take turns, and each lists the failure until a
+            call succeeds on one of them. One that has given up waits until the others have had
+            their turn: with three members, for a minute, `give_up_after` and twice the `timeout`.
         holder_tags: with `quorum`, only members with these tags can hold the lease; by default all
             can. Each of these members needs the plugin.
         name: what `serfctl owner` and problems call it; by default the service, or `members`. A
@@ -83,9 +121,11 @@ def keep_in_step(
     for key, value, kinds, expected in (
         ("service", service, (str,), "the name of a service"),
         ("name", name, (str,), "a string"),
+        ("all_members", all_members, (bool,), "True or False"),
         ("allow_empty", allow_empty, (bool,), "True or False"),
         ("interval", interval, (int, float), "a number of seconds"),
         ("timeout", timeout, (int, float), "a number of seconds"),
+        ("give_up_after", give_up_after, (int, float), "a number of seconds"),
         ("quorum", quorum, (int, str, type(None)), "a number, or a string like 'majority of 3'"),
     ):
         if not isinstance(value, kinds) or isinstance(value, bool) is not (bool in kinds):
@@ -97,8 +137,13 @@ def keep_in_step(
     for key, seconds in (("interval", interval), ("timeout", timeout)):
         if not 0 < seconds < inf:
             raise ValueError(f"{key} is {seconds:g} s, expected more than 0 and a finite time")
-    if holder_tags and quorum is None:
-        raise ValueError("holder_tags needs a quorum, such as 'majority of 3'")
+    if not 0 <= give_up_after < inf:
+        raise ValueError(f"give_up_after is {give_up_after:g} s, expected a finite time, or 0")
+    if quorum is None and (holder_tags or give_up_after):
+        key = "holder_tags" if holder_tags else "give_up_after"
+        raise ValueError(f"{key} needs a quorum, such as 'majority of 3'")
+    if all_members and service:
+        raise ValueError("all_members excludes service: select the members with tags")
     name = name or service.lower() or "members"
     if not is_printable(name) or len(name.encode()) > NAME_MAX:
         raise ValueError(f"name is {name!r}, expected printable text of at most {NAME_MAX} bytes")
@@ -110,6 +155,7 @@ def keep_in_step(
     return InStep(
         agent, function, service=service, tags=tags, allow_empty=allow_empty, interval=interval,
         timeout=timeout, quorum=quorum, holder_tags=holder_tags, name=name,
+        all_members=all_members, give_up_after=give_up_after,
     )  # fmt: skip
 
 
@@ -128,6 +174,16 @@ def _check_function(function: Any) -> None:
         pass
 
 
+def _remedy(label: str, *, has_quorum: bool, gives_up: bool) -> str:
+    """Return what to do about calls of the function `label` that fail."""
+    remedy = f"check that what {label} calls works and can be reached; serfd keeps trying"
+    if gives_up:
+        return f"{remedy}, and lets other members try after `give_up_after`"
+    if has_quorum:
+        return f"{remedy} on this member alone: pass `give_up_after`, or use serfctl owner -move"
+    return remedy
+
+
 class InStep:
     """What `keep_in_step` returns. Most plugins can ignore it: it ends when the plugin stops."""
 
@@ -135,9 +191,12 @@ class InStep:
         self, agent: PluginAgent, function: Callable[[list[Any]], object], *, service: str,
         tags: Mapping[str, str], allow_empty: bool, interval: float, timeout: float,
         quorum: int | str | None, holder_tags: Mapping[str, str], name: str,
+        all_members: bool = False, give_up_after: float = 0.0,
     ) -> None:  # fmt: skip
         """Use `keep_in_step`, which checks and describes these arguments."""
         selection = Selection(statuses=[Status.ALIVE], tags=tags, exclude=NOT_WELL)
+        if all_members:
+            selection = Selection(tags=tags)
         self._agent, self._name, self._service = agent, name, service
         self._allow_empty, self._interval, self._timeout = allow_empty, interval, timeout
         self._label = f"{getattr(function, '__name__', 'its function')}()"
@@ -145,8 +204,13 @@ class InStep:
         self._problems = ProblemSet(agent.report_problem)
         self._failures = 0
         """The number of calls in a row that have failed."""
+        self._logged: set[type[BaseException]] = set()
+        """The kinds of error that the log has had since the last success."""
+        self._remedy = _remedy(
+            self._label, has_quorum=quorum is not None, gives_up=give_up_after > 0
+        )
         self._listed: set[str] | None = None
-        """The names of the members that the outside has; None if that is unknown."""
+        """The names of the members that the outside may have; None if that is unknown."""
         self._is_closed = False
         self._runs = runs = Runs(agent, self._run, self._inputs)
         runs.subject = name
@@ -155,11 +219,14 @@ class InStep:
             self._lease = OneCaller(
                 agent, runs.progress, self._calls, self._lease_changed,
                 name=name, quorum=quorum, tags=holder_tags, timeout=timeout,
+                give_up_after=give_up_after,
             )  # fmt: skip
         self._watch = watch_served(agent, selection, runs.follow, service=service, trusted=True)
-        phrases = Phrases(name, "is about to be updated", "is being updated")
-        wait = None if self._lease is None else self._lease.wait_for_holder
-        runs.progress.take(phrases, service, tags, wait)
+        if not all_members:
+            phrases = Phrases(name, "is about to be updated", "is being updated")
+            wait = None if self._lease is None else self._lease.wait_for_holder
+            runs.progress.take(phrases, service or WHOLE_MEMBERS, tags, wait)
+        runs.progress.can_change, runs.progress.is_unlisted = self._can_change, self._is_unlisted
         _OPEN[agent].add(name)
         self._end = agent.at_stop(self._suspend)
         if self._lease is None:
@@ -195,17 +262,31 @@ class InStep:
     def _inputs(self) -> object:
         return self._watch.version, self._agent.trust, self._agent.catalog
 
+    def _can_change(self, member: str, instance: str) -> bool:
+        return bool(self._service or not instance) and self._runs.progress.has_tags(member)
+
+    def _is_unlisted(self, member: str) -> bool:
+        listed = self._listed
+        return listed is not None and member not in listed and member not in self._watch.by_name
+
     def _lease_changed(self) -> None:
-        self._suspend()
+        # A failure that moved from member to member with the lease would be news each time.
+        self._suspend(keeps_failure=self._lease is not None and self._lease.awaits_recovery)
         if self._is_caller:
             self._runs.start()
 
-    def _suspend(self) -> None:
+    def _suspend(self, *, keeps_failure: bool = False) -> None:
         """Leave the outside to another member, or to the plugin that replaces this one."""
         self._runs.suspend()
         self._runs.progress.run_failed("")
-        self._problems.replace(())
-        self._failures, self._listed = 0, None
+        self._problems.set("refusal", None)
+        self._listed = None
+        if not keeps_failure:
+            self._end_failure()
+
+    def _end_failure(self) -> None:
+        self._problems.set("failure", None)
+        self._failures, self._logged = 0, set()
 
     async def _run(self) -> float | None:
         if not self._is_caller:
@@ -217,14 +298,19 @@ class InStep:
             ended = Ended(TimeoutError(f"it has not ended within {self._timeout:g} s"))
         if self._is_closed:  # by the function itself
             return None
+        if self._lease is not None:
+            error = None if ended is None else ended.error
+            self._lease.note_run(
+                has_succeeded=ended is not None and error is None,
+                has_failed=error is not None and not isinstance(error, RetryLater),
+            )
         if ended is None:
             return self._interval
         if ended.error is not None:
             return self._failed(ended.error)
         if self._failures:
             self._agent.logger.info("%s is in step again", self._name)
-        self._failures = 0
-        self._problems.replace(())
+        self._end_failure()
         self._runs.progress.run_succeeded()
         return self._interval
 
@@ -238,7 +324,7 @@ class InStep:
         refusal = trust.reason
         if not (refusal or members or self._allow_empty):
             refusal = "no instance is healthy" if self._service else "no member is selected"
-        self._report_refusal("" if trust in USUAL_DISTRUST else refusal)
+        self._report_refusal("" if is_usual_distrust(trust) else refusal)
         if refusal:
             self._runs.progress.run_succeeded(refusal, self._listed)
             return None
@@ -246,11 +332,13 @@ class InStep:
         if self._service:
             instances = self._agent.catalog.instances(members, self._service)
             listed = [each for each in instances if each.is_healthy]
-        self._listed = None
+        names = {each.name for each in members}
+        if self._listed is not None:  # a call that fails may have had its effect
+            self._listed = self._listed | names
         self._agent.metrics.count("updates")
         ended = await self._calls.call(listed)
         if ended.error is None:
-            self._listed = {each.name for each in members}
+            self._listed = names
         return ended
 
     def _failed(self, error: BaseException) -> float:
@@ -265,13 +353,16 @@ class InStep:
             why = f"{self._label} failed: {type(error).__name__}: {text}".removesuffix(": ")
             self._agent.failed(why)
             self._agent.metrics.count("failures")
-            if self._failures == 1:
-                log.error("plugin %s: %s failed", self._agent.plugin, self._label, exc_info=error)
-            else:
-                log.error("plugin %s: %s; next attempt in %g s", self._agent.plugin, why, pause)
+            plugin = self._agent.plugin
+            if type(error) not in self._logged:
+                self._logged.add(type(error))
+                log.error(
+                    "plugin %s: %s; serfd keeps trying, and logs the traceback at DEBUG",
+                    plugin, why, extra={"cause": error},
+                )  # fmt: skip
+            log.debug("plugin %s: %s; next attempt in %g s", plugin, why, pause, exc_info=error)
         self._runs.progress.run_failed(why)
-        remedy = f"check that what {self._label} calls works and can be reached, then see the log"
-        self._report("failure", why, f"{remedy}; serfd keeps trying")
+        self._report("failure", why, self._remedy)
         return pause
 
     def _report_refusal(self, refusal: str) -> None:

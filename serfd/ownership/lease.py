@@ -294,6 +294,12 @@ class Lease:
             start_max=own.start_max, digest=own.digest, restart_wait=0.0, linger=own.linger,
         )  # fmt: skip
 
+    # For `OneCaller`.
+
+    def set_tableless(self) -> None:
+        """Make the problems of this lease speak of its plugin, and not of a table of settings."""
+        self._problems.has_table = False
+
     # For `Owners`.
 
     def inherit(self, *, is_chosen: bool) -> None:

@@ -71,6 +71,8 @@ class LeaseProblems:
         self.is_drained = False
         self.leader = ""
         """The leader of the resource's group, if it follows another one."""
+        self.has_table = True
+        """Whether the resource comes from a table of settings, and not from a plugin's code."""
 
     def update(self, now: float, state: LeaseState) -> float:
         """Look at the state; return when to do so again even if nothing happens."""
@@ -236,14 +238,21 @@ class LeaseProblems:
                 continue
             # A standby asks too rarely: it would warn long after the table was added.
             is_sure = state.phase is Phase.HOLDING and (heard.vote.uptime or 0.0) > PLUGINS_START
+            remedy = "give all candidates the same table, and reload them"
             if differing := _differences(own, heard.vote.settings):
                 why = f"has other settings: {differing}"
             elif heard.vote.role is Role.STRANGER and is_sure and name in known.view.order:
-                why = "has its tags, but lacks its table or has other `tags` in it"
+                # Its vote does not tell a plugin that fails to start from one that is missing.
+                failed_start = f"see whether serfctl status on {name} shows a failed start"
+                if self.has_table:
+                    why = "has its tags, but lacks its table or has other `tags` in it"
+                    remedy = f"{failed_start}; if not, {remedy}"
+                else:
+                    why = "cannot take over, because the plugin does not run there"
+                    remedy = f"{failed_start}; if not, install the plugin, or set `holder_tags`"
             else:
                 continue
             cause = f"{self._agent.plugin} {self._name}: {name} {why}"
-            remedy = "give all candidates the same table, and reload them"
             return NodeProblem("settings", cause, remedy, nodes=(known.name, name))
         return None
 

@@ -6,6 +6,7 @@ confirms only when the holder, whichever that is by then, has succeeded with the
 docs/spec/draining.md has the questions.
 """
 
+import logging
 from collections.abc import Callable, Mapping
 from math import inf
 from zlib import crc32
@@ -18,6 +19,7 @@ from serfd.agent.drain.values import MaintenanceChange
 from serfd.agent.services.node_health import TAG
 from serfd.events import Status
 from serfd.host.plugin_agent import PluginAgent
+from serfd.ownership.fitness import REST, GivingUp
 from serfd.ownership.lease_problems import GRACE, PLUGINS_START
 from serfd.ownership.owners import Owners
 from serfd.problems import NodeProblem, ProblemSlot, printable
@@ -26,6 +28,8 @@ from serfd.toolkit.serial_calls import SerialCalls
 
 WHY_MAX = 200
 """Characters of the holder's reason that fit into its answer, at four bytes each."""
+RECOVERY_POLL = 2.0
+"""Seconds after which a member that has given up asks the holder again whether its calls work."""
 
 
 class _Question(Struct, frozen=True, array_like=True):
@@ -57,16 +61,26 @@ class OneCaller:
         self, agent: PluginAgent, progress: RunProgress, calls: SerialCalls,
         changed: Callable[[], None],
         *, name: str, quorum: int | str, tags: Mapping[str, str], timeout: float,
+        give_up_after: float = 0.0,
     ) -> None:  # fmt: skip
-        """`changed` is called when `is_held` has changed, and must cancel the call under way.
+        """`changed` is called when `is_held` or `awaits_recovery` has changed.
 
-        The next holder waits until that call has ended, but for no more than `timeout` seconds.
+        It must cancel the call under way. The next holder waits until that call has ended, but for
+        no more than `timeout` seconds.
         """
         self._agent, self._progress, self._calls = agent, progress, calls
         self._changed, self._name, self._timeout = changed, name, timeout
         self._owners = Owners(agent, tags=tags, quorum=quorum)
         self._lease = self._owners.lease(name, self._lease_changed)
+        self._lease.set_tableless()
         self._was_held = False
+        self._giving_up = GivingUp(agent, give_up_after, self._judge_fitness)
+        self._is_failing = False
+        """Whether this node holds, and its last call has failed."""
+        self.awaits_recovery = False
+        """Whether this node has given up, and knows of no call that has succeeded since."""
+        self._recovery = _Answer("")
+        """The holder's last answer to the question whether its calls work."""
         self._session = agent.random.getrandbits(48)
         self._unheld_since = inf
         self._unserved = ProblemSlot(agent.report_problem)
@@ -78,7 +92,10 @@ class OneCaller:
             agent.later(0, self._end_leftovers),
             agent.every(PLUGINS_START, self._check_voters),
             agent.report_unfinished(self._unfinished),
+            self._giving_up.close,
         ]
+        if give_up_after:
+            self._ends.append(agent.every(RECOVERY_POLL, self._ask_for_recovery))
 
     @property
     def is_held(self) -> bool:
@@ -90,6 +107,12 @@ class OneCaller:
         """The name of the member that holds; empty if none does, or if this node is no voter."""
         return self._lease.holder
 
+    def note_run(self, *, has_succeeded: bool = False, has_failed: bool = False) -> None:
+        """Record how a run has ended; with neither flag, it has not tried the outside."""
+        self._is_failing = has_failed
+        self.awaits_recovery &= not has_succeeded
+        self._judge_fitness(has_succeeded=has_succeeded)
+
     def close(self) -> None:
         """Give up the lease, and answer no more questions."""
         for end in self._ends:
@@ -99,7 +122,7 @@ class OneCaller:
 
     async def wait_for_holder(self, change: MaintenanceChange) -> None:
         """Return when a call of the holder has succeeded with the change of a drain."""
-        if not self._progress.concerns(change.member):
+        if not self._progress.can_change(change.member, change.instance):
             return
         change.share(self._name)
         last = _Answer("")
@@ -122,12 +145,15 @@ class OneCaller:
         if self.is_held is self._was_held:
             return
         self._was_held = self.is_held
+        self.note_run()
+        # While the outside is down for all, the members take turns, and that is no news.
+        level = logging.DEBUG if self.awaits_recovery else logging.INFO
         if self._was_held:
-            self._agent.logger.info("%s: this node keeps it in step now", self._name)
+            self._agent.logger.log(level, "%s: this node keeps it in step now", self._name)
             self._report_use()
             self._changed()
         else:
-            self._agent.logger.info("%s: this node no longer keeps it in step", self._name)
+            self._agent.logger.log(level, "%s: this node no longer keeps it in step", self._name)
             self._changed()
             idle = self._calls.idle().addTimeout(self._timeout, self._agent.reactor)
             _ = idle.addBoth(self._report_use)
@@ -162,6 +188,38 @@ class OneCaller:
             )  # fmt: skip
         self._unserved.set(problem)
 
+    # Giving up.
+
+    def _judge_fitness(self, *, has_succeeded: bool = False) -> None:
+        giving_up, is_failing = self._giving_up, self._is_failing
+        # n1 gives up, and then n2. If n1 were fit again by then, n3 would never be tried. A turn
+        # includes the first call, which may time out, and the wait for the last one.
+        turns = max(0, len(self._lease.view.order) - 2)
+        giving_up.rest = REST + turns * (giving_up.after + 2 * self._timeout)
+        giving_up.note(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
+        if is_failing and giving_up.is_resting and not self.awaits_recovery:
+            self.awaits_recovery = True
+            self._agent.logger.info(
+                "%s: its calls have failed for %g s; leaving it to another member, if there is one",
+                self._name, giving_up.after,
+            )  # fmt: skip
+        self._owners.vote_as_unfit(self._name, is_unfit=giving_up.is_resting)
+        # A member that has given up must not take the lease from one whose calls work.
+        self._owners.hold_back(self._name, is_held_back=giving_up.has_given_up)
+
+    async def _ask_for_recovery(self) -> None:
+        """End `awaits_recovery` when a call of another holder has succeeded."""
+        if self.is_held or not self.awaits_recovery:
+            self._recovery = _Answer("")
+            return
+        last = self._recovery  # A question about no member is one about the holder's latest call.
+        question = _Question("", "", is_withdrawn=False, digest=0, session=last.session,
+                             needed=last.needed)  # fmt: skip
+        self._recovery = await self._ask_holder(question)
+        if not (self._recovery.why or self.is_held):
+            self.awaits_recovery = False
+            self._changed()
+
     # Drains.
 
     async def _find_holder(self) -> str | None:
@@ -193,6 +251,8 @@ class OneCaller:
         return _Answer(why, answer.is_stuck, answer.session, answer.needed)
 
     def _judge(self, question: _Question) -> _Answer:
+        if not self._progress.can_change(question.member, question.instance):
+            return _Answer("")  # 0.6.0 asks about such drains too
         if not self.is_held:
             return _Answer(f"{self._name} is being handed over")
         if not (trust := self._agent.trust):

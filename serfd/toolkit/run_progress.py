@@ -56,6 +56,12 @@ class RunProgress:
         self._kept: Collection[str] | None = None
         self.changes = Wakeup(agent.reactor)
         """To be woken when the result of `is_current` may have changed."""
+        self.can_change: Callable[[str, str], bool] = lambda member, _: (
+            member == agent.name or self.has_tags(member)
+        )
+        """Says whether a drain of a member, or of the instance with this id, matters to a run."""
+        self.is_unlisted: Callable[[str], bool] = lambda _: False
+        """Says whether the outside surely lacks a member, so that its withdrawal needs no run."""
 
     def take(
         self, phrases: Phrases, service: str | Sequence[str], tags: Mapping[str, str],
@@ -99,10 +105,10 @@ class RunProgress:
         self._refusal, self._kept = refusal, kept
         self.changes.wake()
 
-    def concerns(self, name: str) -> bool:
-        """Return whether a change of the member with this name can matter to a run."""
+    def has_tags(self, name: str) -> bool:
+        """Return whether the member with this name may have the tags that the runs select."""
         member = self._agent.member(name)
-        return member is None or name == self._agent.name or Selection(tags=self._tags)(member)
+        return member is None or Selection(tags=self._tags)(member)
 
     def judge(self, member: str, *, is_withdrawn: bool, needed: int = 0) -> Verdict:
         """Return how far a member's change, which this node has seen, is applied.
@@ -110,6 +116,8 @@ class RunProgress:
         `needed` comes from the last verdict on that change. Without it, a drain would wait for ever
         while other changes keep making each run outdated.
         """
+        if is_withdrawn and self.is_unlisted(member):
+            return Verdict(needed)
         needed = needed or self._begun + 1
         if self._is_current():
             needed = min(needed, self._begun)
@@ -126,7 +134,7 @@ class RunProgress:
         return Verdict(needed, f"{subject} {before_run if self._begun < needed else during_run}")
 
     async def _wait(self, change: MaintenanceChange) -> None:
-        if not self.concerns(change.member):
+        if not self.can_change(change.member, change.instance):
             return
         last = Verdict(0)
         while True:

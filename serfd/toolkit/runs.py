@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
-from serfd.events import Member, Trust
+from serfd.events import Member
 from serfd.host.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.toolkit.run_progress import RunProgress, service_names
@@ -26,9 +26,6 @@ WAIT_MAX = Seconds(5.0)
 """By default, a run begins at most this long after the first change that it has to apply."""
 AWAITED = Seconds(30.0)
 """The testing kit does not wait for a run whose `wait` is longer than this."""
-
-USUAL_DISTRUST = (Trust.JOINING, Trust.FETCHING, Trust.LEFT)
-"""Every start and every leave passes through these, so an old list is no problem meanwhile."""
 
 
 class _Work(Enum):

@@ -2,7 +2,9 @@
 
 import asyncio
 import re
+import subprocess
 import sys
+from pathlib import Path
 from threading import current_thread, main_thread
 from typing import ClassVar
 from zlib import crc32
@@ -10,7 +12,7 @@ from zlib import crc32
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
-from serfd.hooks import ConfigError, DrainIncomplete, RetryLater, Topic, keep_in_step
+from serfd.hooks import ConfigError, DrainIncomplete, RetryLater, Topic, hookimpl, keep_in_step
 from serfd.testing import HookFailed
 
 pytestmark = pytest.mark.slow
@@ -27,6 +29,7 @@ class Outside:
         self.calls = []
         """The time, the caller and the list of each call that has begun."""
         self.error = None
+        self.unreachable_from = set()
         self.takes = 0.0
         self.running = set()
         self.overlaps = self.cancelled = 0
@@ -53,6 +56,8 @@ class Outside:
                     outside.running.discard(self)
                 if outside.error is not None:
                     raise outside.error
+                if self.agent.name in outside.unreachable_from:
+                    raise OSError("no route")
                 outside.names = names
 
         return Mirror
@@ -146,6 +151,23 @@ def test_without_a_service_it_gets_the_well_members_with_the_tags(serf_cluster, 
     assert outside.names == ["n2"]
 
 
+@BOTH_PROCESSES
+def test_all_members_stay_in_the_list_and_hold_up_no_drain(serf_cluster, outside, own_process):
+    cluster = serf_cluster(6)
+    for name in cluster.names[1:]:
+        cluster.update_tags(name, role="db")
+    cluster.load(outside.plugin(all_members=True, tags={"role": "db"}), own_process=own_process)
+    cluster.update_tags("n3", health="critical")
+    cluster.fail("n4")
+    cluster.leave("n5")
+    outside.takes, calls = 1000, len(outside.calls)
+    drain = Drain(cluster, outside, "n6", "", force=True)
+    cluster.run(3)
+    assert drain.has_succeeded
+    assert len(outside.calls) > calls
+    assert {tuple(names) for *_, names in outside.calls} == {("n2", "n3", "n4", "n5", "n6")}
+
+
 def test_drift_is_repaired_at_the_interval_or_by_refresh(web, outside):
     mirror = web.load(outside.plugin(service="web", interval=20))
     outside.names = ["stray"]
@@ -214,6 +236,32 @@ def test_an_error_of_several_lines_is_shown_in_one_and_not_blamed_on_the_member(
     [problem] = plugin.agent.problems()
     assert problem.cause.endswith("update() failed: OSError: 503 see the manual")
     assert problem.remedy.startswith("check that what update() calls works")
+
+
+def lines(cluster, *levels):
+    return [each for each in cluster.log.splitlines() if each.startswith(levels)]
+
+
+def test_an_outage_is_one_line_for_each_kind_of_error_and_its_traceback_is_at_debug(
+    web, outside, caplog
+):
+    outside.error = OSError("503")
+    with web.errors_allowed():
+        web.load(outside.plugin(service="web"))
+        web.run(70)
+        assert len(lines(web, "ERROR", "WARNING")) == 1
+        outside.error = KeyError("id")
+        web.run(70)
+    first, second = lines(web, "ERROR", "WARNING")
+    assert ("update() failed: OSError: 503;" in first, "KeyError" in second) == (True, True)
+    assert {each.levelname for each in caplog.records if each.exc_info} == {"DEBUG"}
+
+
+def test_the_kit_raises_the_functions_error_as_the_cause(web, outside):
+    outside.error = OSError("503")
+    with pytest.raises(HookFailed) as raised:
+        web.load(outside.plugin(service="web"))
+    assert raised.value.__cause__ is outside.error
 
 
 def test_retry_later_sets_the_pause_and_is_no_error(web, outside):
@@ -345,6 +393,90 @@ def test_only_a_forced_drain_ends_while_the_last_instance_is_kept(web, outside, 
     assert (drain.has_succeeded, isinstance(drain.result, DrainIncomplete)) == (force, not force)
 
 
+@pytest.mark.parametrize("quorum", [None, QUORUM])
+@pytest.mark.parametrize(
+    ("options", "instance", "waits"),
+    [
+        ({}, "web", False),
+        ({}, "", True),
+        ({"service": "web"}, "web", True),
+        ({"service": "db", "allow_empty": True}, "", False),
+        ({"tags": {"role": "db"}, "allow_empty": True}, "", False),
+        ({"all_members": True}, "", False),
+    ],
+)
+def test_during_an_outage_only_a_drain_that_changes_the_list_waits(
+    web, outside, quorum, options, instance, waits
+):
+    outside.error = OSError("503")  # from the start, so nobody knows what the outside has
+    with web.errors_allowed():
+        web.load(outside.plugin(quorum=quorum, **options), on=web.names)
+        web.run(15)
+        drain = Drain(web, outside, "n2", instance)
+        web.run(15)
+    outside.error = None
+    assert drain.has_succeeded is not waits
+
+
+@pytest.mark.parametrize("quorum", [None, QUORUM])
+@pytest.mark.parametrize("was_removed", [False, True])
+def test_the_drain_of_a_critical_instance_waits_only_if_the_outside_may_have_it(
+    web, outside, quorum, was_removed
+):
+    mirrors = web.load(outside.plugin(service="web", quorum=quorum), on=web.names)
+    web.run(15)
+    with web.errors_allowed():
+        outside.error = None if was_removed else OSError("503")
+        web.set_service("n2", "web", "critical")
+        outside.error = OSError("503")
+        for each in mirrors:
+            each.step.refresh()
+        drain = Drain(web, outside, "n2")
+        web.run(15)
+    outside.error = None
+    assert drain.has_succeeded is was_removed
+
+
+class Inventory:
+    """Cannot start on n2."""
+
+    def __init__(self, agent):
+        self.agent = agent
+        keep_in_step(agent, len, quorum=QUORUM)
+
+    @hookimpl
+    def start(self):
+        if self.agent.name == "n2":
+            raise OSError("the database refuses")
+
+
+@pytest.mark.parametrize("instance", ["web", ""])
+def test_a_list_of_members_that_cannot_start_holds_up_no_drain_of_an_instance(
+    web, outside, instance
+):
+    with web.errors_allowed():
+        web.load(Inventory, on=web.names)
+        web.run(15)
+        drain = Drain(web, outside, "n3", instance)
+        web.run(15)
+    assert drain.has_succeeded is bool(instance)
+
+
+def test_the_holder_blames_no_table_for_a_failed_start(web):
+    with web.errors_allowed():
+        web.load(Inventory, on=web.names)
+        web.run(60)
+    [problem] = [
+        it
+        for name in ("n1", "n3")
+        for it in agent_of(web, name).problems()
+        if it.kind == "settings"
+    ]
+    assert problem.cause.endswith("n2 cannot take over, because the plugin does not run there")
+    assert "serfctl status on n2 shows a failed start" in problem.remedy
+    assert "table" not in problem.remedy
+
+
 # One holder.
 
 
@@ -451,6 +583,19 @@ def test_the_holder_confirms_no_change_that_it_has_not_seen(held, outside):
     assert [why for why, *_ in answers] == ["the change has not reached it", ""]
 
 
+def test_the_holder_tells_0_6_0_that_a_list_of_members_need_not_wait_for_an_instance(web, outside):
+    outside.error, answers = OSError("503"), []
+    with web.errors_allowed():
+        asker = web.load(outside.plugin(quorum=QUORUM), on=web.names)[0].agent
+        web.run(15)
+        question = ["n2", "web", True, crc32(b"True"), 0, 0]
+        asked = asker.ask(outside.caller, Topic("in-step members", list, list), question)
+        asked.addCallback(answers.append)
+        web.run(1)
+    outside.error = None
+    assert [why for why, *_ in answers] == [""]
+
+
 def test_members_that_are_no_voters_find_the_holder_for_a_drain(serf_cluster, outside):
     cluster = serf_cluster(8)
     cluster.load(outside.plugin(quorum=2), on=cluster.names)
@@ -473,6 +618,99 @@ def test_it_is_an_outage_if_no_member_that_can_hold_has_the_plugin(web, outside)
     web.load(mirror, on="n2")
     web.run(35)
     assert (outside.caller, problems(web, kind="owner")) == ("n2", [])
+
+
+# Giving up.
+
+
+def giving_up(cluster, outside, quorum=QUORUM, after=20, **options):
+    mirror = outside.plugin(service="web", quorum=quorum, give_up_after=after, timeout=5)
+    cluster.load(mirror, on=cluster.names, **options)
+    cluster.run(30)
+    assert failing(cluster) == []
+    del outside.calls[:-1]
+    return outside.caller
+
+
+def failing(cluster):
+    return [name for name in cluster.names if problems(cluster, name)]
+
+
+def test_without_give_up_after_the_holder_stays_and_its_remedy_names_that(held, outside):
+    outside.unreachable_from = {holder := outside.caller}
+    with held.errors_allowed():
+        held.run(150)
+    [problem] = agent_of(held, holder).problems()
+    assert (outside.caller, "`give_up_after`" in problem.remedy) == (holder, True)
+
+
+@pytest.mark.parametrize(
+    ("quorum", "own_process"),
+    [(QUORUM, False), (0, False), pytest.param(QUORUM, True, marks=pytest.mark.series)],
+)
+def test_a_holder_whose_calls_fail_hands_over_for_good(web, outside, quorum, own_process):
+    outside.unreachable_from = {first := giving_up(web, outside, quorum, own_process=own_process)}
+    with web.errors_allowed():
+        drain = Drain(web, outside, drained := others(web, first)[0])
+        web.run(19)
+        assert (outside.caller, drain.result, failing(web)) == (first, None, [first])
+        web.run(7)
+    assert (drain.has_succeeded, drain.names, failing(web)) == (True, others(web, drained), [])
+    # The tag unfit-web would move an address that is named web too.
+    assert not [tag for tag in agent_of(web, first).tags if tag.startswith("unfit")]
+    second, calls = outside.caller, len(outside.calls)
+    web.run(130)
+    assert ({caller for _, caller, _ in outside.calls[calls:]}, outside.overlaps) == ({second}, 0)
+    outside.unreachable_from.clear()
+
+
+def test_two_members_whose_calls_fail_do_not_keep_the_third_from_its_turn(web, outside):
+    outside.unreachable_from = {giving_up(web, outside, after=70)}
+    with web.errors_allowed():
+        web.set_service("n2", "web", "critical")
+        web.run(75)
+        outside.unreachable_from.add(outside.caller)
+        web.set_service("n2", "web")
+        web.run(75)
+    assert (len(outside.unreachable_from), outside.names, failing(web)) == (2, web.names, [])
+    outside.unreachable_from.clear()
+
+
+def test_retry_later_and_an_empty_list_are_no_reasons_to_give_up(web, outside):
+    holder, outside.error = giving_up(web, outside), RetryLater(5)
+    web.run(120)
+    with web.errors_allowed():
+        outside.error = OSError("503")
+        for name in web.names:
+            web.set_service(name, "web", "critical")
+        web.run(120)
+    assert "leaving it to another member" not in web.log
+    assert {caller for _, caller, _ in outside.calls} == {holder}
+
+
+@pytest.mark.parametrize("quorum", [QUORUM, pytest.param(0, marks=pytest.mark.series)])
+@pytest.mark.parametrize(
+    "back_for", ["all", "n1", *(pytest.param(it, marks=pytest.mark.series) for it in ("n2", "n3"))]
+)
+def test_an_outage_for_all_is_told_once_and_ends_when_any_member_gets_through(
+    web, outside, quorum, back_for
+):
+    giving_up(web, outside, quorum)
+    outside.unreachable_from = set(web.names)
+    with web.errors_allowed():
+        web.set_service("n2", "web", "critical")
+        web.run(90)
+        told, calls = lines(web, "INFO", "WARNING", "ERROR"), len(outside.calls)
+        for _ in range(100):
+            web.run(2)
+            assert failing(web) == web.names
+        assert lines(web, "INFO", "WARNING", "ERROR") == told
+        assert len(outside.calls) - calls < 25
+        outside.unreachable_from -= set(web.names) if back_for == "all" else {back_for}
+        web.run(35 if back_for == "all" else 130)
+    assert (outside.names, failing(web), outside.overlaps) == (["n1", "n3"], [], 0)
+    assert len(lines(web, "WARNING", "ERROR")) == 3
+    outside.unreachable_from.clear()
 
 
 # Arguments.
@@ -499,12 +737,41 @@ def generator(listed):
         ({"quorum": True}, "quorum is True"),
         ({"quorum": "majority"}, "like 'majority of 5'"),
         ({"holder_tags": {"role": "dns"}}, "needs a quorum"),
+        ({"give_up_after": 60}, "give_up_after needs a quorum"),
+        ({"give_up_after": -1, "quorum": 0}, "give_up_after is -1 s"),
+        ({"give_up_after": "1m", "quorum": 0}, "expected a number of seconds"),
+        ({"all_members": True, "service": "web"}, "all_members excludes service"),
         ({"name": "a\nb"}, "expected printable text"),
     ],
 )
 def test_an_invalid_argument_is_named(serf_cluster, options, message):
     with pytest.raises(ConfigError, match=re.escape(message)):
         serf_cluster(1).load(plain(**{"function": len, **options}))
+
+
+TYPED = """\
+from serfd.events import Instance, Member
+from serfd.ownership.in_step import keep_in_step
+def instances(listed: list[Instance]) -> None: ...
+async def members(listed: list[Member]) -> None: ...
+keep_in_step(None, instances, service=input(), quorum=2, give_up_after=60)
+keep_in_step(None, members, all_members=True, tags={"role": "db"})
+keep_in_step(None, instances)
+keep_in_step(None, members, service="web")
+"""
+
+
+def test_mypy_tells_a_function_for_instances_from_one_for_members(tmp_path):
+    (typed := tmp_path / "typed.py").write_text(TYPED)
+    files = [typed, "serfd/ownership/in_step.py", "serfd/events.py"]
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", "--config-file=", "--follow-imports=skip",
+         f"--cache-dir={tmp_path}", *files],
+        cwd=Path(__file__).parents[2], capture_output=True, text=True,
+    )  # fmt: skip
+    assert re.findall(r"typed.py:(\d+): error", done.stdout) == ["7", "8"], (
+        done.stdout + done.stderr
+    )
 
 
 def test_two_functions_need_two_names(serf_cluster):

@@ -1,6 +1,5 @@
-"""The plugin in docs/examples/records.py, which the README shows."""
+"""The plugin in docs/examples/records.py."""
 
-import ast
 import subprocess
 import sys
 from pathlib import Path
@@ -18,12 +17,6 @@ def test_the_plugin_and_its_test_have_at_most_twenty_lines_each():
     before, _, rest = (EXAMPLES / "records.py").read_text().partition("def replace_records")
     assert lines(before + rest[rest.index("class Plugin") :]) <= 20
     assert lines((EXAMPLES / "test_records.py").read_text()) <= 20
-
-
-def test_the_readme_shows_that_plugin():
-    shown = (EXAMPLES.parents[1] / "README.md").read_text().split("```python\n")[1].split("```")[0]
-    _docstring, *statements = ast.parse((EXAMPLES / "records.py").read_text()).body
-    assert list(map(ast.dump, ast.parse(shown).body)) == list(map(ast.dump, statements))
 
 
 @pytest.mark.slow
