@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import Struct
 
-from serfd.config import files, msgspec_errors
+from serfd.config import files, msgspec_errors, unknown_keys
 from serfd.config.durations import decode_duration
 from serfd.config.files import Tables
 from serfd.config.services import ServiceCheck, ServiceSettings
@@ -23,7 +23,6 @@ from serfd.config.settings import (
 )
 from serfd.errors import ConfigError
 from serfd.package_files import bundled_plugins
-from serfd.text import nearest
 
 T = TypeVar("T")
 
@@ -82,21 +81,27 @@ def _convert(table: dict[str, Any], source: str) -> Config:
 
 
 def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: type) -> str:
-    """Return the error with the value that was found, or the key nearest to an unknown one."""
+    """Return the error with the value that was found, or all unknown keys, each with a hint."""
     invalid = msgspec_errors.parse(error, table, kind, decode_duration)
     place = invalid.place
-    if unknown := invalid.unknown_key:
-        near = nearest(unknown, _keys_at(place, kind))
-        hint = f"; did you mean {near!r}?" if near else ""
-        if kind is Config:
-            hint = _where_it_belongs(unknown, place) or hint
-        return f"unknown key {unknown!r}" + (f" in [{place}]" if place else "") + hint
+    if invalid.unknown_key:
+        # The search does not see into a conversion that the settings make themselves.
+        found = msgspec_errors.unknown_keys(table, kind) or [(invalid.unknown_key, place)]
+        return unknown_keys.all_of(found, lambda each: _explain_key(*each, kind))
     if not invalid.is_wrong_value:
         return invalid.what + (f" - at `{place}`" if place else "")
     shown = "" if _SECRETS.match(place) else f", found {invalid.found!r}"
     is_tag = place.startswith("tags.")
     hint = f". {ABOVE_TABLES}" if is_tag and is_misplaced(place.removeprefix("tags.")) else ""
     return f"{invalid.what}{shown} - at `{place}`{hint}"
+
+
+def _explain_key(key: str, place: str, kind: type) -> str:
+    near = unknown_keys.meant(str(key), _keys_at(place, kind))
+    hint = f"; did you mean {near!r}?" if near else ""
+    if kind is Config:
+        hint = _where_it_belongs(str(key), place) or hint
+    return f"unknown key {key!r}" + (f" in [{place}]" if place else "") + hint
 
 
 def _where_it_belongs(key: str, place: str) -> str:

@@ -2,7 +2,7 @@
 
 import re
 from bisect import bisect_left
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -73,6 +73,35 @@ def parse(
         unknown_key=unknown[1] if unknown is not None else "",
         missing_key=missing[1] if missing is not None else "",
     )
+
+
+def unknown_keys(table: Mapping[str, Any], kind: type) -> list[tuple[str, str]]:
+    """Return each key that `kind` refuses, with its table's place; msgspec names only the first."""
+
+    def within(value: Any, info: inspect.Type, place: str) -> Iterator[tuple[str, str]]:
+        match info, value:
+            case inspect.Metadata(type=inner), _:
+                yield from within(value, inner, place)
+            case inspect.UnionType(types=types), _:
+                for each in types:
+                    yield from within(value, each, place)
+            case inspect.StructType(fields=fields) as struct, Mapping():
+                known = {field.encode_name: field.type for field in fields}
+                for key, entry in value.items():
+                    if key in known:
+                        yield from within(entry, known[key], f"{place}.{key}")
+                    elif struct.forbid_unknown_fields:
+                        yield key, place[1:]
+            case inspect.DictType(value_type=inner), Mapping():
+                for key, entry in value.items():
+                    yield from within(entry, inner, f"{place}.{key}")
+            case inspect.CollectionType(item_type=inner), list() | tuple():
+                for index, entry in enumerate(value):
+                    yield from within(entry, inner, f"{place}[{index}]")
+            case _:
+                pass
+
+    return list(within(table, inspect.type_info(kind), ""))
 
 
 def _shortened(value: Any, steps: Sequence[Any], count: int) -> Any:

@@ -9,12 +9,12 @@ from __future__ import annotations
 import math
 import re
 
-from serfd.text import nearest
+from serfd.config.unknown_keys import all_of, meant
 from serfd.user_files import syntax_hint
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping
     from typing import Any
 
 KEYS: Mapping[str, type] = {
@@ -159,11 +159,13 @@ def _number(digits: str) -> float:
 def _checked(found: Mapping[str, Any], known: Mapping[str, type], inside: str) -> dict[str, Any]:
     """Return the values by their canonical names, without null. `inside` is a prefix in errors."""
     names = {key.lower(): key for key in known}
+    if unknown := [name for name in found if name.lower() not in names]:
+        raise ValueError(
+            all_of(unknown, lambda name: f"unknown key {_shown(inside + name)}{_hint(name, known)}")
+        )
     table: dict[str, Any] = {}
     for name, value in found.items():
-        key = names.get(name.lower())
-        if key is None:
-            raise ValueError(f"unknown key {_shown(inside + name)}{_hint(name, known)}")
+        key = names[name.lower()]
         if key in table:
             raise ValueError(f"duplicate key {key!r}, in two spellings")
         table[key] = None if value is None else _value(inside + key, value, known[key])
@@ -193,8 +195,8 @@ def _text(key: str, value: Any) -> str:
     return _SURROGATE.sub("\ufffd", value)
 
 
-def _hint(name: str, known: Iterable[str]) -> str:
-    near = nearest(_cut(name).lower(), known)
+def _hint(name: str, known: Mapping[str, type]) -> str:
+    near = meant(_cut(name).lower(), known)
     if near:
         return f"; did you mean {near!r}?"
     return "; Serf has no such key, and settings that only serfd has belong in a .toml file"
